@@ -24,17 +24,19 @@ IS_LONG = os.environ.get("RIVERBUS_RETRIES") == "long"
 NUMBERED = 980_000 if IS_LONG else 6_000
 KEYED = 20_000 if IS_LONG else 500
 CHANNELS = [f"storm.{at}" for at in range(8)]
-BETWEEN_MEALS_S = 0.3 if IS_LONG else 0.1  # of each proxy
+PASSED_BYTES = 200_000 if IS_LONG else 10_000  # of answers, about, that a proxy lets through between two that it eats
 TRIES = 3  # of each key, on any nodes, whatever was answered
 
 
 class AckEater:
-    """Passes everything on to a node's port; each time its appetite is up, the next answer is eaten and its connection
-    ends. Not sooner: a client that gets no answer at all learns nothing, and neither does the test."""
+    """Passes everything on to a node's port; now and then it eats an answer, and ends that connection.
+
+    It counts bytes and not time. Otherwise it would eat every answer of a client that pauses between its tries.
+    """
 
     def __init__(self, target: int) -> None:
         self._target = target
-        self._hungry_at = 0.0
+        self._hungry_in = 0.0  # bytes
         self._tasks: set[asyncio.Task[None]] = set()
         self.eaten = 0
         self.port = 0
@@ -68,13 +70,13 @@ class AckEater:
             return
 
     async def _pass_answers(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        loop = asyncio.get_running_loop()
         try:
             while data := await reader.read(65_536):
-                if loop.time() >= self._hungry_at and not data.startswith(b"%"):  # HELLO's answer has no taste
-                    self._hungry_at = loop.time() + BETWEEN_MEALS_S * random.uniform(0.5, 1.5)
+                if self._hungry_in <= 0 and not data.startswith(b"%"):  # HELLO's answer has no taste
+                    self._hungry_in = PASSED_BYTES * random.uniform(0.5, 1.5)
                     self.eaten += 1
                     return
+                self._hungry_in -= len(data)
                 writer.write(data)
                 await writer.drain()
         except OSError:
