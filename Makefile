@@ -108,7 +108,9 @@ failover: setup clients
 run: $(VENV)/.built
 	@$(BIN)/riverbus dev --nodes 3
 
+# Tests start thousands of processes. Where Python may not save its bytecode, each one would compile the package again.
 test: setup
+	$(BIN)/python -m compileall -q src
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo test --manifest-path native/Cargo.toml --locked --quiet
 	$(BIN)/python -m pytest -n 2 --dist loadfile --durations 30 --durations-min 5
 
