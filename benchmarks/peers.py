@@ -31,8 +31,10 @@ from benchmarks.harness import (
     scratch_directory,
     wait_until,
 )
+from riverbus.core.consensus.members import Members
 from riverbus.core.slots import ShardMap
 
+TREE = Path(__file__).resolve().parent.parent
 CHANNEL = "bench"
 WINDOW_MESSAGES = 10_000
 WINDOW_SECONDS = 300
@@ -43,7 +45,6 @@ NATS = "JetStream R3, no fsync"  # as it comes
 CENTRIFUGO = "Centrifugo"
 REDIS = "redis-server"
 VALKEY = "valkey-server"
-SETTLED_SECONDS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,17 +197,17 @@ def nats_call(port: int, subject: str, body: dict[str, object]) -> dict[str, Any
 # --- Riverbus ---------------------------------------------------------------------------------------------------------
 
 
-def _riverbus(*arguments: str) -> list[str]:
-    """The command of this very environment, so that what is measured is the tree that the benchmarks are in."""
-    return [sys.executable, "-m", "riverbus.cli", *arguments]
+def _riverbus(*arguments: str, tree: Path = TREE) -> list[str]:
+    """The command of a checkout whose native part is built, with the Python and the packages of this environment."""
+    return ["env", f"PYTHONPATH={tree / 'src'}", sys.executable, "-m", "riverbus.cli", *arguments]
 
 
 @contextlib.contextmanager
-def riverbus_cluster() -> Iterator[Cluster]:
+def riverbus_cluster(tree: Path = TREE) -> Iterator[Cluster]:
     """`riverbus dev --nodes 3` with its defaults: every acknowledged write is on the disks of two nodes."""
     with scratch_directory() as directory:
         base, log = free_ports(40), directory / "log"
-        command = _riverbus("dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"))
+        command = _riverbus("dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"), tree=tree)
         with child(command, log) as process:
             wait_until(lambda: "ready" in log.read_text(errors="replace").split("\n"), "riverbus dev", process, log)
             admin = re.search(r"http://127\.0\.0\.1:(\d+)/metrics", log.read_text())
@@ -219,29 +220,25 @@ def riverbus_cluster() -> Iterator[Cluster]:
 
 
 def _settled_leader(admin: int) -> int:
-    """Which node leads CHANNEL, once leaders are spread evenly and stay: at the start they move."""
+    """Which node leads CHANNEL, once each shard is with its preferred leader. Any other leader would hand it over."""
     leaders: list[int] = []
-    since = time.monotonic()
-    until = since + START_SECONDS_MAX
+    members = Members.founding(1, (1, 2, 3))
+    until = time.monotonic() + START_SECONDS_MAX
     while time.monotonic() < until:
-        before = leaders
         with urllib.request.urlopen(f"http://127.0.0.1:{admin}/status", timeout=REPLY_SECONDS_MAX) as response:
             leaders = [shard["leader"] for shard in json.load(response)["shards"]]
-        counts = [leaders.count(node) for node in (1, 2, 3)]
-        if leaders != before or max(counts) - min(counts) > 1 or 0 in leaders:
-            since = time.monotonic()
-        elif time.monotonic() - since > SETTLED_SECONDS:
+        if leaders == [members.preferred_leader(shard) for shard in range(len(leaders))]:
             return leaders[ShardMap(len(leaders)).shard_of(CHANNEL.encode())]
         time.sleep(0.1)
     raise BenchmarkError(f"Riverbus did not spread its leaders: {leaders}")
 
 
 @contextlib.contextmanager
-def riverbus_node(config: str = "") -> Iterator[Cluster]:
+def riverbus_node(config: str = "", tree: Path = TREE) -> Iterator[Cluster]:
     """`riverbus serve`: a cluster of one, fsync before each acknowledgement."""
     with scratch_directory() as directory:
         base, log = free_ports(4), directory / "log"
-        command = _riverbus("serve", "--data", str(directory / "data"))
+        command = _riverbus("serve", "--data", str(directory / "data"), tree=tree)
         for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
             command += [flag, f"127.0.0.1:{base + offset}"]
         if config:

@@ -1,0 +1,112 @@
+"""`python -m benchmarks.against CHECKOUT [LOAD ...]`: is this tree faster or slower than another checkout of Riverbus?
+
+The other checkout needs its native part: run `make setup` there. The servers of both trees stay up, and take short
+turns under the same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A line
+gives the two medians, and the median and the middle half of the pairs' ratios. Above 1, this tree is better.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import statistics
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from benchmarks.harness import Budget, processor_time
+from benchmarks.load import Option, consume, generate
+from benchmarks.peers import CHANNEL, TREE, Cluster, resp_call, riverbus_cluster, riverbus_node
+
+TURN = Budget(pairs=10, seconds=0.5, warmup_seconds=0.1, is_quick=False)
+Figures = dict[str, float]  # by unit. Of a rate, which ends in /s, more is better
+
+
+def _publish(cluster: Cluster, nodes: slice = slice(1), **options: Option) -> Figures:
+    outcome = generate(TURN, **{"bytes": 100, "publish_ports": cluster.all[nodes], **options}).must_be_complete()
+    return {"acked/s": outcome.acked_rate}
+
+
+def _add(cluster: Cluster) -> Figures:
+    stream = f"{{{CHANNEL}}}.added"
+    resp_call(cluster.leader, "DEL", stream)
+    return _publish(cluster, adds=1, window=256, channel=stream)
+
+
+def _group(cluster: Cluster) -> Figures:
+    port, stream = cluster.leader, f"{{{CHANNEL}}}.taken"
+    resp_call(port, "DEL", stream)
+    options: dict[str, Option] = {"consumers": 4, "count": 100, "bytes": 100, "entries": 60_000}
+    return {"entries/s": consume(TURN, publish_port=port, consume_ports=[port], stream=stream, **options)}
+
+
+def _fan_out(node: Cluster, **options: Option) -> Figures:
+    outcome = generate(TURN, publish_ports=node.all, subscribe_ports=node.all, window=1024, **options)
+    return {"deliveries/s": outcome.must_be_complete().delivered_rate}
+
+
+def _deliver(cluster: Cluster, rate: int) -> Figures:
+    ports: dict[str, Option] = {"publish_ports": [cluster.leader], "subscribe_ports": cluster.others[:1]}
+    times = generate(TURN, subscribers=1, stamps=1, rate=rate, bytes=100, **ports).must_be_complete().deliver_times
+    assert times is not None
+    return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000}
+
+
+OF_CLUSTER: dict[str, Callable[[Cluster], Figures]] = {
+    "pipelined": partial(_publish, window=256),
+    "pipelined-1k": partial(_publish, window=256, bytes=1024),
+    "lone": _publish,
+    "many": partial(_publish, connections=50),
+    "spread": partial(_publish, nodes=slice(3), connections=50, channels=50, channel=f"{CHANNEL}."),
+    "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
+    "latency": partial(_deliver, rate=10_000),
+    "xadd": _add,
+    "group": _group,
+}
+OF_NODE: dict[str, Callable[[Cluster], Figures]] = {
+    "fanout": partial(_fan_out, subscribers=10, bytes=100),
+    "fanout-1k": partial(_fan_out, subscribers=10, bytes=1024),
+    "fanout-wide": partial(_fan_out, subscribers=1000, bytes=100),
+}
+
+
+def compare(name: str, load: Callable[[Cluster], Figures], servers: list[Cluster], pairs: int) -> None:
+    """Print a line for each figure. `servers` are this tree's and the other's."""
+    samples: tuple[list[Figures], list[Figures]] = [], []
+    before = processor_time()
+    for pair in range(pairs):
+        for side in (pair % 2, 1 - pair % 2):
+            samples[side].append(load(servers[side]))
+    stolen, total = (after - earlier for after, earlier in zip(processor_time(), before, strict=True))
+    for unit in samples[0][0]:
+        ours, theirs = ([figures[unit] for figures in side] for side in samples)
+        ratios = [a / b if unit.endswith("/s") else b / a for a, b in zip(ours, theirs, strict=True)]
+        low, middle, high = statistics.quantiles(ratios, method="inclusive")
+        print(
+            f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:13}"
+            f" {middle:.2f} ({low:.2f} to {high:.2f}), steal {stolen / total:.1%}",
+            flush=True,
+        )
+
+
+def main() -> None:
+    known = [*OF_CLUSTER, *OF_NODE]
+    parser = argparse.ArgumentParser(prog="benchmarks.against", description=__doc__)
+    parser.add_argument("checkout", type=Path)
+    parser.add_argument("loads", nargs="*", metavar="LOAD", default=known, help=", ".join(known))
+    parser.add_argument("--pairs", type=int, default=TURN.pairs, help="at least 2")
+    options = parser.parse_intermixed_args()
+    if not any(options.checkout.glob("src/riverbus/_native*.so")):
+        parser.error(f"{options.checkout} is no checkout with its native part: run `make setup` there")
+    if options.pairs < 2 or not set(options.loads) <= set(known):
+        parser.error(f"it takes two pairs or more, of these loads: {', '.join(known)}")
+    for loads, start in ((OF_CLUSTER, riverbus_cluster), (OF_NODE, partial(riverbus_node, ""))):
+        if names := [name for name in options.loads if name in loads]:
+            with contextlib.ExitStack() as stack:
+                servers = [stack.enter_context(start(tree)) for tree in (TREE, options.checkout.resolve())]
+                for name in names:
+                    compare(name, loads[name], servers, options.pairs)
+
+
+if __name__ == "__main__":
+    main()
