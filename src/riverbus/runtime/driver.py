@@ -144,13 +144,14 @@ class Driver:
     def _sessions_max(self) -> int:
         return self.config.limits.sessions
 
-    def campaign(self) -> None:
-        """Start an election now in the shards that this node should lead, and don't wait for a time-out."""
+    def campaign(self, term: int | None = None) -> None:
+        """Start an election now in the shards that this node should lead; with `term`, in those that are still in it."""
         engine = self.engine
         assert engine is not None
+        members = engine.members
         self.turn.enter()
         for shard in engine.shards:
-            if engine.members.preferred_leader(shard.number) == engine.settings.node:
+            if term in (None, shard.replica.term) and members.preferred_leader(shard.number) == members.node:
                 shard.replica.raft.campaign()
                 shard.replica.advance()
 

@@ -28,6 +28,7 @@ from riverbus.console.pulse import Pulse
 from riverbus.console.topics import add_topics
 from riverbus.core.changes import Edit
 from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.delivery.topics import Told, joined
 from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
@@ -310,6 +311,11 @@ class Node(Driver):
             logs.configure(config.log.level, config.log.format)
         log.info("the configuration was read again", taken=reloaded.taken, needs_restart=reloaded.needs_restart)
         return reloaded
+
+    def _act_on_tick(self, engine: Engine) -> None:
+        super()._act_on_tick(engine)
+        if self._opening is not None:
+            self.campaign(BOOTSTRAP_TERM)  # a new cluster waits for no time-out, and its first leaders stay
 
     def _end_turn(self) -> None:
         super()._end_turn()
