@@ -63,7 +63,8 @@ class Driver:
         self._tick_at = 0.0
         self._look_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0
+        self._timer_at: float | None = None
+        self._woken_at = 0.0  # what the last timer was set for
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
@@ -188,7 +189,7 @@ class Driver:
 
     def _begin_turn(self) -> None:
         if self.engine is not None:
-            self.engine.begin_turn(self.loop.time(), time.time_ns() // 1_000_000)
+            self.engine.begin_turn(max(self.loop.time(), self._woken_at), time.time_ns() // 1_000_000)
 
     def _end_turn(self) -> None:
         engine, clients = self.engine, self.clients
@@ -207,11 +208,11 @@ class Driver:
             self.fail(error)
             raise
         next_at = engine.timers.next_at()
-        if next_at is not None and (self._timer is None or next_at < self._timer_at):
+        if next_at != self._timer_at:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_at = next_at
-            self._timer = self.loop.call_at(next_at, self._on_timer)
+            self._timer = None if next_at is None else self.loop.call_at(next_at, self._on_timer, next_at)
 
     def take(self, act: Callable[..., None], *arguments: object) -> None:
         """Give the engine an input, within a turn."""
@@ -226,8 +227,13 @@ class Driver:
         if self.engine is not None:
             self.take(act, *arguments)
 
-    def _on_timer(self) -> None:
-        self._timer = None
+    def _on_timer(self, at: float) -> None:
+        """uvloop's clock moves in milliseconds, and may show a little less than `at`.
+
+        For the engine it is `at` now. Otherwise nothing would be due, and the node would spin until the clock moves.
+        """
+        self._timer = self._timer_at = None
+        self._woken_at = max(self._woken_at, at)
         self.turn.enter()
 
     def _on_log(self) -> None:

@@ -20,7 +20,7 @@ from riverbus.core.consensus.reach import leader_fault
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
-from riverbus.core.timers import Timers
+from riverbus.core.timers import Timer, Timers
 from riverbus.limits import GATHER_S, ROUND_S
 from riverbus.messages import DiskFull
 from riverbus.peer_messages import Forward
@@ -39,7 +39,7 @@ class Rounds:
         self._expected = 0
         self._gathered_at: float | None = None  # when the publishes that wait now go, however many they are
         self._late_at = 0.0  # when the wait for the round under way ends
-        self._is_timed = False  # a timer ends the wait for the round under way
+        self._timer: Timer | None = None  # ends the present wait
 
     def on_arrival(self) -> None:
         """A publish, or a batch of another node's."""
@@ -61,24 +61,30 @@ class Rounds:
             return False
         if not is_settled and now < self._late_at:
             self._gathered_at = None
-            if not self._is_timed:
-                self._is_timed = True
-                self._timers.schedule(self._late_at, self._on_late)
-            return True
+            return self._wait_until(self._late_at)
         if self._gathered_at is None:
             self._gathered_at = now + GATHER_S
-            self._timers.schedule(self._gathered_at, self._touch)
-        if now >= self._gathered_at or (not has_arrivals and self._arrivals >= self._expected):
-            self._gathered_at = None
-            self._expected, self._arrivals = self._arrivals, 0
-            return False
-        if has_arrivals:
-            self._touch()
-        return True
+        if now < self._gathered_at:
+            if self._arrivals < self._expected:
+                return self._wait_until(self._gathered_at)
+            if has_arrivals:
+                self._touch()
+                return True
+        self._gathered_at = None
+        self._expected, self._arrivals = self._arrivals, 0
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        return False
 
-    def _on_late(self) -> None:
-        self._is_timed = False
-        self._touch()
+    def _wait_until(self, at: float) -> bool:
+        """One timer at a time, and none behind the wait: each would wake the node for nothing."""
+        if self._timer is not None:
+            if self._timer.at == at:
+                return True
+            self._timer.cancel()
+        self._timer = self._timers.schedule(at, self._touch)
+        return True
 
 
 class ShardTurns:
