@@ -30,14 +30,9 @@ def encode_fields(fields: Sequence[bytes]) -> bytes:
 
 def encode_many(fields: Sequence[bytes], values: Sequence[bytes]) -> list[bytes]:
     """`encode_fields([*fields, value])` for each value: where lengths repeat, only the first is packed."""
-    beginnings: dict[int, bytes] = {}
-    bodies = []
-    for value in values:
-        beginning = beginnings.get(len(value))
-        if beginning is None:
-            beginning = beginnings[len(value)] = encode_fields([*fields, value])[: -len(value) or None]
-        bodies.append(beginning + value)
-    return bodies
+    head, names = pack(f"<{len(fields) + 1}I", len(fields) + 1, *map(len, fields)), b"".join(fields)
+    beginnings = {size: head + _COUNT.pack(size) + names for size in set(map(len, values))}
+    return [beginnings[len(value)] + value for value in values]
 
 
 def field_lengths(body: bytes) -> tuple[int, ...]:

@@ -10,11 +10,11 @@ library that knows nothing of Riverbus shows it like any other. BUS.SUBSCRIBE ha
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate, pairwise, repeat
 from typing import Any
 
 from riverbus.commands import Pairs, plain_name
-from riverbus.commands.fields import field_lengths
+from riverbus.commands.fields import decode_fields, field_lengths
 from riverbus.limits import KIB
 from riverbus.messages import (
     NULL_ARRAY,
@@ -41,6 +41,7 @@ _HEADERS = [b"%d\r\n" % length for length in range(4 * KIB)]  # of payloads, aft
 _INTEGERS = [b":%d\r\n" % value for value in range(KIB)]  # the replies of PUBLISH
 _MESSAGE = b"message"  # the field of an entry that was published
 _ENTRY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
+_ALIKE_MIN = 4  # fewer entries are not worth a template
 _KINDS = {"channel": b"message", "pattern": b"pmessage", "shard": b"smessage"}
 
 Write = Callable[[bytes], None]
@@ -189,12 +190,15 @@ class Resp2Encoder:
             return b"%b%d\r\n%b\r\n" % (beginning, size, payloads[0])
         if set(map(len, payloads)) == {size}:
             beginning += b"%d\r\n" % size
-            return b"%b%b\r\n" % (beginning, (b"\r\n" + beginning).join(payloads))
-        try:
-            bodies = [_HEADERS[len(payload)] + payload for payload in payloads]
-        except IndexError:
-            bodies = [b"%d\r\n%b" % (len(payload), payload) for payload in payloads]
-        return b"%b%b\r\n" % (beginning, (b"\r\n" + beginning).join(bodies))
+            bodies = list(payloads)
+        else:
+            try:
+                bodies = [_HEADERS[len(payload)] + payload for payload in payloads]
+            except IndexError:
+                bodies = [b"%d\r\n%b" % (len(payload), payload) for payload in payloads]
+        bodies[0] = beginning + bodies[0]  # not to the joined bytes, which would be copied again
+        bodies[-1] += b"\r\n"
+        return (b"\r\n" + beginning).join(bodies)
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
         """Some of the messages in (after, until] are gone for ever."""
@@ -302,18 +306,30 @@ def _entry_run(first: MessageId, kind: int, bodies: list[bytes], write: Write) -
     is_xadd = kind == Kind.XADD
     lengths = field_lengths(one) if is_xadd else (len(_MESSAGE), len(one))
     header = one[: len(one) - sum(lengths)] if is_xadd else b""  # says the lengths
-    if count > 1 and (set(map(len, bodies)) != {len(one)} or not all(body.startswith(header) for body in bodies)):
-        for at, body in enumerate(bodies):
-            _entry_run(first.plus(at), kind, [body], write)
+    if count < _ALIKE_MIN or len(set(map(len, bodies))) > 1 or not all(map(bytes.startswith, bodies, repeat(header))):
+        _unlike_entries(first, is_xadd, bodies, write)
         return
     fields = b"".join([b"$%d\r\n%%b\r\n" % length for length in lengths])
     template = b"*2\r\n%b*%d\r\n%b" % (_id_template(first), len(lengths), fields)
-    values: list[int | bytes] = []
-    cuts = list(pairwise(accumulate(lengths, initial=len(header))))
-    for seq, body in enumerate(bodies, first.seq):
-        values.append(seq)
-        values += [body[start:end] for start, end in cuts] if is_xadd else (_MESSAGE, body)
+    width = 1 + len(lengths)  # values of an entry. They are filled in column by column
+    values: list[int | bytes] = [_MESSAGE] * (width * count)
+    values[::width] = range(first.seq, first.seq + count)
+    if is_xadd:
+        for column, (start, end) in enumerate(pairwise(accumulate(lengths, initial=len(header))), 1):
+            values[column::width] = [body[start:end] for body in bodies]
+    else:
+        values[2::width] = bodies
     write(template * count % tuple(values))
+
+
+def _unlike_entries(first: MessageId, is_xadd: bool, bodies: list[bytes], write: Write) -> None:
+    """Their ids are of one size, and their fields of any."""
+    head = b"*2\r\n%b*%%d\r\n" % _id_template(first)
+    for seq, body in enumerate(bodies, first.seq):
+        fields = decode_fields(body) if is_xadd else (_MESSAGE, body)
+        write(head % (seq, len(fields)))
+        for field in fields:
+            write(b"$%d\r\n%b\r\n" % (len(field), field))
 
 
 def _double_text(value: float) -> bytes:

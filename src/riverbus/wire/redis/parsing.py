@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import re
 
+import msgspec
+
 from riverbus.commands.databases import OTHERS
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
@@ -26,7 +28,8 @@ GAP_CHANNEL = RESERVED_PREFIX + b"gap"
 REFERENCES = {b"KEEPREF": "keepref", b"DELREF": "delref", b"ACKED": "acked"}
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _STREAM_ID = re.compile(rb"([0-9]{1,40})(?:-([0-9]{1,40}))?")
-_STREAM_IDS = re.compile(rb"(?:[0-9]{1,19}-[0-9]{1,19} )+")
+_STREAM_IDS = re.compile(rb"(?:[1-9][0-9]{0,17}+-(?:[1-9][0-9]{0,17}+|0) )+")
+_decode_ids = msgspec.json.Decoder(tuple[MessageId, ...]).decode
 _CR_LF = str.maketrans("\r\n\x00", "   ")
 
 
@@ -85,11 +88,10 @@ def stream_id(argument: bytes, missing_seq: int = 0) -> MessageId:
 
 
 def stream_ids(arguments: list[bytes]) -> tuple[MessageId, ...]:
-    """`stream_id` of each. Whole ids, as XREADGROUP gives them to XACK, are read together, in half of the time."""
+    """`stream_id` of each. Whole ids, as XREADGROUP gives them to XACK, are read together as JSON, which is quick."""
     text = b"%b " % b" ".join(arguments)
     if _STREAM_IDS.fullmatch(text) and text.count(b" ") == len(arguments):
-        numbers = list(map(int, text.replace(b"-", b" ").split()))
-        return tuple(map(MessageId, numbers[::2], numbers[1::2]))
+        return _decode_ids(b"[[%b]]" % text[:-1].replace(b"-", b",").replace(b" ", b"],["))
     return tuple(map(stream_id, arguments))
 
 

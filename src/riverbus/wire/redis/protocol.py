@@ -12,6 +12,8 @@ Nouns come in the order of their commands. After a `Malformed` there is nothing 
 
 from __future__ import annotations
 
+from struct import Struct
+
 from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Publish, Traced
 from riverbus.commands.fields import encode_many
 from riverbus.limits import (
@@ -29,6 +31,8 @@ from riverbus.wire.redis.table import may_be_shown, noun_of
 _FIRST_WINDOW_BYTES = 5 * KIB  # what gear 2 reads before gear 1 is tried; then fourfold each time
 _WINDOW_BYTES_MAX = 64 * KIB
 _RUN_WINDOW_BYTES = PUBLISH_RUN_BYTES_MAX  # framed bytes, so the payloads of one window fit into one noun
+_SPLIT_BYTES = 29_000  # from 30,000 on, CPython prepares each search of `split` anew: that takes twice the time
+_new = tuple.__new__  # makes a noun in half the time
 
 
 def _run_tables() -> tuple[list[bytes], list[int]]:
@@ -247,7 +251,7 @@ class RedisProtocol:
             return False
         if not part.startswith(_RUN_HEADERS[size]) or not data.endswith(CRLF):
             return False
-        nouns.append(Publish(channel, kind, [part[_RUN_HEADER_SIZES[size] :]], style))
+        nouns.append(_new(Publish, (channel, kind, [part[_RUN_HEADER_SIZES[size] :]], style)))
         return True
 
     # --- gear 1: runs -------------------------------------------------------------------------------------------------
@@ -269,10 +273,9 @@ class RedisProtocol:
         separator = CRLF + shared
         shared_bytes = len(shared)
         while data.startswith(shared, at):
-            window = data[at + shared_bytes : at + shared_bytes + _RUN_WINDOW_BYTES]
-            payloads, taken = _uniform_payloads(window, separator)
+            payloads, taken = _uniform_payloads(data, at, shared)
             if not payloads:
-                payloads, taken = _payloads(window, separator)
+                payloads, taken = _payloads(data[at + shared_bytes : at + shared_bytes + _SPLIT_BYTES], separator)
             if not payloads:
                 break
             at += taken
@@ -318,14 +321,25 @@ def _payloads(window: bytes, separator: bytes) -> tuple[list[bytes], int]:
     return payloads, sum(sizes) + len(parts) * len(separator)
 
 
-def _uniform_payloads(window: bytes, separator: bytes) -> tuple[list[bytes], int]:
-    """As `_payloads`, in half the time, if nearly all payloads of the window have one size; otherwise none."""
-    header = window[: window.find(CRLF) + 2]
-    payloads = window[len(header) :].split(separator + header)
-    payloads.pop()
-    size = len(payloads[0]) if payloads else 0
-    taken = len(payloads) * (len(separator) + len(header) + size)
-    # A window is given up only if little of it was read: else a peer could have it read again and again.
-    if 2 * taken < len(window) or header != b"%d\r\n" % size or set(map(len, payloads)) != {size}:
+def _uniform_payloads(data: bytes, at: int, shared: bytes) -> tuple[list[bytes], int]:
+    """The payloads of a window's commands, and the size of these commands, if all have one size; otherwise none.
+
+    Nothing has to be searched then, and it takes a third of the time of `_payloads`. It is exact, because the commands
+    are made again of the payloads, and compared.
+    """
+    digits = data[at + len(shared) : at + len(shared) + 8].partition(CRLF)[0]
+    if not digits.isdigit():
         return [], 0
-    return payloads, taken
+    size = int(digits)
+    head = b"%b%d\r\n" % (shared, size)
+    stride = len(head) + size + 2
+    count = min(len(data) - at, _RUN_WINDOW_BYTES) // stride
+    end = at + count * stride
+    if not (
+        count and data.startswith(head, at) and data.startswith(head, end - stride) and data[end - 2 : end] == CRLF
+    ):
+        return [], 0
+    payloads = Struct(f"{size}s{len(head) + 2}x" * (count - 1) + f"{size}s").unpack_from(data, at + len(head))
+    if not data.startswith((CRLF + head).join(payloads), at + len(head)):
+        return [], 0
+    return list(payloads), end - at
