@@ -207,7 +207,9 @@ def riverbus_cluster(tree: Path = TREE) -> Iterator[Cluster]:
     """`riverbus dev --nodes 3` with its defaults: every acknowledged write is on the disks of two nodes."""
     with scratch_directory() as directory:
         base, log = free_ports(40), directory / "log"
-        command = _riverbus("dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"), tree=tree)
+        command = _riverbus(
+            "dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"), tree=tree
+        )
         with child(command, log) as process:
             wait_until(lambda: "ready" in log.read_text(errors="replace").split("\n"), "riverbus dev", process, log)
             admin = re.search(r"http://127\.0\.0\.1:(\d+)/metrics", log.read_text())

@@ -24,7 +24,7 @@ from tests.core.churn import RESP2, RESP3, START_MS, Node
 from tests.faults.churn import request
 
 CALLS_MAX = 150
-FILES_MAX = 28
+FILES_MAX = 25
 
 PACKAGE = str(Path(riverbus.__file__).parent) + os.sep
 

@@ -111,8 +111,7 @@ class Engine:
         self.fleeting = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `fleeting` has something to send
         self.rules = RuleBook()
-        for shard in self.shards:
-            self.rules.look(shard.number, shard.replica.machine)
+        self.has_special_rules = self.rules.renew(self.machines)
         # Shards with a rule of durability `memory`, now or a short time ago. The end of every turn works for them.
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
         self.clocks = Clocks(settings, self.shards, links, self.timers)
@@ -347,7 +346,8 @@ class Engine:
             self.mark(shard.number)
         if shard.barriers.known:
             shard.barriers.on_applied()
-        if self.rules.look(shard.number, replica.machine):
+        if applied.has_new_rules:
+            self.has_special_rules = self.rules.renew(self.machines)
             self.upkeep.on_rules(shard)
             self._on_memory_rules(shard)
 
@@ -390,7 +390,7 @@ class Engine:
         shard.keeper.on_installed(replica.applied_index)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
-        self.rules.look(shard.number, replica.machine)
+        self.has_special_rules = self.rules.renew(self.machines)
         self._look_who_belongs()
         self._on_memory_rules(shard)
         self.registry.on_state_replaced(replica.shard, old, replica.machine)
@@ -410,10 +410,6 @@ class Engine:
         if route.submit_early(channel, kind, payloads, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
             self._on_arrival(number)
 
-    @property
-    def has_special_rules(self) -> bool:
-        return self.rules.has_special
-
     def rule_of(self, channel: bytes) -> ChannelRule:
         return self.rules.rule_of(self.machine(channel), channel)
 
@@ -430,9 +426,10 @@ class Engine:
             self._on_arrival(shard)
 
     def _on_arrival(self, number: int) -> None:
-        if self.shards[number].route.is_full:
+        shard = self.shards[number]
+        if shard.route.pending_bytes >= shard.route.room_bytes:  # `is_full`, for each publish
             self.full_shards.add(number)
-        if self.shards[number].replica.is_leader:
+        if shard.replica.is_leader:
             self.turns.rounds.on_arrival()
         if number not in self.turns.dirty:
             self.mark(number)

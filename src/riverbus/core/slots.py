@@ -6,11 +6,13 @@ Source: Redis Cluster specification, "Key distribution model" and "Hash tags"; C
 from __future__ import annotations
 
 from binascii import crc_hqx
+from collections.abc import Callable
+from functools import lru_cache
 
 from riverbus.commands.databases import plain_name
 from riverbus.limits import SLOTS
 
-_CACHE_MAX = 100_000  # names whose shard is remembered; a name costs some 150 bytes
+_CACHE_MAX = 50_000  # names whose shard is remembered; a name costs some 250 bytes
 
 
 def slot_of(channel: bytes) -> int:
@@ -37,12 +39,4 @@ class ShardMap:
 
     def __init__(self, shards: int) -> None:
         self.shards = shards
-        self._known: dict[bytes, int] = {}
-
-    def shard_of(self, channel: bytes) -> int:
-        shard = self._known.get(channel)
-        if shard is None:
-            if len(self._known) >= _CACHE_MAX:
-                self._known.clear()
-            shard = self._known[channel] = slot_of(channel) * self.shards // SLOTS
-        return shard
+        self.shard_of: Callable[[bytes], int] = lru_cache(_CACHE_MAX)(lambda name: slot_of(name) * shards // SLOTS)

@@ -146,7 +146,7 @@ class Driver:
         return self.config.limits.sessions
 
     def campaign(self, term: int | None = None) -> None:
-        """Start an election now in the shards that this node should lead; with `term`, in those that are still in it."""
+        """Start an election now in the shards that this node should lead; with `term`, only in that term."""
         engine = self.engine
         assert engine is not None
         members = engine.members

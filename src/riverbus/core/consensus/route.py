@@ -133,7 +133,9 @@ class Route:
         """False if there is no room for it. Its waiter has been told then."""
         if self.pending_bytes >= self._pending_bytes_max:
             return self._refuse(waiter, channel, len(payloads))
-        charge_bytes = sum(map(len, payloads)) + limits.WRITE_BYTES * len(payloads) + len(channel)
+        count = len(payloads)
+        body_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
+        charge_bytes = body_bytes + limits.WRITE_BYTES * count + len(channel)
         self.pending_bytes += charge_bytes
         self._queue.append(waiting(channel, kind, payloads, charge_bytes, waiter, deadline))
         return True

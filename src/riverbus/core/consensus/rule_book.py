@@ -1,4 +1,4 @@
-"""Tells a node's publishes which channel rules hold, at the cost of one look at `has_special` when none is special.
+"""Tells a node's publishes which channel rules hold. They ask only while some rule is special.
 
 A special rule sets another durability than `quorum`, or a limit for payloads. The rules are those that this node's
 replicas have applied. The rule of a channel is remembered until rules change.
@@ -6,6 +6,7 @@ replicas have applied. The rule of a channel is remembered until rules change.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from riverbus.limits import RULE_MEMO_MAX
@@ -17,19 +18,12 @@ if TYPE_CHECKING:
 
 class RuleBook:
     def __init__(self) -> None:
-        self.has_special = False
-        self._seen: dict[int, tuple[StateMachine, int]] = {}  # by shard: its state and the generation of its rules
         self._known: dict[bytes, ChannelRule] = {}
 
-    def look(self, shard: int, machine: StateMachine) -> bool:
-        """Call it after each entry, and when a snapshot has replaced the state. True if other rules hold now."""
-        seen = self._seen.get(shard)
-        if seen is not None and seen[1] == machine.rules_generation and seen[0] is machine:
-            return False
-        self._seen[shard] = (machine, machine.rules_generation)
-        self.has_special = any(one.has_special_rules for one, _ in self._seen.values())
+    def renew(self, machines: Iterable[StateMachine]) -> bool:
+        """Call it when other rules hold in a shard, or a snapshot has replaced it. True if some rule is special."""
         self._known.clear()
-        return True
+        return any(machine.has_special_rules for machine in machines)
 
     def rule_of(self, machine: StateMachine, channel: bytes) -> ChannelRule:
         rule = self._known.get(channel)

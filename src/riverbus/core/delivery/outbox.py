@@ -61,15 +61,15 @@ class PendingReply(msgspec.Struct, eq=False):
     order: Order
     count: int = 1  # of pipelined commands that it answers
     charge_bytes: int = 0  # that they hold until they are answered
+    name: str = ""  # of the command, for INFO
+    asked: Command | None = None  # the command, for SLOWLOG; none if it waits by its nature
+    began: float = 0.0
+    names: tuple[bytes, ...] = ()  # keys and channels: see `InFlight`
     ordinal: int = 0
     parts: list[bytes] | None = None
     reply_bytes: int = 0
     is_filled: bool = False
     is_muted: bool = False
-    name: str = ""  # of the command, for INFO
-    asked: Command | None = None  # the command, for SLOWLOG; none if it waits by its nature
-    began: float = 0.0
-    names: tuple[bytes, ...] = ()  # keys and channels: see `InFlight`
 
     def resolve(self, reply: Reply) -> None:
         """The reply is known. Once."""

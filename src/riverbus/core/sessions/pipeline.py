@@ -40,7 +40,7 @@ from riverbus.core.sessions.inflight import InFlight, command_bytes, names_of
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
 from riverbus.core.sessions.transaction import Execution, exec_refused, names_of_exec
 from riverbus.core.steps import NOTHING, in_steps
-from riverbus.messages import ErrorReply, Push, Reply, Several
+from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
@@ -48,6 +48,22 @@ if TYPE_CHECKING:
 
 
 Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has put itself in line, or answers nothing
+
+_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
+
+
+class _PlainPublish(PendingPublish, eq=False):
+    """Of `Pipeline._publish`: it is in no transaction or script, is not muted, and keeps no other command waiting."""
+
+    owner: Pipeline | None
+
+    def published(self, run: MessageId, offset: int, receivers: int) -> None:
+        owner = self.owner
+        if owner is None or owner.is_closed or self.with_ids:
+            PendingPublish.published(self, run, offset, receivers)
+        else:
+            self.owner = None
+            owner.on_published(self, receivers)
 
 
 class Pipeline:
@@ -171,20 +187,10 @@ class Pipeline:
         """`run` and `expect` and the handler inlined: the hot path of a node (benchmarks/micro_sessions.py)."""
         channel, kind, payloads, style = command
         count = len(payloads)
-        charge_bytes = sum(map(len, payloads))
+        charge_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
         name = PUBLISH_NAMES[kind, style]
-        began, with_ids = self._session.active_at, style == "id"
-        pending = PendingPublish(
-            self,
-            Order.WRITE,
-            count,
-            charge_bytes,
-            name=name,
-            asked=command,
-            began=began,
-            names=(channel,),
-            with_ids=with_ids,
-        )
+        pending = _PlainPublish(self, _WRITE, count, charge_bytes, name, command, self._session.active_at, (channel,))
+        pending.with_ids = style == "id"
         self._outbox.reserve(pending)
         inflight = self.inflight
         inflight.writes += 1
@@ -193,6 +199,21 @@ class Pipeline:
         inflight.bytes += charge_bytes
         self._commands[name] += count
         self._backend.publish(channel, kind, payloads, pending)
+
+    def on_published(self, pending: PendingPublish, receivers: int) -> None:
+        """The other half of that hot path: `on_resolved`, without what can't be the case here."""
+        session, outbox, inflight = self._session, self._outbox, self.inflight
+        channel = pending.names[0]
+        inflight.writes -= 1
+        if others := inflight.names.pop(channel) - 1:
+            inflight.names[channel] = others
+        inflight.commands -= pending.count
+        inflight.bytes -= pending.charge_bytes
+        session.count_reply(pending, receivers)
+        outbox.fill(pending, outbox.encoder.encode(receivers) * pending.count)
+        session.mark_dirty()
+        if (self._backlog and self._may_go_on()) or session.catch_up is not None:
+            session.want_resume()
 
     def _start(self, command: Command) -> bool:
         """Carry out a command, or return False: it must wait."""

@@ -189,11 +189,13 @@ class Registry(Delivery):
         if self.hung_up.sessions:
             self.hung_up.settle()
         if self.dirty:
-            dirty, self.dirty = self.dirty, []
-            for session in dirty:
-                _write(session)
+            replied, self.dirty = deque(self.dirty), []
+            while replied:
+                self._write_some(replied)
         if self.receivers:
-            self._write_messages()
+            self._write_some(self.receivers)
+            if self.receivers:
+                self.ask_for_turn()
         if self.holdings.bytes:
             for session in self.holdings.settle(self.backend.time()):
                 session.refuse(CLIENTS_MEMORY, CLIENTS_MEMORY_FULL)
@@ -207,13 +209,14 @@ class Registry(Delivery):
             if self._closed:
                 self.ask_for_turn()
 
-    def _write_messages(self) -> None:
-        receivers, size = self.receivers, 0
+    def _write_some(self, line: deque[Subscriber]) -> None:
+        """Write to the first ones of the line, which leave it."""
+        size = 0
         outputs: list[Output] = []
         pieces: list[bytes] = []
         closing: list[Subscriber] = []
-        for _ in range(min(len(receivers), limits.RECEIVERS_PER_TURN)):
-            subscriber = receivers.popleft()
+        for _ in range(min(len(line), limits.RECEIVERS_PER_TURN)):
+            subscriber = line.popleft()
             if subscriber.is_closed:
                 continue
             if data := subscriber.take_output():
@@ -226,9 +229,8 @@ class Registry(Delivery):
                 break
         self.write_each(outputs, pieces)
         for subscriber in closing:
-            _maybe_close(subscriber)
-        if receivers:
-            self.ask_for_turn()
+            if subscriber.close_after_flush and not subscriber.is_closed:
+                subscriber.output.close()
 
     # --- other nodes, other states ----------------------------------------------------------------------------------
 
@@ -323,22 +325,6 @@ class Registry(Delivery):
             session.invariants()
             assert session.outbox.is_dirty or not session.outbox.unsent
         assert all(session.is_resumable or session.is_closed for session in self.resumable)
-
-
-def _write(subscriber: Subscriber) -> None:
-    """What it has to say, to its socket."""
-    if subscriber.is_closed:
-        return
-    data = subscriber.take_output()
-    if data:
-        subscriber.output.write(data)
-    if subscriber.is_closing:
-        _maybe_close(subscriber)
-
-
-def _maybe_close(subscriber: Subscriber) -> None:
-    if subscriber.close_after_flush and not subscriber.is_closed:
-        subscriber.output.close()
 
 
 def _write_each(outputs: Sequence[Output], pieces: Sequence[bytes]) -> None:

@@ -92,6 +92,7 @@ class AppliedEntry(msgspec.Struct):
     time_ms: int
     results: list[BatchResult]
     events: list[Event] = []
+    has_new_rules: bool = False  # other channel rules hold from now on
 
 
 class StateMachine:
@@ -118,7 +119,7 @@ class StateMachine:
         entry = decode_entry(data)
         store, keyspace = self._store, self._keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
-        keyspace.index = index
+        keyspace.index, generation = index, store.generation
         events: list[Event] = []
         keyspace.events = events
         outcomes: list[int] = []
@@ -134,7 +135,7 @@ class StateMachine:
         outcomes.extend((keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count))
         self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, array("Q", outcomes))))
         self.applied_index = index
-        return AppliedEntry(time_ms, results, events)
+        return AppliedEntry(time_ms, results, events, store.generation != generation)
 
     def _apply_ops(self, ops: list[Op], time_ms: int, outcomes: list[int]) -> list[RunResult | WriteResult]:
         """A hot path: it runs once for each run, which may be a single message. Rare cases are left to `_append`."""
@@ -365,11 +366,6 @@ class StateMachine:
     def has_memory_rules(self) -> bool:
         """Is there a rule of durability memory? Then the nodes tell each other what they have in memory."""
         return self._store.has_memory_rules
-
-    @property
-    def rules_generation(self) -> int:
-        """Rises with each change of the rules."""
-        return self._store.generation
 
     def rule_of(self, channel: bytes) -> ChannelRule:
         """The rule that now holds for a channel."""
