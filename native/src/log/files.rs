@@ -24,6 +24,8 @@ use crate::log::state::{Ending, WriterState};
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Zeros ahead of small writes, and what a small write is: see `Cursor::prewrite`.
 const PREWRITTEN_BYTES: usize = 1 << 20;
+/// Room for so many writes like the present one: its fdatasync waits for the zeros, and a MiB takes milliseconds.
+const PREWRITTEN_WRITES: usize = 40;
 const SMALL_WRITE_BYTES: usize = 64 << 10;
 static ZEROS: [u8; PREWRITTEN_BYTES] = [0; PREWRITTEN_BYTES];
 
@@ -145,7 +147,8 @@ impl Cursor {
         if bytes >= SMALL_WRITE_BYTES || end <= self.prewritten || self.file.state.is_dead.load(Ordering::SeqCst) {
             return;
         }
-        let room = self.allocated.saturating_sub(end).min(PREWRITTEN_BYTES as u64);
+        let wanted = (PREWRITTEN_WRITES * bytes).clamp(2 * SMALL_WRITE_BYTES, PREWRITTEN_BYTES);
+        let room = self.allocated.saturating_sub(end).min(wanted as u64);
         if room == 0 {
             return;
         }
