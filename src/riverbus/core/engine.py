@@ -25,7 +25,7 @@ from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.rounds import ShardTurns
-from riverbus.core.consensus.route import fault_of
+from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.rule_book import RuleBook
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
@@ -237,17 +237,17 @@ class Engine:
     def _on_forward(self, peer: int, forward: Forward) -> None:
         replica = self._shard(forward.shard).replica
         if self.disk.is_full:
-            error: BusError | None = DiskFull("the leader's disk is full")
+            taken: int | BusError = DiskFull("the leader's disk is full")
         elif not replica.is_leader or replica.term != forward.term:
-            error = NotAccepted("the leader changed before the command was proposed")
+            taken = NotAccepted("the leader changed before the command was proposed")
         else:
-            error = fault_of(forward.batch)
-        if error is None:
+            taken = writes_in(forward.batch)
+        if isinstance(taken, int):
             replica.submit(peer, forward.seq, forward.batch)
-            self.turns.rounds.on_arrival()
+            self.turns.rounds.on_arrival(taken)
             self.mark(forward.shard)
         else:
-            self.links.send(peer, Rejected(forward.shard, forward.seq, error.code, str(error.args[0])))
+            self.links.send(peer, Rejected(forward.shard, forward.seq, taken.code, str(taken.args[0])))
 
     def _shard(self, number: int) -> Shard:
         if not 0 <= number < len(self.shards):

@@ -70,7 +70,9 @@ class Replica:
         links: Links,
         host: Host,
         take_restored: Callable[[int], StateMachine],
+        is_only_shard: bool = False,
     ) -> None:
+        self._is_only_shard = is_only_shard
         self.shard = shard
         self.node = node
         self.raft = raft
@@ -224,6 +226,8 @@ class Replica:
             if changed:
                 self._become(ready.role, ready.term, ready.leader)
             if committed := ready.committed:
+                if self._is_only_shard and self.is_leader and ready.send_now:
+                    links.flush()  # followers apply at the same time. Several shards share a later write instead
                 self._apply(committed)
             for index, context in ready.read_states:
                 self._host.on_read_ready(shard, context, index)

@@ -41,10 +41,10 @@ class Rounds:
         self._late_at = 0.0  # when the wait for the round under way ends
         self._timer: Timer | None = None  # ends the present wait
 
-    def on_arrival(self) -> None:
-        """A publish, or a batch of another node's."""
+    def on_arrival(self, count: int = 1) -> None:
+        """A publish, or those of another node's batch. The same clients may fill one batch now, and three later."""
         self._has_arrivals = True
-        self._arrivals += 1
+        self._arrivals += count
 
     def on_begun(self, now: float) -> None:
         self._late_at = now + ROUND_S
@@ -105,6 +105,7 @@ class ShardTurns:
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
         self._busy = set(range(len(shards)))  # shards that the next tick has to look at
         self._ticks = 0
+        self._holds_forwards = False  # writes for other leaders wait for the next turn
         self._shards = shards
         self._members = members
         self._links = links
@@ -147,15 +148,21 @@ class ShardTurns:
         """The writes of marked shards go to their leaders. What this node leads begins a round, if it is time."""
         dirty = sorted(self.dirty)
         is_settled = True  # all that was proposed here is applied
+        has_forwards = False
         for number in dirty:
             replica = self._shards[number].replica
             is_settled = is_settled and replica.proposed_index <= replica.applied_index
-        if self.rounds.is_waiting(self._timers.now, is_settled):
-            # Writes for other leaders go at once: they wait for the rounds of those nodes.
-            dirty = [number for number in dirty if not self._shards[number].replica.is_leader]
-        self.dirty.difference_update(dirty)
+            has_forwards = has_forwards or (not replica.is_leader and self._shards[number].route.is_waiting)
+        holds_own = self.rounds.is_waiting(self._timers.now, is_settled)
+        # Writes for other leaders will wait for the rounds of those. Here they wait for one turn, to share a batch.
+        self._holds_forwards = has_forwards and not self._holds_forwards
+        if self._holds_forwards:
+            self._touch()
         for number in dirty:
-            self._end_one(self._shards[number])
+            shard = self._shards[number]
+            if not (holds_own if shard.replica.is_leader else self._holds_forwards):
+                self.dirty.remove(number)
+                self._end_one(shard)
 
     def _end_one(self, shard: Shard) -> None:
         replica = shard.replica

@@ -24,7 +24,7 @@ from riverbus.core.consensus.pace import Pace
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
 from riverbus.core.journal.pages import SentBatch
 from riverbus.core.ports import Published, PublishedInMemory, Written
-from riverbus.core.state.entries import BatchBuilder, UnknownEntry, decode_batch
+from riverbus.core.state.entries import BatchBuilder, Run, UnknownEntry, decode_batch
 from riverbus.core.state.machine import RunResult, WriteResult
 from riverbus.core.state.operations import decode_noun, encode_noun
 from riverbus.core.state.work import work_of
@@ -369,13 +369,12 @@ def _published_by(noun: object) -> tuple[bytes, int]:
     return (noun.channel, 1) if isinstance(noun, PublishOnce) else (b"", 0)
 
 
-def fault_of(batch: bytes) -> BusError | None:
-    """Why a peer's batch can't be proposed: this version can't read it. Raises DamagedEntry."""
+def writes_in(batch: bytes) -> int | BusError:
+    """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
     try:
-        decode_batch(batch)
+        return sum([op.count if type(op) is Run else 1 for op in decode_batch(batch).ops])
     except UnknownEntry as unknown:
         return BusError(f"the shard's leader is of an older version: {unknown}")
-    return None
 
 
 def said(result: WriteResult, receivers: Callable[[bytes, int], int]) -> Reply:

@@ -167,7 +167,16 @@ def open_shard(
         max_uncommitted_size=limits.RAFT_UNCOMMITTED_BYTES_MAX,
         max_committed_size_per_ready=limits.RAFT_COMMITTED_BYTES_PER_READY,
     )
-    replica = Replica(number, settings.node, raft, machine, links, host, lambda index: install.take_restored(index))
+    replica = Replica(
+        number,
+        settings.node,
+        raft,
+        machine,
+        links,
+        host,
+        lambda index: install.take_restored(index),
+        settings.shards == 1,
+    )
     install = SnapshotInstall(replica, snapshots, Rules(), links.send)
     keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
