@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 
 import pytest
+import uvloop
 
 from riverbus.limits import DISK_RESERVE_FILES, MIB
+from riverbus.runtime.config.config import Config
 from riverbus.runtime.driver import shortage_of
+from riverbus.runtime.embedded.node import EmbeddedNode
 
 
 @pytest.mark.parametrize(
@@ -24,3 +28,22 @@ def test_a_disk_is_full_without_bytes_or_without_inodes(
 ) -> None:
     room = os.statvfs_result((4096, 4096, 2000, blocks, blocks, files, free_files, free_files, 0, 255))
     assert shortage_of(room, MIB) == expected
+
+
+@pytest.mark.parametrize("after_s", [0.001, 0.0012, 0.0024, 0.0027])
+def test_a_timer_between_two_steps_of_the_loops_clock_takes_one_turn(after_s: float) -> None:
+    timers = 50
+
+    async def count_turns() -> int:
+        node = EmbeddedNode(Config(), None)
+        await node.start()
+        assert node.engine is not None
+        before = sum(node.turn.durations.counts)
+        for _ in range(timers):
+            fired = asyncio.Event()
+            node.take(node.engine.schedule, node.loop.time() + after_s, fired.set)
+            await fired.wait()
+        await node.close()
+        return sum(node.turn.durations.counts) - before
+
+    assert uvloop.run(count_turns()) <= 4 * timers  # one to set it, one when it fires, and some ticks

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from benchmarks.micro_consensus import FOLLOWERS, LEADER, Trio
 from riverbus.core.consensus.rounds import Rounds
+from riverbus.core.state.entries import BatchBuilder
 from riverbus.core.timers import Timers
 from riverbus.limits import GATHER_S, ROUND_S
+from riverbus.messages import PUBLISH
+from riverbus.peer_messages import Forward
 
 STEP_S = 0.0001
 
@@ -103,6 +109,31 @@ def test_as_many_are_waited_for_as_came_last_time_but_not_for_long() -> None:
     node.turn()
     assert node.turn(), "the last time two came"
     assert node.sizes == [3, 2, 2]
+
+
+def test_the_same_publishes_in_fewer_batches_are_not_waited_for() -> None:
+    trio = Trio(1)
+    leader, follower = trio.engines[LEADER], FOLLOWERS[0]
+    replica, numbers = leader.shards[0].replica, count(1)
+    for sizes in ([1, 1, 1], [3], [2, 1], [3]):
+        before = replica.proposed_index
+        for size in sizes:
+            builder, seq = BatchBuilder(origin=99), next(numbers)
+            builder.add_run(b"news", PUBLISH, [b"x"] * size)
+            leader.on_messages(follower, [Forward(0, replica.term, seq, builder.finish(seq))])
+        leader.end_turn()
+        leader.end_turn()
+        assert replica.proposed_index == before + 1, "no time has passed"
+        trio.settle()
+
+
+def test_a_round_that_has_begun_leaves_no_timer_behind() -> None:
+    node = Node()
+    for arrivals in (2, 0, 1, 1, 0):
+        node.arrive(arrivals)
+        node.turn()
+    assert node.sizes == [2, 2]
+    assert node.timers.next_at() is None
 
 
 @pytest.mark.parametrize("up_s", [10, 700, 90_000])

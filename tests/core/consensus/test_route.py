@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import Command, Publish, SetString, Transaction, XReadGroup
-from riverbus.core.consensus.route import Route, fault_of
+from riverbus.core.consensus.route import Route, writes_in
 from riverbus.core.journal.journal import Journal
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
@@ -278,12 +278,12 @@ def test_a_batch_of_a_peer_is_read_before_it_is_proposed() -> None:
     route = new_route()
     submit_write(route, SetString(b"k", b"1"))
     _, batch = take(route)
-    assert fault_of(batch) is None
+    assert writes_in(batch) == 1
     with pytest.raises(DamagedEntry):
-        fault_of(batch[:-1])
+        writes_in(batch[:-1])
     at = batch.index(b"\x03")  # the opcode of a write, then its code
     newer = batch[: at + 1] + b"\xff" + batch[at + 2 :]
-    assert "older version" in str(fault_of(newer))
+    assert "older version" in str(writes_in(newer))
 
 
 class EarlyWaiter(Waiter):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from riverbus import commands
@@ -243,6 +243,9 @@ def test_mistakes_get_the_words_of_redis(line: str, text: str) -> None:
 
 
 @given(st.lists(st.from_regex(rb"[0-9]{1,21}(-[0-9]{1,21})?|[0-9 -]{1,9}|18446744073709551615-1", fullmatch=True)))
+@example([b"1-0", b"999999999999999999-999999999999999999"])
+@example([b"1-00", b"01-1"])
+@example([b"1-1 2-2"])
 def test_many_ids_are_read_as_each_alone(arguments: list[bytes]) -> None:
     try:
         expected = tuple(map(stream_id, arguments))

@@ -277,6 +277,17 @@ def test_any_commands_cut_anywhere_give_the_same_nouns(commands: list[list[bytes
     fuzz_resp.check_runs(nouns)
 
 
+@pytest.mark.parametrize("head", [[b"PUBLISH", b"c"], [b"XADD", b"s", b"*", b"f"]])
+@pytest.mark.parametrize("payload", [b"", b"x", b"0123456789"])
+def test_any_wrong_byte_among_publishes_of_one_size_is_noticed(head: list[bytes], payload: bytes) -> None:
+    whole = encode([*head, payload]) * 12
+    for at in range(len(whole)):
+        for wrong in (b"", b"0", b"00", b"\n"):
+            data = whole[:at] + wrong + whole[at + 1 :]
+            nouns = fuzz_resp.received(data, [], authenticated=True)
+            assert fuzz_resp.singles(nouns) == fuzz_resp.expected(data, authenticated=True)
+
+
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=200), st.lists(st.integers(0, 200), max_size=4), st.booleans())
 @example(b"*1\r\n$1\r\n", [], True)
