@@ -139,6 +139,16 @@ impl Group {
         Ok(true)
     }
 
+    /// Whether the entries behind `index` have more than so many bytes. It looks at no more of them than that.
+    pub fn has_more_after(&self, index: u64, bytes: u64) -> bool {
+        let count = self.record.last_index.saturating_sub(index) as usize;
+        let mut sum = 0;
+        self.sizes.iter().rev().take(count).any(|size| {
+            sum += u64::from(*size);
+            sum > bytes
+        })
+    }
+
     pub fn handed_over(&mut self, batch: u64) {
         self.record.sequence = batch;
         self.under_way.push_back((batch, self.record.last_index));

@@ -25,6 +25,9 @@ use crate::raft::storage::{NodeStorage, Offer};
 use crate::raft::validate::{decode, validate, Own, MESSAGE_BYTES_MAX};
 use crate::random::Random;
 
+/// On their way to a peer that is far behind. Each may have a message of the largest size, and a link holds seven.
+const FULL_APPENDS_MAX: usize = 6;
+
 pub struct Settings {
     pub seed: u64,
     pub applied: u64,
@@ -79,7 +82,8 @@ impl Node {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             skip_bcast_commit: false,
-            batch_append: true,
+            // It would join appends to one message of any size, beyond `max_size_per_msg` and what a link carries.
+            batch_append: false,
             max_uncommitted_size: settings.max_uncommitted_size,
             max_committed_size_per_ready: settings.max_committed_size_per_ready,
             ..raft::Config::default()
@@ -175,6 +179,9 @@ impl Node {
             // Passing it on would carry a third node's name; its asker asks again.
             return Ok(());
         }
+        if message.msg_type == MessageType::MsgAppendResponse && !message.reject && self.is_leader() {
+            self.fit_window(sender, message.index)?;
+        }
         let is_notice = self.is_commit_notice(&message);
         let queued = self.raw.raft.msgs.len();
         match self.raw.step(message) {
@@ -189,6 +196,19 @@ impl Node {
         {
             messages.pop();
         }
+        Ok(())
+    }
+
+    /// A peer has the log up to `index`, and raft-rs is about to fill its window of appends. It counts messages and not
+    /// bytes. For a peer that is far behind they are all full: to read them would hold the leader for a fifth of a
+    /// second, and their bytes would break the link.
+    fn fit_window(&mut self, peer: u64, index: u64) -> Result<()> {
+        let raft = &mut self.raw.raft;
+        let few = FULL_APPENDS_MAX.min(raft.max_inflight);
+        let bytes = raft.max_msg_size.saturating_mul(few as u64);
+        let is_far_behind = lock(&self.core).group(self.group)?.has_more_after(index, bytes);
+        let appends = if is_far_behind { few } else { raft.max_inflight };
+        raft.adjust_max_inflight_msgs(peer, appends);
         Ok(())
     }
 
@@ -369,12 +389,9 @@ impl Node {
         let number = ready.number();
         let must_sync = ready.must_sync();
         let snapshot = ready.snapshot().clone();
-        let mut waiting = ready.take_persisted_messages();
-        waiting.retain_mut(|message| self.mend_append(message));
-        let mut send_now = ready.take_messages();
-        send_now.retain_mut(|message| self.mend_append(message));
+        let waiting = ready.take_persisted_messages();
         let mut parts = Parts {
-            send_now,
+            send_now: ready.take_messages(),
             committed: Vec::new(),
             read_states: ready.take_read_states(),
             snapshot,
@@ -399,20 +416,6 @@ impl Node {
         }
         parts.has_more = self.has_ready();
         Ok(Some(parts))
-    }
-
-    /// Where raft-rs batches appends it puts entries into a queued one that has none, whatever index that one follows
-    /// (util::is_continuous_ents): after a commit notice and a lost link it is an index that the entries come before,
-    /// over which a follower would panic. Such a message is made to follow its first entry; false: it cannot be sent.
-    fn mend_append(&self, message: &mut Message) -> bool {
-        let Some(first) = message.entries.first().map(|entry| entry.index) else { return true };
-        if message.msg_type != MessageType::MsgAppend || first == message.index + 1 {
-            return true;
-        }
-        let Ok(term) = self.raw.raft.raft_log.term(first - 1) else { return false };
-        message.index = first - 1;
-        message.log_term = term;
-        true
     }
 
     /// Queues what a ready state wants durable; returns the number that its batch will have.
