@@ -152,7 +152,8 @@ class Driver:
         members = engine.members
         self.turn.enter()
         for shard in engine.shards:
-            if term in (None, shard.replica.term) and members.preferred_leader(shard.number) == members.node:
+            is_due = term is None or shard.replica.raft.status()["term"] == term
+            if is_due and members.preferred_leader(shard.number) == members.node:
                 shard.replica.raft.campaign()
                 shard.replica.advance()
 
