@@ -63,6 +63,7 @@ class SnapshotFile:
         self._written_bytes = 0
         self._is_over = False  # committed, aborted or released
         self._is_aborted = False
+        self._is_fetched = _FETCHED.fullmatch(part.name) is not None
 
     @property
     def backlog_bytes(self) -> int:
@@ -158,6 +159,8 @@ class SnapshotFile:
         if self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._sync(lambda: os.fdatasync(self._descriptor))
             self._unsynced = 0
+            if not self._is_fetched:  # nobody reads it soon, and in the page cache it would double the state's memory
+                os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def _commit(self, expected: tuple[int, bytes] | None) -> str | None:
         if self._failure is not None:
