@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from benchmarks.harness import Budget, processor_time
+from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import CHANNEL, TREE, Cluster, resp_call, riverbus_cluster, riverbus_node
 
@@ -77,14 +77,13 @@ def compare(name: str, load: Callable[[Cluster], Figures], servers: list[Cluster
     for pair in range(pairs):
         for side in (pair % 2, 1 - pair % 2):
             samples[side].append(load(servers[side]))
-    stolen, total = (after - earlier for after, earlier in zip(processor_time(), before, strict=True))
     for unit in samples[0][0]:
         ours, theirs = ([figures[unit] for figures in side] for side in samples)
         ratios = [a / b if unit.endswith("/s") else b / a for a, b in zip(ours, theirs, strict=True)]
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
         print(
             f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:13}"
-            f" {middle:.2f} ({low:.2f} to {high:.2f}), steal {stolen / total:.1%}",
+            f" {middle:.2f} ({low:.2f} to {high:.2f}), steal {steal_since(before):.1f} %",
             flush=True,
         )
 

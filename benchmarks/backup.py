@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.harness import FULL, processor_time, scratch_directory
+from benchmarks.harness import FULL, processor_time, scratch_directory, steal_since
 from benchmarks.load import generate
 from benchmarks.peers import Cluster, riverbus_node, riverbus_nodes
 
@@ -52,7 +52,7 @@ def fill(nodes: list[Cluster], mebibytes: int) -> None:
 
 
 def offer(what: str, nodes: list[Cluster], rate: int, seconds: float) -> None:
-    stolen, total = processor_time()
+    before = processor_time()
     outcome = generate(
         FULL,
         publish_ports=[node.leader for node in nodes],
@@ -62,12 +62,10 @@ def offer(what: str, nodes: list[Cluster], rate: int, seconds: float) -> None:
         bytes=100,
         seconds=seconds,
     ).must_be_complete()
-    stolen_after, total_after = processor_time()
     times = outcome.ack_times
     assert times is not None
-    steal = 100 * (stolen_after - stolen) / (total_after - total)
     figures = f"{times.p50:.2f}/{times.p99:.2f}/{times.p999:.2f}/{times.max:.2f} ms"
-    print(f"{what}: {figures}, steal {steal:.1f} %", flush=True)
+    print(f"{what}: {figures}, steal {steal_since(before):.1f} %", flush=True)
 
 
 def measure(nodes: list[Cluster], data: Path, rate: int, seconds: float) -> None:

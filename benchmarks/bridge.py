@@ -13,7 +13,7 @@ import contextlib
 import sys
 from collections.abc import Iterator
 
-from benchmarks.harness import FULL, child, processor_time, scratch_directory, wait_until
+from benchmarks.harness import FULL, child, processor_time, scratch_directory, steal_since, wait_until
 from benchmarks.load import generate
 from benchmarks.peers import redis_server, riverbus_node, riverbus_nodes
 
@@ -35,7 +35,7 @@ def bridge(redis: int, riverbus: list[int]) -> Iterator[int]:
 
 
 def offer(what: str, publish: int, subscribe: int, rate: int) -> None:
-    stolen, total = processor_time()
+    before = processor_time()
     outcome = generate(
         FULL,
         publish_ports=[publish],
@@ -46,12 +46,10 @@ def offer(what: str, publish: int, subscribe: int, rate: int) -> None:
         rate=rate,
         bytes=100,
     ).must_be_complete()
-    stolen_after, total_after = processor_time()
     times = outcome.deliver_times
     assert times is not None
-    steal = 100 * (stolen_after - stolen) / (total_after - total)
     figures = f"{times.p50:.2f}/{times.p99:.2f}/{times.p999:.2f}/{times.max:.2f} ms"
-    print(f"{what}, {rate:,}/s: {figures}, steal {steal:.1f} %", flush=True)
+    print(f"{what}, {rate:,}/s: {figures}, steal {steal_since(before):.1f} %", flush=True)
 
 
 def measure(ports: list[int], rates: list[int]) -> None:

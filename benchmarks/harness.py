@@ -143,13 +143,12 @@ class Pairs:
 def interleave(ours: Measure, peer: Callable[[str], dict[str, float]], peer_names: Sequence[str], pairs: int) -> Pairs:
     """Each peer, Riverbus, each peer, ...: each call starts its servers, measures its figures and stops them."""
     result = Pairs(peers={name: Samples() for name in peer_names})
-    stolen, total = processor_time()
+    before = processor_time()
     for _ in range(pairs):
         for name, samples in result.peers.items():
             samples.add(partial(peer, name))
         result.ours.add(ours)
-    stolen_after, total_after = processor_time()
-    result.steal_percent = round(100 * (stolen_after - stolen) / max(total_after - total, 1), 1)
+    result.steal_percent = round(steal_since(before), 1)
     return result
 
 
@@ -157,6 +156,12 @@ def processor_time() -> tuple[int, int]:
     """Of all cores since boot, in clock ticks: what the hypervisor gave to others, and all."""
     ticks = [int(count) for count in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
     return ticks[7], sum(ticks)
+
+
+def steal_since(before: tuple[int, int]) -> float:
+    """The percentage of the processors' time that others have had since this `processor_time`."""
+    stolen, total = processor_time()
+    return 100 * (stolen - before[0]) / max(total - before[1], 1)
 
 
 # --- processes --------------------------------------------------------------------------------------------------------

@@ -236,7 +236,8 @@ static void fill_windows(void) {
 /* Sends what is due, and returns when the next is. */
 static uint64_t send_due(double interval_ns, uint64_t *count, struct connection *connections, long connection_count) {
     uint64_t due;
-    while ((due = start_ns + (uint64_t)((double)*count * interval_ns)) <= now)
+    uint64_t count_max = options.messages && connections == publishers ? (uint64_t)options.messages : UINT64_MAX;
+    while ((due = start_ns + (uint64_t)((double)*count * interval_ns)) <= now && *count < count_max)
         request(&connections[(*count)++ % (uint64_t)connection_count], due);
     for (long number = 0; number < connection_count; number++)
         if (!connections[number].wants_write) flush(&connections[number]);
