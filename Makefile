@@ -15,7 +15,7 @@ SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
-.PHONY: setup clients peers suites failover run test check wheel bench upgrade sim storm soak storage malformed fuzz lock clean
+.PHONY: setup clients peers suites failover run test check wheel bench upgrade sim storm full-size soak storage malformed fuzz lock clean
 .DEFAULT_GOAL := setup
 
 setup: $(VENV)/.installed
@@ -185,6 +185,10 @@ storm: setup
 	$(MAKE) --jobs 2 storage malformed
 	RIVERBUS_FAULTS=long $(BIN)/python -m pytest -s tests/faults/test_scenarios.py tests/faults/test_rolling_restart.py \
 		tests/faults/test_backup.py
+
+# Members change, and a backup is restored, with a GiB of messages. It needs some 8 GiB of memory.
+full-size: setup
+	$(BIN)/python -m tests.faults.full_size
 
 # A quarter of an hour of churn at one node: nothing may creep.
 soak: setup
