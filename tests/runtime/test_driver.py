@@ -41,7 +41,7 @@ def test_a_timer_between_two_steps_of_the_loops_clock_takes_one_turn(after_s: fl
         before = sum(node.turn.durations.counts)
         for _ in range(timers):
             fired = asyncio.Event()
-            node.take(node.engine.schedule, node.loop.time() + after_s, fired.set)
+            node.engine.schedule(node.loop.time() + after_s, fired.set)
             await fired.wait()
         await node.close()
         return sum(node.turn.durations.counts) - before
