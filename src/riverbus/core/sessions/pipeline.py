@@ -205,7 +205,7 @@ class Pipeline:
         session, outbox, inflight = self._session, self._outbox, self.inflight
         channel = pending.names[0]
         inflight.writes -= 1
-        if others := inflight.names.pop(channel) - 1:
+        if others := inflight.names.pop(channel, 0) - 1:
             inflight.names[channel] = others
         inflight.commands -= pending.count
         inflight.bytes -= pending.charge_bytes
