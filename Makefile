@@ -108,7 +108,7 @@ failover: setup clients
 run: $(VENV)/.built
 	@$(BIN)/riverbus dev --nodes 3
 
-# Tests start thousands of processes. Where Python may not save its bytecode, each one would compile the package again.
+# Tests start many processes. Where Python may not save its bytecode, each one would compile the package again.
 test: setup
 	$(BIN)/python -m compileall -q src
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo test --manifest-path native/Cargo.toml --locked --quiet
@@ -186,7 +186,7 @@ storm: setup
 	RIVERBUS_FAULTS=long $(BIN)/python -m pytest -s tests/faults/test_scenarios.py tests/faults/test_rolling_restart.py \
 		tests/faults/test_backup.py
 
-# Members change, and a backup is restored, with a GiB of messages. It needs some 8 GiB of memory.
+# Members change, and a backup is restored, with a GiB of messages. Up to five nodes hold it in memory.
 full-size: setup
 	$(BIN)/python -m tests.faults.full_size
 
