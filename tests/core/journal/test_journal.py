@@ -47,13 +47,13 @@ RUNS = st.tuples(
 )
 
 
-@given(st.lists(st.tuples(st.lists(RUNS), st.integers(0, 400))))
+@given(st.lists(st.tuples(st.lists(RUNS), st.integers(0, 400))), st.sampled_from((1, 2**31, 2**32 - 2, 2**50)))
 def test_each_message_is_found_with_who_published_it(
-    entries: list[tuple[list[tuple[bytes, list[int], str]], int]],
+    entries: list[tuple[list[tuple[bytes, list[int], str]], int]], first_session: int
 ) -> None:
     journal = opened()
     expected: dict[tuple[bytes, MessageId], tuple[int, int, int]] = {}  # index, who, how long it waited
-    numbers = count(1)
+    numbers = count(first_session)
     for index, (runs, waited_ms) in enumerate(entries, 7):
         journal.time = index
         results: list[RunResult | WriteResult] = []

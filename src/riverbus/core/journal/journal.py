@@ -145,7 +145,7 @@ class Journal:
         if waited_ms:
             waits = [sent_ms - int((item.deadline - COMMAND_DEADLINE_S) * 1000) for item in items]
             parts.extend([max(0, waited) for waited in waits])
-        if 4 * len(parts) > JOURNAL_PAGE_BYTES:
+        if 8 * len(parts) > JOURNAL_PAGE_BYTES:
             page.next = 0  # the next entry begins another page
 
     def _turn_page(self, shard: int, index: int) -> EntryPage:

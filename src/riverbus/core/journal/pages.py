@@ -66,11 +66,11 @@ class EntryPage:
         self.runs = bytearray()
         self.run_count = 0
         self.sent = array("q")
-        self.parts = array("I")
+        self.parts = array("q")
 
     @property
     def size(self) -> int:
-        return 8 * (len(self.entries) + len(self.sent)) + 4 * len(self.parts) + len(self.runs)
+        return 8 * (len(self.entries) + len(self.sent) + len(self.parts)) + len(self.runs)
 
     def runs_of(self, channel: int) -> Iterator[RunOf]:
         """Those of the channel with this hash, the oldest first."""
