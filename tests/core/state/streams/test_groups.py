@@ -302,3 +302,19 @@ class Groups(RuleBasedStateMachine):
 
 TestGroups = Groups.TestCase
 TestGroups.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+
+
+def test_a_group_that_has_seen_four_billion_consumers_takes_more() -> None:
+    shard = Shard()
+    shard.add(KEY, "1 2 3 4 5")
+    shard.do(XGroupCreate(KEY, b"g", ID_MIN))
+    names = [b"first", b"last", b"next", b"one more", b"and another"]
+    for name in names:
+        shard.do(XReadGroup(b"g", name, (KEY,), (None,), 1))
+        if name == b"first":
+            channel = shard.machine.channel(KEY)
+            assert channel is not None
+            assert channel.stream is not None
+            channel.stream.groups[b"g"].next_number = 2**32 - 2
+    rows = shard.ask(XPending(KEY, b"g", limit=10))
+    assert rows == [[b"%d-0" % number, name, 0, 1] for number, name in enumerate(names, 1)]

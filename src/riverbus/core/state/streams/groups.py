@@ -21,7 +21,7 @@ from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.deletion import first_id
 from riverbus.core.state.keys.key import CONSUMER_COST, GROUP_COST, UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import PENDING_COST, Pending
+from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
 from riverbus.core.state.replies import Part
 from riverbus.core.state.streams.stream import Found, create, find
 from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
@@ -149,7 +149,10 @@ def consumer_of(space: Keyspace, place: Place, name: bytes) -> Consumer | ErrorR
     if consumer is None:
         if len(group.consumers) >= CONSUMERS_PER_GROUP_MAX:
             return replies.TOO_MANY_CONSUMERS
-        consumer = Consumer(name, group.next_number, space.time_ms)
+        # Pending entries have 32 bits for the number. After so many consumers, free numbers are used again.
+        while (number := group.next_number % NOBODY) in group.numbers:
+            group.next_number += 1
+        consumer = Consumer(name, number, space.time_ms)
         group.next_number += 1
         group.consumers[name] = group.numbers[consumer.number] = consumer
         space.charge_stream(place.key, CONSUMER_COST + len(name))
