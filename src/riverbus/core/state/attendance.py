@@ -1,4 +1,4 @@
-"""Who is present in which channel. It is replicated, so all nodes tell their pages the same.
+"""The members that are present in each channel. This is replicated, so all nodes tell their pages the same.
 
 A member is held by *origins*: the lives of nodes that have a page of the member connected. A page that moves to another
 node is held by both for a moment, so nobody notices. Two things are told: the first origin came, the last one went.
@@ -18,14 +18,14 @@ import msgspec
 from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Attend, Attendee, CountSubscribers
 from riverbus.limits import ATTENDEES_MAX
 
-ATTENDEE_COST = 600  # of an origin that holds a member, beside names and info
+ATTENDEE_COST = 600  # the memory of an origin that holds a member, without names and info
 ROOM_COST = 400
 
 Pair = tuple[bytes, bytes]  # channel and member
 
 
 class Present(msgspec.Struct, frozen=True, gc=False):
-    """`info` is that of the first origin; those that came later have not changed it."""
+    """A member that is present. `info` comes from the first origin; later origins do not change it."""
 
     info: bytes
     origins: tuple[int, ...]
@@ -44,7 +44,7 @@ class MemberChange(NamedTuple):
     member: bytes
     info: bytes
     has_come: bool
-    hooks: tuple[str, ...] = ()  # names of those that the app wants for it
+    hooks: tuple[str, ...] = ()  # the names of the hooks that the app wants for this change
 
 
 class FrozenRoom(NamedTuple):
@@ -58,9 +58,9 @@ class FrozenRoom(NamedTuple):
 class Attendance:
     def __init__(self) -> None:
         self.rooms: dict[bytes, Room] = {}
-        self.origins: dict[int, dict[Pair, None]] = {}  # what each of them holds
-        self.count = 0  # of that, all together
-        self.counted: dict[bytes, int] = {}  # by channel whose subscribers an app wants to know: how many, as last said
+        self.origins: dict[int, dict[Pair, None]] = {}  # the members that each origin holds
+        self.count = 0  # the number of pairs in `origins`
+        self.counted: dict[bytes, int] = {}  # the last subscriber count of each channel whose app wants to know it
         self.memory = 0
 
     @property
@@ -68,12 +68,12 @@ class Attendance:
         return self.count >= ATTENDEES_MAX
 
     def members(self, channel: bytes) -> dict[bytes, Present]:
-        """In the order in which they came."""
+        """The members of a channel, in the order in which they came."""
         room = self.rooms.get(channel)
         return {} if room is None else room.members
 
     def told_of(self, origin: int, pair: Pair) -> int:
-        """How many members hear of it if this one comes to an origin, or leaves it."""
+        """How many members are told if this member comes to an origin, or leaves it."""
         members = self.members(pair[0])
         present = members.get(pair[1])
         return len(members) if present is None or present.origins == (origin,) else 0
@@ -82,7 +82,7 @@ class Attendance:
         return pair in self.origins.get(origin, ())
 
     def change(self, noun: Attend, epoch: int) -> list[MemberChange]:
-        """Whoever comes while the shard is full is left out."""
+        """Applies who has gone and who has come. A member that comes while the shard is full is left out."""
         changes: list[MemberChange] = []
         for channel, member in noun.gone:
             if self.is_held(noun.origin, (channel, member)):
@@ -93,7 +93,7 @@ class Attendance:
         return changes
 
     def recount(self, noun: CountSubscribers) -> list[tuple[bytes, int]]:
-        """Returns what is new of it."""
+        """Stores the counts, and returns those that have changed."""
         new = [(channel, count) for channel, count in noun.counts if self.counted.get(channel, count) != count]
         self.counted.update(new)
         return new
@@ -178,7 +178,7 @@ class Attendance:
                     self._hold(origin, channel, member, info)
 
     def restore_counted(self, counted: Iterable[tuple[bytes, int]]) -> None:
-        """Behind their channels. Raises ValueError."""
+        """Takes counts from a snapshot, after their channels. Raises ValueError."""
         for channel, count in counted:
             if channel not in self.counted:
                 raise ValueError(f"nobody counts the subscribers of {channel!r}")
@@ -201,9 +201,9 @@ class Attendance:
 
 
 def frozen_rooms(rooms: Iterable[tuple[bytes, dict[bytes, Present], int]], most: int) -> Iterator[list[FrozenRoom]]:
-    """What `Attendance.frozen` gave, in parts of `most` members: small channels share one, and a large one has several.
+    """Splits the result of `Attendance.frozen` into parts of `most` members.
 
-    A part may have twice as many.
+    A part may have twice as many. Small channels share a part, and a large one has several.
     """
     part: list[FrozenRoom] = []
     count = 0

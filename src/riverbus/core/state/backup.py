@@ -36,7 +36,7 @@ class BadBackup(ValueError):
 
 class Header(msgspec.Struct, frozen=True):
     cluster: Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]  # its id
-    release: Annotated[str, Meta(pattern=r"^[\w.+-]{1,99}$")]  # of the node that wrote this
+    release: Annotated[str, Meta(pattern=r"^[\w.+-]{1,99}$")]  # the release of the node that wrote the backup
     shards: int
     begun_ms: Annotated[int, Meta(ge=0, lt=2**47)]  # the wall clock of the node
     roster_version: int = 0  # this and the rest only if it was salvaged (salvage.py)
@@ -51,14 +51,14 @@ class Section(msgspec.Struct, frozen=True, tag="shard"):
     shard: int
     index: Annotated[int, Meta(ge=1, lt=2**62)]
     term: Annotated[int, Meta(ge=0, lt=2**62)]  # 0: not known, as only a snapshot was salvaged
-    level: int = 1  # what a release has to know that reads it (core/state/levels.py)
+    level: int = 1  # a release must know this level to read the shard (core/state/levels.py)
     missing: int = 0  # entries before that one, which a salvage could not read
 
 
 class End(msgspec.Struct, frozen=True, tag="end"):
-    bytes: int  # before this frame
-    digest: str  # xxh3_128 of them
-    failure: str = ""  # why there are not all shards
+    bytes: int  # the number of bytes before this frame
+    digest: str  # xxh3_128 of those bytes
+    failure: str = ""  # why some shards are missing
 
 
 class _Format(msgspec.Struct):

@@ -45,7 +45,7 @@ Owner = tuple[bytes, bytes]  # user, name
 
 
 class UserCursors:
-    """Of one user: what all his cursors take, and his owners, of which the longest untouched comes first."""
+    """The memory that all cursors of one user take, and the user's owners. The longest untouched owner comes first."""
 
     __slots__ = ("memory", "owners")
 
@@ -55,9 +55,9 @@ class UserCursors:
 
 
 class Cursor(msgspec.Struct, gc=False, frozen=True):
-    """`places` has one, with the token of who opened it last, and only that connection can give it up.
+    """`places` has one place, under the token of the connection that opened the cursor last. Only it can give it up.
 
-    Below level AT_HOME it has one for each token, of which that saved last comes last.
+    Below level AT_HOME there is a place for each token, and the token that saved last comes last.
     """
 
     expire_ms: int
@@ -132,7 +132,7 @@ class Cursors:
         return cursor.places if cursor is not None and cursor.expire_ms > time_ms else {}
 
     def postpone(self, pause_ms: int) -> None:
-        """The shard stood still for so long: nobody could save a cursor."""
+        """Lets all cursors expire later: the shard stood still for so long, and nobody could save a cursor."""
         for held in self.names.values():
             for target, cursor in held.items():
                 held[target] = Cursor(cursor.expire_ms + pause_ms, cursor.places)

@@ -159,7 +159,7 @@ class BatchBuilder:
         return self.add_encoded(*encode_noun(noun))
 
     def add_encoded(self, code: int, fields: bytes) -> int:
-        """As `add_write`, with what `encode_noun` returned."""
+        """Like `add_write`, but takes the result of `encode_noun`."""
         self._close_run()
         self._parts += (WRITE.pack(OPCODE_WRITE, code, len(fields)), fields)
         self._size += WRITE.size + len(fields)
@@ -219,7 +219,7 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def decode_batch(data: bytes) -> Batch:
-    """With this a leader checks a peer's batch before it goes into the log. Raises DamagedEntry, UnknownEntry."""
+    """A leader uses this to check a peer's batch before it goes into the log. Raises DamagedEntry, UnknownEntry."""
     try:
         batch, at = _decode_batch(data, 0)
     except struct.error as error:

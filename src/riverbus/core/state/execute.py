@@ -1,8 +1,7 @@
 """Carries out the commands of an entry, alone or in a transaction, and the reads of the local replica.
 
-Which function carries out a command, the functions say themselves: their second parameter is annotated with the
-command's noun. So a new command needs a function in one of `_PLACES`, and no line here. A test checks that every noun
-of the log has one.
+The annotation of a function's second parameter is the noun of the command that the function carries out. So a new
+command needs a function in one of `_PLACES`, and no line here. A test checks that every noun of the log has one.
 
 A transaction is one noun: nothing comes between its commands, and none of them is carried out if a watched key changed.
 """
@@ -62,7 +61,7 @@ class Appended(NamedTuple):
 
 
 class Done(NamedTuple):
-    """What a command did. `runs` are those that subscribers must get."""
+    """The result of a command. Subscribers must get its `runs`."""
 
     outcome: Outcome
     runs: list[Appended]
@@ -84,7 +83,7 @@ def query(space: Keyspace, noun: Noun, now_ms: int) -> Reply:
 
 
 def query_in_steps(space: Keyspace, noun: Noun, now_ms: int) -> Steps:
-    """As `query`, in steps of some milliseconds. The reply shows the state of the first step."""
+    """Like `query`, but in steps of some milliseconds. The reply shows the state at the first step."""
     answer = _READS[type(noun)](space, noun, now_ms)
     return (yield from answer) if isinstance(answer, Generator) else answer
 

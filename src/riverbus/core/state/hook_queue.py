@@ -1,8 +1,8 @@
-"""What the apps' webhooks are to be told, of one shard: replicated, so that no node takes it along when it dies.
+"""One shard's queue of hooks for the apps' webhooks. It is replicated, so the death of a node loses none.
 
 The entry that changes the attendance also queues its hooks. So each is there once, whoever made the change. The shard's
 leader posts them (core/edge/hooks.py), and writes which ones have arrived. If there are too many, the oldest go first.
-What pages say to each other takes half of the room at most, and the news of who is there finds place.
+Events that pages send to each other take at most half of the room, so hooks about presence still fit.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from riverbus.commands import Hook, HooksSeen
 from riverbus.limits import HOOKS_BYTES_MAX, HOOKS_MAX
 
 HOOK_COST = 300
-ORIGINS_MAX = 64  # lives of nodes whose last number is known: a node says its last one again for some seconds only
+ORIGINS_MAX = 64  # for so many lives of nodes the last number is known; a node repeats it for some seconds only
 
 
 class HookQueue:
@@ -24,7 +24,7 @@ class HookQueue:
         self.next_number = 1
         self.memory = 0
         self.dropped = 0
-        self.sequences: dict[int, int] = {}  # of `HooksSeen`: the last one of each life of a node, the latest last
+        self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each life of a node, the latest last
 
     def add_seen(self, noun: HooksSeen) -> int:
         """Returns how many were queued."""
@@ -60,7 +60,7 @@ class HookQueue:
         self.memory -= _size(self.waiting.pop(number))
 
     def after(self, number: int) -> list[tuple[int, Hook]]:
-        """Those that were queued behind this one."""
+        """The hooks that were queued after the one with this number."""
         newest = []
         for each in reversed(self.waiting.items()):
             if each[0] <= number:

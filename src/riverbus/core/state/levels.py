@@ -1,11 +1,11 @@
-"""What two releases must agree on has one number, the level.
+"""One number, the level, stands for everything that two releases must agree on.
 
 It covers the log's operations and their fields, what applying an entry does, snapshots, the data directory, and frames
 between nodes. A release that changes one of these brings the next level, and can work at the one before it. The roster
 has the level in force, and the state of each shard follows it. Nothing that needs a higher level is written or sent. So
 until an operator raises the level (`riverbus upgrade finalize`), every node can go back to the release before.
 
-Whoever adds something to a new level asks first: `members.roster.level` for frames, `machine.level` for a shard's log.
+Code that needs a new level checks first: `members.roster.level` for frames, `machine.level` for a shard's log.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1"}  # by level: the first relea
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # from the first tagged release on: LEVEL - 1
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
-PAGES = 2  # ... and the log has the members of channels, and what webhooks are to be told
-AT_HOME = 3  # ... and what Redis' applications need: databases, scripts, settings of the whole cluster
-LINKS = 3  # ... and nodes say which others they are linked to
+PAGES = 2  # from this level on, the log has the members of channels, and hooks for webhooks
+AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
+LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 
 
 class Levels(NamedTuple):
-    """Those at which a node can work."""
+    """The levels at which a node can work."""
 
     low: int
     high: int

@@ -61,7 +61,7 @@ class RunResult(msgspec.Struct, gc=False):
 
 
 class WriteResult(msgspec.Struct, gc=False):
-    """What a command did: the runs that it appended, which subscribers must get, and the keyspace events up to now."""
+    """The result of a command: its runs, which subscribers must get, and the keyspace events up to now."""
 
     op: WriteOp
     outcome: Outcome
@@ -70,7 +70,7 @@ class WriteResult(msgspec.Struct, gc=False):
 
     @property
     def reply(self) -> Reply:
-        """Made on demand: only the node whose client waits for it needs it."""
+        """The reply is made on demand: only the node whose client waits for it needs it."""
         return self.outcome.render() if isinstance(self.outcome, Deferred) else self.outcome
 
 
@@ -87,7 +87,7 @@ class BatchResult(msgspec.Struct):
 
 
 class AppliedEntry(msgspec.Struct):
-    """`events` are the keyspace events behind those of the last command: of plain XADDs, and of keys that expired."""
+    """`events` are the keyspace events after those of the last command. Plain XADDs and expired keys cause them."""
 
     time_ms: int
     results: list[BatchResult]
@@ -192,7 +192,7 @@ class StateMachine:
     def _execute(self, op: WriteOp, outcomes: list[int]) -> WriteResult:
         before = self._keyspace.events
         outcome, appended, events = execute(self._keyspace, op.noun, self._append_or_refuse)
-        if events and before:  # of plain XADDs in this entry
+        if events and before:  # plain XADDs in this entry caused the events `before`
             events = [*before, *events]
             before.clear()
         outcomes.extend(effect_of(outcome))
@@ -261,7 +261,7 @@ class StateMachine:
 
     @property
     def next_key_expiry_ms(self) -> int | None:
-        """As `next_expiry_ms`, for keys alone."""
+        """Like `next_expiry_ms`, but only for keys."""
         return self._keyspace.next_expiry_ms
 
     # --- keys ---------------------------------------------------------------------------------------------------------
@@ -274,7 +274,7 @@ class StateMachine:
         return query(self._keyspace, noun, max(now_ms, self.time_ms))
 
     def query_in_steps(self, noun: Noun, now_ms: int) -> Steps:
-        """As `query`, in several steps. Entries may be applied between them."""
+        """Like `query`, but in several steps. Entries may be applied between them."""
         return query_in_steps(self._keyspace, noun, max(now_ms, self.time_ms))
 
     def lend(self, name: bytes, rehearsal: Rehearsal, now_ms: int) -> None:
@@ -304,7 +304,7 @@ class StateMachine:
 
     @property
     def settings(self) -> Mapping[bytes, bytes]:
-        """Of shard 0: what CONFIG SET has changed for all nodes."""
+        """The settings that CONFIG SET has changed for all nodes. Only shard 0 has them."""
         return self._keyspace.settings
 
     @property
@@ -314,12 +314,12 @@ class StateMachine:
 
     @property
     def hooks(self) -> HookQueue:
-        """What webhooks are to be told of the shard's channels."""
+        """The hooks of the shard's channels that wait to be posted to webhooks."""
         return self._keyspace.hooks
 
     @property
     def pages(self) -> PagePlaces:
-        """How far pages had come that resume by their name, and have it in this shard."""
+        """The places of the pages that resume by a name which belongs to this shard."""
         return self._keyspace.pages
 
     @property
@@ -329,12 +329,12 @@ class StateMachine:
 
     @property
     def roster(self) -> Roster | None:
-        """Of shard 0. None while the founders are the members."""
+        """The roster, which only shard 0 has. None while the founders are the members."""
         return self._keyspace.roster
 
     @property
     def level(self) -> int:
-        """What the shard's log may hold (levels.py)."""
+        """The level, which says what the shard's log may hold (levels.py)."""
         return self._keyspace.level
 
     @property
@@ -347,7 +347,7 @@ class StateMachine:
         return self._keyspace.count
 
     def key_counts(self, database: int) -> tuple[int, int]:
-        """How many keys it has, and how many of them expire."""
+        """How many keys the database has, and how many of them expire."""
         return self._keyspace.sizes(database)
 
     # --- figures ------------------------------------------------------------------------------------------------------
@@ -440,7 +440,7 @@ class StateMachine:
         return 0 if channel is None else history.visible_length(channel, self._store.cut_ms(channel, self.time_ms))
 
     def figures(self, channel: Channel, now_ms: int) -> tuple[int, int, float]:
-        """How many messages it has, their bytes, and how many came in a second since the oldest of them."""
+        """The number of a channel's messages, their bytes, and the messages per second since the oldest of them."""
         cut_ms = self._store.cut_ms(channel, self.time_ms)
         count = history.visible_length(channel, cut_ms)
         if not count:
@@ -456,7 +456,7 @@ class StateMachine:
         return self._store.last_id(name, self.time_ms)
 
     def end(self, name: bytes) -> MessageId:
-        """Who reads on after this id gets what is published from now on, and is told of no gap."""
+        """A reader that starts after this id gets all messages from now on, and no gap."""
         return max(self.last_id(name), self._store.tears.last)
 
     def range(
@@ -467,7 +467,10 @@ class StateMachine:
         return [] if view is None else view.range(first, last, count, reverse)
 
     def view(self, name: bytes) -> View | None:
-        """For reading a range in parts. Valid until the next entry: see View.frozen. None: the channel has no state."""
+        """A view to read a range in parts, valid until the next entry (see View.frozen).
+
+        None: the channel has no state.
+        """
         channel = self._store.get(name)
         return None if channel is None else View(channel, self._store.cut_ms(channel, self.time_ms))
 
@@ -539,9 +542,9 @@ class StateMachine:
         self._store.tears = self._store.tears.with_hole(ms)
 
     def leave_cluster(self) -> None:
-        """Before the state of a backup begins the log of another cluster: what came after the backup is lost.
+        """Prepares the state of a backup to begin the log of another cluster. Everything after the backup is lost.
 
-        As any new cluster, it begins at the highest level that its only node knows.
+        Like any new cluster, it begins at the highest level that its only node knows.
         """
         self._store.tears.due_since = self.time_ms
         self._keyspace.level, self._keyspace.roster, self._keyspace.erased = LEVEL, None, 0

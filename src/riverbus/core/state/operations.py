@@ -61,7 +61,7 @@ _decoders: dict[int, Callable[[bytes], Noun]] = {
 
 
 def refusal_at(level: int, noun: Noun) -> NotAccepted | None:
-    """Why a command can't be in the log at this level, which the nodes of the release before know."""
+    """The refusal of a command that needs a higher level than this one. None if it may be in the log."""
     if level >= levels.AT_HOME or not _is_of_at_home(noun):
         return None
     return NotAccepted(levels.UPGRADE_IS_UNDER_WAY)
@@ -74,7 +74,7 @@ def _is_of_at_home(noun: Noun) -> bool:
 
 
 def encode_noun(noun: Noun) -> tuple[int, bytes]:
-    """Its code and its fields. Raises KeyError for what is not replicated."""
+    """Returns the noun's code and fields. Raises KeyError for a noun that is not replicated."""
     code = CODES[type(noun)]
     if code == _TRANSACTION:
         commands = tuple((inner, msgspec.Raw(fields)) for inner, fields in map(encode_noun, noun.commands))

@@ -1,10 +1,11 @@
-"""How far pages had come that resume by a name in their address, so that any node can go on (core/edge/returns.py).
+"""The places of pages that resume by a name in their address. So any node can go on (core/edge/returns.py).
 
-A *mark* has a time for each shard: what that shard's log had until then has arrived at the page. While a page is
-connected, its node says now and then how far all of its pages have come. So little is told, and what is told grows old
-in peace: a page that lost its node gets some seconds of events again.
+A *mark* has a time for each shard: all events in that shard's log until then have arrived at the page. While a page is
+connected, its node says now and then how far all of its pages have come. That takes few writes, but a mark may be some
+seconds old: a page that lost its node gets some seconds of events again.
 
-A page that was away for PAGE_AWAY_MS is forgotten. If there are too many, those go first that have been away longest.
+A page that was away for PAGE_AWAY_MS is forgotten. If there are too many, the pages that have been away longest go
+first.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ Mark = tuple[int, ...]
 
 
 class PagePlace(msgspec.Struct, frozen=True, array_like=True):
-    """`sockets` are the ids of the page's connections, the newest last. `digests` are of the channels that it had.
+    """`sockets` are the ids of the page's connections, the newest last. `digests` stand for the channels that it had.
 
-    None: nobody knows them. `number` says in which order pages have connected, and `left_ms` since when one is away.
+    `digests` is None if nobody knows the channels. `number` says in which order pages have connected, and `left_ms`
+    since when one is away.
     """
 
     mark: Mark
@@ -37,15 +39,15 @@ class PagePlace(msgspec.Struct, frozen=True, array_like=True):
 
 class PagePlaces:
     def __init__(self) -> None:
-        self.places: dict[bytes, PagePlace] = {}  # those that are away in the order in which they went
-        self.away: dict[bytes, None] = {}  # ... and alone
+        self.places: dict[bytes, PagePlace] = {}  # the pages that are away are in the order in which they went
+        self.away: dict[bytes, None] = {}  # only the pages that are away, in the same order
         self.held: dict[int, dict[bytes, None]] = {}  # by origin
         self.floors: dict[int, tuple[int, Mark]] = {}  # by origin: up to which number, and how far they have come
         self.opened = 0
         self.memory = 0
 
     def open(self, noun: PageOpen, time_ms: int) -> PagePlace | None:
-        """Also of a page that was taken for lost with its node, or that was said before."""
+        """Notes that a page has connected. It may have been taken for lost with its node, or be reported twice."""
         self._forget_old(time_ms)
         known = self.places.get(noun.page)
         mark = noun.mark
@@ -68,7 +70,7 @@ class PagePlaces:
         return place
 
     def leave(self, noun: PageLeft, time_ms: int) -> int:
-        """Also of one that was taken for lost, though its node was only cut off."""
+        """Notes that a page has left. It may have been taken for lost already, though its node was only cut off."""
         self._forget_old(time_ms)
         known = self.places.get(noun.page)
         if known is not None and known.sockets[-1] != noun.socket:

@@ -1,4 +1,4 @@
-"""Carries out commands for trial, on copies: what they would answer if they were in the log now.
+"""Carries out commands on copies, to learn what they would answer if they were in the log now.
 
 A script learns the replies of its writes from this, before anything is written. Each key is copied when a command first
 names it. A copy shares the messages of its channel, which never change, so that a long stream costs little. The keys
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class Rehearsal:
     def __init__(self, rules: Rules) -> None:
         self._store = Store(rules)
-        # Nothing real has this one. So whatever copies share with the real state is copied before it changes.
+        # No real state has this epoch. So data that the copies share with the real state is copied before it changes.
         self._store.epoch = -1
         self._store.memory_max = UNLIMITED
         self._space = Keyspace(self._store)
@@ -68,7 +68,7 @@ class Rehearsal:
             space.adopt(key)
 
     def write(self, command: Any) -> Reply:
-        """What a command that changes the copies would answer."""
+        """Carries out a write on the copies, and returns its reply."""
         outcome = execute(self._space, command, _refuse).outcome
         return outcome.render() if isinstance(outcome, Deferred) else outcome
 

@@ -1,4 +1,4 @@
-"""What commands on keys answer: the errors in Redis' own words, and replies with messages.
+"""The replies of commands on keys: the errors in Redis' own words, and replies with messages.
 
 A reply with messages is `Deferred`. To apply an entry is only to find the pieces that hold them, which never change;
 the node whose client waits for the reply makes it of them. `effect` is the part of the reply that the running hash
@@ -52,7 +52,7 @@ NO_FREQUENCY = ErrorReply(
 FORGOTTEN = ErrorReply(
     "UNKNOWN the sequence is older than the idempotency window: the message may be in the channel already"
 )
-ENTRY_BYTES = 48  # about what an entry takes in a reply beside its fields
+ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its fields
 
 
 class Deferred(NamedTuple):
@@ -71,11 +71,11 @@ def _unencodable(value: object) -> object:
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=_unencodable).encode
-_OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'shard_bytes_max'.")  # as it was said at first
+_OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'shard_bytes_max'.")  # the original text
 
 
 def effect_of(outcome: Outcome) -> tuple[int, ...]:
-    """What the running hash covers. It is the same in all releases, because nodes of two releases compare it."""
+    """The numbers that the running hash covers. They never change, because nodes of two releases compare the hash."""
     if isinstance(outcome, Deferred):
         return outcome.effect
     if outcome is OUT_OF_MEMORY:

@@ -21,7 +21,7 @@ from riverbus.core.state.levels import OURS, Levels
 from riverbus.limits import NODES_MAX
 
 NODE_BITS = 32
-FORMER_MAX = 1024  # lives of nodes that are gone and still known: so no peer comes twice
+FORMER_MAX = 1024  # the roster remembers so many lives of nodes that are gone, so that no peer comes twice
 _TEXT_MAX = 300  # characters of an address or a release
 
 Wish = Literal["voter", "learner", "gone"]
@@ -32,7 +32,7 @@ class Refusal(Exception):
 
 
 class NodeFacts(msgspec.Struct, frozen=True, array_like=True):
-    """What a node says of itself. Its row repeats it."""
+    """The facts that a node states about itself. Its row repeats them."""
 
     address: str = ""  # for other nodes
     client_address: str = ""  # for clients that have to move there
@@ -40,7 +40,7 @@ class NodeFacts(msgspec.Struct, frozen=True, array_like=True):
     levels: Levels = OURS
 
 
-OLDER = NodeFacts(levels=Levels(1, 1))  # of a node that says nothing: its release is from before there were levels
+OLDER = NodeFacts(levels=Levels(1, 1))  # the facts of a node that says nothing: its release is older than levels
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
@@ -57,7 +57,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_member(self) -> bool:
-        """It has entered, and is not to go."""
+        """The node has entered, and is not meant to leave."""
         return self.wish != "gone" and bool(self.incarnation)
 
 
@@ -84,12 +84,12 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def voters(self) -> tuple[int, ...]:
-        """The peers that are to vote."""
+        """The peers that are meant to vote."""
         return tuple(row.peer for row in self.members if row.wish == "voter")
 
     @property
     def wishes(self) -> dict[int, Literal["voter", "learner"]]:
-        """By peer: what each shard's Raft group is to become."""
+        """The role that each peer should have in the Raft group of each shard."""
         return {row.peer: "voter" if row.wish == "voter" else "learner" for row in self.members}
 
     # --- changes that an operator asks for ----------------------------------------------------------------------------
@@ -147,7 +147,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return self if row.is_drained == is_drained else self._change(row, is_drained=is_drained)
 
     def pin(self, shard: int, node: int | None) -> Roster:
-        """The node is to lead the shard. None: whoever is preferred."""
+        """Makes the node the one that should lead the shard. With None, the preferred node leads it."""
         pins = {number: peer for number, peer in self.pins.items() if number != shard}
         if node is not None:
             row = self._row(node)
@@ -172,7 +172,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return self._change(row, incarnation=incarnation, **msgspec.structs.asdict(facts))
 
     def correct(self, facts: Mapping[int, NodeFacts]) -> Roster:
-        """By peer: what the members say of themselves now."""
+        """Corrects the rows by what the members say about themselves now. `facts` is by peer."""
         rows = self._corrected(facts)
         return self if rows == self.rows else self._next(rows=rows)
 
@@ -253,13 +253,13 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
 
 def founded(founders: Mapping[int, str], addresses: Mapping[int, str], level: int = 1) -> Roster:
-    """Of a cluster whose members nobody has changed yet. Its version is 0 if it began without a roster."""
+    """The roster of a cluster whose members nobody has changed yet. Its version is 0 if it began without a roster."""
     rows = tuple(Row(node, "voter", founders[node], addresses.get(node, "")) for node in sorted(founders))
     return Roster(int(level >= levels.ROSTER), dict(founders), rows, level=level)
 
 
 def _forgetting(rows: tuple[Row, ...]) -> tuple[Row, ...]:
-    """Without the oldest of too many that are gone."""
+    """Drops the oldest rows of nodes that are gone, if there are too many."""
     gone = [row for row in rows if row.wish == "gone"]
     dropped = gone[: max(len(gone) - FORMER_MAX, 0)]
     return tuple(row for row in rows if row not in dropped) if dropped else rows
@@ -298,7 +298,7 @@ def life_of(peer: int) -> int:
 
 
 def name_of(peer: int) -> str:
-    """As people read it: `3`, and after a lost disk `3.1`."""
+    """A peer's name as people read it: `3`, and after a lost disk `3.1`."""
     return f"{node_of(peer)}.{life_of(peer)}" if life_of(peer) else str(node_of(peer))
 
 
@@ -316,7 +316,7 @@ _decode = msgspec.msgpack.Decoder(Roster).decode
 
 
 def from_bytes(table: bytes) -> Roster:
-    """Raises ValueError for what is no roster."""
+    """Reads a roster. Raises ValueError if the bytes are not a roster."""
     roster = _decode(table)
     peers = [row.peer for row in roster.rows]
     if len(set(peers)) < len(peers) or not all(node_of(peer) for peer in peers) or not roster.voters:

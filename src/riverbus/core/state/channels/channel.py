@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from riverbus.core.state.channels.windows import Window
 
 CHANNEL_COST = 320  # a channel's objects and its places in the store, as benchmarks/memory.py measures them
-FEW_DROPPED = 8  # so few messages are dropped without first counting those of the chunk
+FEW_DROPPED = 8  # up to so many messages are dropped without first counting those of the chunk
 BASE_MAX = 64  # so many freed places at the front of `chunks` are cut away, if they are half of it
 
 
@@ -65,7 +65,7 @@ class Channel(msgspec.Struct, gc=False, order=True):
 
     queued: int  # its key in the heap of `home`: never above `key()`, so that the channel comes up in time
     name: bytes
-    rule: Window  # its limits hold; after a change of rules it is renewed with the next append
+    rule: Window  # its limits apply; after a change of rules, the next append renews it
     home: Window | None  # the channel is in its heap; a stream leaves the heap when it comes to the top
     epoch: int  # number of the last snapshot that has the channel, or does not need it
     last_ms: int
@@ -113,7 +113,7 @@ class Channel(msgspec.Struct, gc=False, order=True):
         return self.last_ms
 
     def oldest_chunk(self) -> bytes:
-        """It is the tail if there is no other."""
+        """The oldest chunk, or the tail if there is no other chunk."""
         if self.chunks is None:
             return self.tail
         chunk = self.chunks[self.base]
@@ -121,7 +121,7 @@ class Channel(msgspec.Struct, gc=False, order=True):
         return chunk
 
     def oldest(self) -> Summary:
-        """What is retained of the oldest chunk, or of a lone tail."""
+        """Sums up the retained messages of the oldest chunk, or of a lone tail."""
         if self.chunks is None:
             return Summary(self.last_ms, self.last_seq, self.length, self.retained_bytes, len(self.tail))
         found = summarize(self.oldest_chunk())
@@ -172,7 +172,7 @@ class Channel(msgspec.Struct, gc=False, order=True):
         return len(chunk) - len(tail) + CHUNK_COST
 
     def skip(self, ms: int, seq: int, count: int) -> None:
-        """As if `count` messages from ms-seq on were appended to an empty channel, and dropped at once."""
+        """Acts as if `count` messages from ms-seq on were appended to an empty channel, and dropped at once."""
         assert not self.length
         self.last_ms = self.dropped_ms = ms
         self.last_seq = self.dropped_seq = seq + count - 1

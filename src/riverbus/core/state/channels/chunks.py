@@ -32,7 +32,7 @@ CHUNK_COST = 64  # memory of a chunk's object header, its place in a list, and t
 
 
 class Summary(msgspec.Struct, gc=False):
-    """What a whole chunk holds. Its pieces end at `end`."""
+    """The sums of a whole chunk. Its pieces end at `end`."""
 
     last_ms: int
     last_seq: int

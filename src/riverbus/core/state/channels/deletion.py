@@ -40,7 +40,7 @@ def first_id(channel: Channel) -> MessageId:
 
 
 def delete_messages(channel: Channel, ids: Sequence[Id], garbage: list[bytes | None]) -> tuple[list[Id], int]:
-    """`ids` must rise. Returns those that existed, and the memory given back, which may be negative."""
+    """Deletes messages; `ids` must rise. Returns the ids that existed, and the freed memory, which may be negative."""
     found: list[Id] = []
     freed = 0
     at = 0

@@ -19,7 +19,7 @@ from riverbus.messages import SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a noun in half the time
 
-PIECES_PER_READ_MAX = 4096  # that one `read_after` looks at, in case it skips many of unwanted kinds
+PIECES_PER_READ_MAX = 4096  # one `read_after` looks at no more pieces, even if it skips many of unwanted kinds
 STEPS_TO_NEXT_ID_MAX = 32  # pieces that `read_ids` passes over before it searches again
 FEW_IDS = 16  # fewer messages than this are cut out of a piece one by one
 NOTHING = Head(0, 0, 0, 0)

@@ -1,4 +1,4 @@
-"""All channels of a shard, and what makes room among them: age, memory, and changes of the rules.
+"""Holds all channels of a shard, and drops messages because of their age, a lack of memory, or new rules.
 
 A `Window` is a rule in force. It keeps its channels in a heap, by the time of the newest message of their oldest chunk.
 The sweep frees what is too old from there. If the shard holds too much, the oldest chunk of all is dropped first.
@@ -27,20 +27,20 @@ from riverbus.core.state.rules import MEMORY, QUORUM, UNLIMITED, Rules
 from riverbus.limits import MESSAGE_BYTES_MAX, TOMBSTONES_MAX
 from riverbus.messages import ID_MIN, MessageId
 
-PARTITIONS = 1024  # so many that growing a partition, or copying it for a snapshot, is never felt
+PARTITIONS = 1024  # so many that it takes no noticeable time to grow one, or to copy it for a snapshot
 SWEEP_STEPS = 256  # channels that one entry looks at
 EVICT_STEPS = 512
 SHARE_STEPS = 4096  # in place of EVICT_STEPS when an entry takes memory from the shard: frees tens of MB in some ms
 MIGRATE_STEPS = 256
-CHUNKS_PER_STEP = 64  # that the sweep drops of one channel at a time
-CHUNKS_PER_ENTRY = 1024  # that the sweep, or a change of rules, drops in one entry; the next entry continues
-SHRINK_MESSAGES = 65_536  # that an append may drop beyond its own number, after a rule got smaller; the same in bytes:
+CHUNKS_PER_STEP = 64  # the sweep drops so many chunks of one channel at a time
+CHUNKS_PER_ENTRY = 1024  # the sweep, or a change of rules, drops so many in one entry; the next entry continues
+SHRINK_MESSAGES = 65_536  # after a rule got smaller, an append may drop so many more than it adds; the same in bytes:
 SHRINK_BYTES = 64 * 1024 * 1024
 FREED_PER_ENTRY = 256  # dropped chunks that one entry gives back to the allocator, at least
 
 
 class Snapshot(Protocol):
-    """What the store needs of a `SnapshotWriter`."""
+    """The part of a `SnapshotWriter` that the store uses."""
 
     def preserve(self, channel: Channel) -> None:
         """The channel is about to change."""
@@ -64,7 +64,7 @@ class Store:
         self.explicit_bytes = 0  # the part of memory_bytes that keys and streams hold, which are never dropped
         self.dropped = 0  # messages that were ever dropped
         self.cut = Cut()
-        self.share = 0  # of the node's memory, as leaders have set it; 0: the part that the rules give
+        self.share = 0  # the shard's part of the node's memory, set by leaders; 0: the rules give the part
         self.memory_max = 0
         self.tombstones = Tombstones(PARTITIONS)
         self.floor = ID_MIN
@@ -75,7 +75,7 @@ class Store:
         self.snapshot: Snapshot | None = None
         self.aborted: list[Snapshot] = []
         self.generation = 0
-        self.retired: list[Window] = []  # of the rules before; each still has channels
+        self.retired: list[Window] = []  # the windows of earlier rules that still have channels
         self.next_rules: Rules | None = None
         self.flushes = 0  # how many times FLUSHALL has run
         self._take_rules(rules)
@@ -95,7 +95,7 @@ class Store:
 
     @property
     def latest_rules(self) -> Rules:
-        """They may still wait until all channels have moved to the rules before them."""
+        """The latest rules. They may still wait until all channels have moved to the rules before them."""
         return self.next_rules or self.rules
 
     def change_rules(self, rules: Rules, time_ms: int) -> None:
@@ -111,7 +111,7 @@ class Store:
             self._take_rules(rules)
 
     def forget_messages(self) -> None:
-        """Nobody gets any message of a channel that is no stream any more: as if new rules had excluded all of them."""
+        """Hides the messages of all channels that are not streams, as if new rules had excluded all of them."""
         for window in (*self.retired, *self.windows):
             window.is_retired = True
             window.cut_ms = UNLIMITED
@@ -120,7 +120,7 @@ class Store:
         self._take_rules(self.rules)
 
     def take_share(self, size: int) -> None:
-        """Sets the shard's memory. Much of what exceeds it is dropped now, the rest by later entries."""
+        """Sets the shard's memory. Much of the excess is dropped now, and later entries drop the rest."""
         self.share = self.memory_max = max(1, size)
         self._evict(SHARE_STEPS)
 
@@ -186,7 +186,7 @@ class Store:
         return self.explicit_bytes + memory <= self.memory_max or self.cut.refuse()
 
     def charge(self, memory: int) -> None:
-        """The keyspace holds so much more, or less."""
+        """Counts that the keyspace holds so much more memory, or less."""
         self.memory_bytes += memory
         self.explicit_bytes += memory
 
@@ -217,7 +217,7 @@ class Store:
             self.explicit_bytes += memory
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
-        """At or above every id that the channel ever had. Without state and tombstone it is the floor."""
+        """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
         channel = self.get(name)
         if channel is not None:
             return channel.last_id_without_key(time_ms) if self.is_hidden(channel) else channel.last_id
@@ -234,7 +234,7 @@ class Store:
     # --- making room --------------------------------------------------------------------------------------------------
 
     def count_out(self, messages: int, size: int, memory: int) -> None:
-        """So much was dropped from channels that are no streams."""
+        """Counts messages that were dropped from channels that are not streams."""
         self.messages -= messages
         self.dropped += messages
         self.bytes -= size
@@ -270,7 +270,7 @@ class Store:
             self._sweep(time_ms)
 
     def make_room(self, time_ms: int) -> None:
-        """The end of an entry: drops what is above the shard's memory, and gives memory back, within bounds."""
+        """Ends an entry: drops messages that exceed the shard's memory, and frees memory. The work is bounded."""
         if self.memory_bytes > self.memory_max:
             self._evict(EVICT_STEPS)
         if self.aborted and self.aborted[-1].discard_some():

@@ -1,8 +1,8 @@
-"""Where a shard's history is torn: a backup was restored, and what came after the backup is lost.
+"""A tear is a place in a shard's history where a backup was restored, and what came after the backup is lost.
 
 Clients may know ids of lost messages, and a subscriber may come back with one. So the first entry of a restored shard
-has a time that is ahead of all clocks, and a `Tear`: each later id is higher than any that was ever given. Who reads
-over the tear gets what there is before it, then a gap up to the tear, then what came after it.
+has a time that is ahead of all clocks, and a `Tear`: each later id is higher than any that was ever given. A reader
+gets the messages before the tear, then a gap up to the tear, then the messages after it.
 
 A log of which a part can't be read any more has such a place, too, where that part was.
 
@@ -22,14 +22,17 @@ from riverbus.messages import ID_MIN, MessageId
 
 
 class Torn(NamedTuple):
-    """An id that is lost is below `ms`-0, and an id that was given later is above. `pause_ms`: since the backup."""
+    """Lost ids are below `ms`-0, and later ids are above. `pause_ms` is the time from the backup to the tear."""
 
     ms: int
     pause_ms: int
 
 
 class Tears:
-    """Of one shard, in order. `due_since`: the state is a backup of this time, and the next leader proposes a tear."""
+    """The tears of one shard, in order.
+
+    If `due_since` is set, the state is a backup of that time, and the next leader proposes a tear.
+    """
 
     __slots__ = ("due_since", "last", "places")
 
@@ -42,7 +45,7 @@ class Tears:
         self.due_since = due_since
 
     def with_next(self, ms: int) -> Tears:
-        """After the tear that was due."""
+        """Returns these tears and the one that was due."""
         assert self.due_since is not None
         return Tears((*self.places, Torn(ms, max(0, ms - self.due_since)))[-TEARS_MAX:])
 

@@ -23,7 +23,7 @@ def unpack(packed_id: int) -> MessageId:
 
 
 class Tombstones:
-    """By name. An id is packed as `ms << 64 | seq`: one object instead of three."""
+    """The last ids, by name. An id is packed as `ms << 64 | seq`: one object instead of three."""
 
     __slots__ = ("_blocks", "_count", "_last", "_places", "_unread")
 
@@ -32,7 +32,7 @@ class Tombstones:
         self._places: list[dict[bytes, int]] = [{} for _ in range(partitions)]  # the block of each name
         self._count = 0
         self._last = 0  # number of the newest block
-        self._unread: dict[int, Block] = {}  # what `frozen` has not given yet
+        self._unread: dict[int, Block] = {}  # the blocks that `frozen` has not given yet
 
     def __len__(self) -> int:
         return self._count
@@ -45,7 +45,7 @@ class Tombstones:
         return None if number is None else self._blocks[number][name]
 
     def add(self, name: bytes, packed_id: int) -> None:
-        """The name must not have one."""
+        """Adds a tombstone. The name must not have one yet."""
         if len(self._blocks.get(self._last, ())) >= BLOCK_MAX:
             self._last += 1
         self._writable(self._last)[name] = packed_id
@@ -84,7 +84,7 @@ class Tombstones:
             yield from block.items()
 
     def of_partition(self, partition: int) -> Iterator[tuple[bytes, int]]:
-        """In no meaningful order."""
+        """The tombstones of one partition, in no meaningful order."""
         for name, number in self._places[partition].items():
             yield name, self._blocks[number][name]
 

@@ -1,1 +1,1 @@
-"""Which publishes were made before: a client that tries again gets the id that it missed, and no second message."""
+"""Remembers earlier publishes: a client that tries again gets the id that it missed, and no second message."""

@@ -2,8 +2,8 @@
 
 A key is known for the window of the channel's rule, by the time of the entries. There may be about `PUBLISH_KEYS_MAX`;
 then the oldest are forgotten. Keys are spread over buckets by their digest, and each bucket forgets its own oldest
-keys. A bucket is copied before its first change after a snapshot began, so that a snapshot copies only references. Of
-channel and key only a cryptographic digest is stored: it is small, and no client can make a key that hides another one.
+keys. A bucket is copied before its first change after a snapshot began, so that a snapshot copies only references. Only
+a cryptographic digest of channel and key is stored: it is small, and no client can make a key that hides another one.
 """
 
 from __future__ import annotations

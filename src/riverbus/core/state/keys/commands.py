@@ -48,7 +48,7 @@ from riverbus.messages import OK, ErrorReply, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
 _INTEGER_BYTES_MAX = 20
-_KEYS_PER_STEP = 8192  # KEYS looks at so many in 2 ms
+_KEYS_PER_STEP = 8192  # KEYS looks at so many keys in 2 ms
 
 
 def _type_of(key: Key) -> str:
@@ -121,7 +121,7 @@ def object_(space: Keyspace, noun: Object, now_ms: int) -> Reply:
     if noun.subcommand == "refcount":
         return 1
     if noun.subcommand == "idletime":
-        return 0  # reads are not replicated, so no time of theirs is known
+        return 0  # reads are not replicated, so the time of the last read is not known
     if noun.subcommand == "freq":
         return replies.NO_FREQUENCY
     return b"stream" if isinstance(key, StreamKey) else encoding_of(key.value)

@@ -27,7 +27,7 @@ class Expiries:
         self.count = 0  # keys that expire
         self.heap: list[tuple[int, bytes]] = []
         self.old: list[tuple[int, bytes]] = []
-        self._number = 0  # of `heap`: a key has the number of the heap that its place is in
+        self._number = 0  # the number of `heap`: a key has the number of the heap that its place is in
         self.garbage: list[list[tuple[int, bytes]]] = []  # old heaps, to be freed in parts
 
     def enter(self, key: Key) -> None:
@@ -41,7 +41,7 @@ class Expiries:
         self._tidy(find)
 
     def change(self, key: Key, expire_ms: int, find: Find) -> None:
-        """With `NO_EXPIRY` the key stays."""
+        """Sets when a key expires. With `NO_EXPIRY` it never does."""
         was_queued = key.expire_ms != NO_EXPIRY
         self.count += (expire_ms != NO_EXPIRY) - was_queued
         key.expire_ms = expire_ms
@@ -72,7 +72,7 @@ class Expiries:
 
     @property
     def next_ms(self) -> int | None:
-        """It may be too early, but never too late."""
+        """The time of the next expiry. It may be too early, but never too late."""
         heap = self._earlier()
         return heap[0][0] if heap else None
 

@@ -1,4 +1,4 @@
-"""What a key holds: a string, or what a stream has beside its messages: groups, and windows of idempotency.
+"""The records of keys. A key holds a string, or a stream's groups and windows of idempotency.
 
 The messages of a stream are in the channel of the same name. A channel that only PUBLISH made has no key. The records
 refer to nothing that refers back to them, so the cyclic collector need not know them. `memory` is exactly what a key
@@ -16,7 +16,7 @@ from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
 from riverbus.messages import ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its place in the keyspace
-STREAM_COST = 200  # what a stream's key takes beyond that, without groups and producers
+STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
 GROUP_COST = 500
 CONSUMER_COST = 250
 NO_EXPIRY = -1
@@ -64,7 +64,7 @@ class Group(msgspec.Struct, gc=False):
 
     @property
     def nobody(self) -> Consumer:
-        """The owner of what XNACK gave back. `seen_ms` is the time of the last such entry (see `PendingEntry`)."""
+        """The owner of the entries that XNACK gave back. `seen_ms` is the time of the last one (see `PendingEntry`)."""
         return self.numbers.setdefault(NOBODY, Consumer(b"", NOBODY, -(2**63)))
 
     @property

@@ -76,12 +76,12 @@ class Keyspace:
         self.forgotten = array("Q", bytes(8 * PARTITIONS))  # the index of the last deletion in each partition
         self.publish_keys = PublishKeys()
         self.sequences = Sequences()
-        self.cursors = Cursors()  # of subscribers with a durable name
-        self.attendance = Attendance()  # of pages
-        self.hooks = HookQueue()  # of their apps
+        self.cursors = Cursors()  # the places of subscribers with a durable name
+        self.attendance = Attendance()  # the members that pages make present
+        self.hooks = HookQueue()  # the hooks that wait for the webhooks of the pages' apps
         self.pages = PagePlaces()
         self.users = AclState()  # only in shard 0
-        self.settings: dict[bytes, bytes] = {}  # only in shard 0: those of CONFIG SET
+        self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
         self.roster: Roster | None = None  # only in shard 0, once somebody has changed the members
         self.level = 1
         self.erased = 0  # the index of the last BUS.ERASE
@@ -109,7 +109,7 @@ class Keyspace:
         return self.count - sum([each[0] for each in others]), self.expiring_count - sum([each[1] for each in others])
 
     def _count(self, name: bytes, keys: int, expiring: int) -> None:
-        """So many more, or less, of the key's database."""
+        """Adds to the counts of the key's database. The numbers may be negative."""
         if database := split_name(name)[0]:
             before = self.sizes(database)
             self.others[database] = before[0] + keys, before[1] + expiring
@@ -138,7 +138,7 @@ class Keyspace:
         return key
 
     def version(self, name: bytes, now_ms: int) -> int:
-        """Odd if the key exists."""
+        """The key's version for WATCH. It is odd if the key exists."""
         key = self.see(name, now_ms)
         return 2 * self.forgotten[crc32(name) % PARTITIONS] if key is None else 2 * key.version + 1
 
@@ -149,7 +149,7 @@ class Keyspace:
                 yield key
 
     def of(self, database: int, keys: Iterable[Key]) -> Iterable[Key]:
-        """Those of one database."""
+        """Selects the keys of one database."""
         if not database and not self.others:
             return keys
         return [key for key in keys if split_name(key.name)[0] == database]
@@ -164,7 +164,7 @@ class Keyspace:
             key.epoch = self.store.epoch
 
     def changed(self, key: Key) -> None:
-        """As `touch`, for a change that WATCH must notice."""
+        """Like `touch`, for a change that WATCH must notice."""
         self.touch(key)
         key.version = self.index
 
@@ -281,7 +281,7 @@ class Keyspace:
     # --- expiry -------------------------------------------------------------------------------------------------------
 
     def set_expiry(self, key: Key, expire_ms: int) -> None:
-        """With `NO_EXPIRY` the key stays."""
+        """Sets when a key expires. With `NO_EXPIRY` it never does."""
         self.changed(key)
         self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
         self._expiries.change(key, expire_ms, self.find)
@@ -293,7 +293,7 @@ class Keyspace:
     def expire_due(self) -> None:
         """Frees keys that have expired, within bounds."""
         if not (self._expiries.heap or self._expiries.old):
-            return  # as at the end of nearly all entries
+            return  # nearly all entries end here
         for _ in range(EXPIRE_STEPS):
             key = self._expiries.pop_due(self.time_ms, self.find)
             if key is None:
@@ -302,18 +302,18 @@ class Keyspace:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """It may be too early, but never too late."""
+        """The time of the next expiry. It may be too early, but never too late."""
         return self._expiries.next_ms
 
     # --- what has no key ----------------------------------------------------------------------------------------------
 
     @property
     def memory(self) -> int:
-        """What the keys take, and all else here."""
+        """The memory of the keys, and of everything else in the keyspace."""
         return self.bytes + self._other_bytes
 
     def recount(self) -> None:
-        """Must be called after a change of one of these: charges the store for it."""
+        """Charges the store for the parts that are not keys. It must be called after one of them has changed."""
         held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.attendance.memory
         held += self.hooks.memory + self.pages.memory
         self._charge_other(held + self.users.size_bytes - self._other_bytes)
@@ -369,7 +369,7 @@ class Keyspace:
         return there
 
     def dismiss(self, noun: Dismiss) -> Reply:
-        """The state has no pages: all nodes that apply this look at theirs."""
+        """Changes nothing, as the state has no pages. Each node that applies this looks at its own pages."""
         return 1
 
     def open_page(self, noun: PageOpen) -> Reply:

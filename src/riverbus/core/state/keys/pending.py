@@ -44,7 +44,7 @@ class PendingEntry(NamedTuple):
 
 class Block(msgspec.Struct, gc=False):
     epoch: int
-    oldest: int  # no entry of the block was delivered before
+    oldest: int  # no entry of the block was delivered before this time
     ms: array[int]
     seq: array[int]
     time: array[int]  # signed; the other columns are not

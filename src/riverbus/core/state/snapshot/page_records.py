@@ -1,4 +1,4 @@
-"""The records of a snapshot with what is replicated for pages: who is there, what webhooks wait for, and pages' places.
+"""The records of a snapshot for pages: who is present, which hooks wait, and the places of pages.
 
 records.py says where they stand, and has those of everything else.
 """
@@ -42,7 +42,7 @@ _decode_places = msgspec.msgpack.Decoder(_Places).decode
 
 
 class FrozenPages(NamedTuple):
-    """As it was when the snapshot began."""
+    """The replicated state of pages, as it was when the snapshot began."""
 
     rooms: list[tuple[bytes, dict[bytes, Present], int]]
     next_hook: int

@@ -136,7 +136,7 @@ _decode_cursors = msgspec.msgpack.Decoder(tuple[FrozenCursor, ...]).decode
 
 
 class FrozenKeyspace(NamedTuple):
-    """What the keyspace holds beside its keys, as it was when the snapshot began."""
+    """The parts of the keyspace that are not keys, as they were when the snapshot began."""
 
     head: bytes
     used: list[dict[bytes, Used]]

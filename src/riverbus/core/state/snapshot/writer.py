@@ -38,8 +38,8 @@ RECORD_HEAD, RECORD_TOMBSTONES, RECORD_CHANNEL, RECORD_CHUNK, RECORD_END, RECORD
 HEAD = Struct("<8sQQ16sQQQQQQQQI")
 CHANNEL = Struct("<9QIIQIIIqHB")
 TOMBSTONE = Struct("<QQH")
-SHARE = Struct("<Q")  # of the node's memory, if leaders have set one
-TEARS = Struct("<q")  # the time since when one is due, or -1; then all that there are
+SHARE = Struct("<Q")  # the shard's part of the node's memory, if leaders have set one
+TEARS = Struct("<q")  # the time since when a tear is due, or -1; all tears follow
 TEAR = Struct("<QQ")
 END = Struct("<QQ16s")  # tombstones, chunks, digest
 NOT_RETIRED = -(2**63)  # in place of `cut_ms`, if the channel is under a present rule

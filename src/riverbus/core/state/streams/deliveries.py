@@ -33,7 +33,7 @@ _ATTEMPTS_PER_CLAIM = 10  # pending entries that XAUTOCLAIM looks at for each on
 
 
 class _Budget:
-    """What one command may still hand out."""
+    """The entries and bytes that one command may still hand out."""
 
     __slots__ = ("bytes", "entries")
 

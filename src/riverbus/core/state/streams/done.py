@@ -27,11 +27,11 @@ from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, count_below, delete, drop, is_referenced
 from riverbus.messages import ID_MIN, MessageId, Reply
 
-# A command drops at most one chunk for each id, as a message fills no more than one, and these of what a slow group had
-# held up. An entry may have thousands of such commands, and a chunk takes 5 us.
+# A command drops at most one chunk for each id, as a message fills no more than one. It also drops so many chunks that
+# a slow group had held up. An entry may have thousands of such commands, and a chunk takes 5 us.
 MORE_CHUNKS = 4
 CHUNKS_WITHOUT_IDS = 256  # work.py counts them
-LEFT_BEHIND_LOOKED_AT = 256  # messages, by a command without ids
+LEFT_BEHIND_LOOKED_AT = 256  # a command without ids looks at so many messages
 
 
 def bus_ack(space: Keyspace, noun: BusAck) -> Reply:
@@ -92,7 +92,7 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
 
 
 def _next_chunk(channel: Channel) -> list[Piece]:
-    """What the channel has of the first chunk above its dropped id."""
+    """The channel's pieces in the first chunk above its dropped id."""
     found: list[Piece] = []
     for piece in history.pieces_from(channel, *channel.dropped_id.next()):
         if found and piece.chunk is not found[0].chunk:
@@ -115,7 +115,7 @@ def _reason_to_drop(
 ) -> str | None:
     """Which limit, by its name in `Cut`, lets the oldest chunk go. None: the rule keeps it.
 
-    So many messages were left `behind` before. The rule is for the others.
+    `behind` is the number of messages that were left behind before. The rule applies only to the others.
     """
     if oldest.last_ms <= cut_ms:
         return "age"

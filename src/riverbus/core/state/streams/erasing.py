@@ -44,7 +44,7 @@ def _erase(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
 
 
 def _erase_messages(store: Store, channel: Channel, ids: tuple[MessageId, ...]) -> int:
-    """Of a channel that is no stream. Its oldest chunk may then end earlier than its place in the heap says."""
+    """Erases messages of a channel that is not a stream. Its oldest chunk may then end earlier than the heap says."""
     store.preserve(channel)
     size = channel.retained_bytes
     gone, freed = delete_messages(channel, sorted(set(ids)), store.garbage)

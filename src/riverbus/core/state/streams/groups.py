@@ -29,7 +29,7 @@ from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply
 
 
 class Place(NamedTuple):
-    """A group for a command that may change it. Before that, `touch` the key."""
+    """A group for a command that may change it. `touch` the key before the change."""
 
     key: StreamKey
     channel: Channel
@@ -185,7 +185,7 @@ def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
 
 
 def _advance_one_by_one(place: Place, part: Part) -> None:
-    """As `advance`, for one part. Once the group can count an entry, it can count all that follow."""
+    """Like `advance`, for one part. Once the group can count an entry, it can count all that follow."""
     key, channel, group = place
     piece, keep = part
     start = piece.seq + piece.skip

@@ -38,7 +38,7 @@ class _TooLarge(Exception):
 
 
 class _Room:
-    """How many bytes a reply may still take, and how many items its present step."""
+    """How many bytes a reply may still take, and how many items its present step may still take."""
 
     __slots__ = ("_step", "bytes")
 
@@ -53,7 +53,7 @@ class _Room:
             raise _TooLarge
 
     def is_step_over(self) -> bool:
-        """If it is over, the next step begins."""
+        """Is the step over? If so, the next step begins."""
         is_over = self._step <= 0
         if is_over:
             self._step = _PAGE
@@ -72,7 +72,7 @@ def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | No
 
 
 def _key_of(channel: Channel) -> StreamKey | None:
-    """None for a channel that is no stream."""
+    """The channel's key, or None if the channel is not a stream."""
     return channel.stream if isinstance(channel.stream, StreamKey) else None
 
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from riverbus.core.state.channels.channel import Channel
 
 NODE_ENTRIES = 100  # Redis' stream-node-max-entries
-NODE_BYTES = 4096  # ... and stream-node-max-bytes
-_ENTRY_BYTES = 8  # what an entry takes in a node beside its fields, about
-_HEAD_BYTES = 30  # ... and the node itself
+NODE_BYTES = 4096  # Redis' stream-node-max-bytes
+_ENTRY_BYTES = 8  # about the bytes that an entry takes in a node, without its fields
+_HEAD_BYTES = 30  # about the bytes that the node itself takes
 
 
 def entries_of_node(channel: Channel, most: int = NODE_ENTRIES) -> int:

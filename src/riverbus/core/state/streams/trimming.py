@@ -169,7 +169,7 @@ def xdelex(space: Keyspace, noun: XDelEx) -> Reply:
 
 
 def delete_by_references(space: Keyspace, found: Found, ids: Sequence[MessageId], references: str) -> list[int]:
-    """The reply of XDELEX has for each id: 1 if it was deleted, -1 if it did not exist, 2 if a group still needs it."""
+    """Deletes for XDELEX. Returns for each id: 1 if it was deleted, -1 if it did not exist, 2 if a group needs it."""
     kept = {id_ for id_ in ids if references == "acked" and is_referenced(found.key, id_)}
     there = {id_ for id_ in kept if history.read_range(found.channel, -1, id_, id_, 1)}
     gone = set(delete(space, found, [id_ for id_ in ids if id_ not in kept]))
