@@ -1,1 +1,1 @@
-"""Who gets which message: fan-out, subscribers that lag, readers that wait. Knows no command."""
+"""Decides who gets which message: fan-out, subscribers that lag, and readers that wait. It knows no command."""

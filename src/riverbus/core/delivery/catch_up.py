@@ -1,4 +1,4 @@
-"""What a slow subscriber holds instead of copies: for each channel in which it lags, the id after which it reads on.
+"""A slow subscriber holds no copies: for each channel in which it lags, it holds the id after which it reads on.
 
 A session lags while its socket is full, and until all its cursors have caught up. Its `CatchUp` then stands in for its
 inbox, so that fan-out's loop needs no test: what is appended here is a hit, settled after the loop by `on_hit`:
@@ -34,17 +34,17 @@ KINDS = {
 
 
 class CatchUp:
-    """One session's cursors. Made when first needed."""
+    """The cursors of one session. The object is made when it is first needed."""
 
     __slots__ = ("_cursors", "_hits", "_noted", "_pattern_cursors", "_session", "_sleeping")
 
     def __init__(self, session: Subscriber, hits: list[tuple[CatchUp, bytes]]) -> None:
         self._session = session
-        self._hits = hits  # the fan-out's: settled at the end of its loop
+        self._hits = hits  # the list belongs to the fan-out, which settles it at the end of its loop
         self._cursors: dict[Key, MessageId] = {}
         self._sleeping: dict[Key, MessageId] = {}  # cursors ahead of their channel's last id
-        self._noted: dict[Key, CaughtUp] = {}  # of cursors with more to read
-        self._pattern_cursors = 0  # of both: one subscription may have any number; all others are one a subscription
+        self._noted: dict[Key, CaughtUp] = {}  # the latest note of each cursor that has more to read
+        self._pattern_cursors = 0  # counts those in both dicts; only a pattern can have more than one cursor
 
     @property
     def is_empty(self) -> bool:
@@ -56,7 +56,7 @@ class CatchUp:
 
     @property
     def channel_count(self) -> int:
-        """In how many channels it is behind."""
+        """The number of channels in which the session lags."""
         return len(self._cursors)
 
     def oldest(self) -> tuple[Key, MessageId] | None:
@@ -65,7 +65,7 @@ class CatchUp:
 
     @property
     def is_overfull(self) -> bool:
-        """It lags in more channels than it may."""
+        """Does the session lag in more channels than it may?"""
         return self._pattern_cursors > limits.BEHIND_CURSORS_MAX
 
     def append(self, data: bytes) -> None:
@@ -95,10 +95,10 @@ class CatchUp:
             if key[0] == "pattern":
                 self._pattern_cursors += 1
                 if self.is_overfull:
-                    self._session.want_resume()  # which gives it up: here it may have been handed half of a delivery
+                    self._session.want_resume()  # `resume` disconnects it; here it may have half of a delivery
 
     def restart(self, key: Key, after: MessageId) -> None:
-        """As `fall_behind`, but the new cursor holds (a second BUS.SUBSCRIBE to the channel)."""
+        """Like `fall_behind`, but replaces a cursor that exists (a second BUS.SUBSCRIBE to the channel)."""
         assert key[2] is None, "a pattern has no place to start from"
         self._sleeping.pop(key, None)
         self._cursors[key] = after
@@ -111,14 +111,15 @@ class CatchUp:
                 gone = [key for key in cursors if key[0] == space and key[2] in names]
                 self._pattern_cursors -= len(gone)
             else:
-                # By name: a session may have as many cursors as subscriptions, and end or begin them one by one.
+                # Look up by name: a session may have as many cursors as subscriptions, and end or begin them one by
+                # one.
                 gone = [(space, name, None) for name in names if (space, name, None) in cursors]
             given_up = {key: cursors.pop(key) for key in gone}
             if cursors is self._cursors:
                 self._note_given_up(given_up)
                 self._session.counters.dropped[UNSUBSCRIBED_BEHIND] += len(gone)
         if self.is_empty:
-            self._session.want_resume()  # which ends the lag
+            self._session.want_resume()  # `resume` ends the lag
 
     def clear(self) -> None:
         self._note_given_up(self._cursors)
@@ -163,7 +164,7 @@ class CatchUp:
         return size
 
     def _note_read(self, key: Key, after: MessageId, result: ReadResult) -> None:
-        """Reads that follow each other are one note."""
+        """Notes a read. Reads that follow each other share one note."""
         journal = self._session.registry.journal
         if not journal.is_on or result.cursor <= after:
             return
@@ -182,11 +183,11 @@ class CatchUp:
             journal.note(GaveUp(self._session.party, cursors, journal.moment))
 
     def place_in(self, key: Key) -> MessageId | None:
-        """After which message it still has to read on. None: what comes is delivered at once."""
+        """The id after which the session still has to read. None: new messages are delivered at once."""
         return self._cursors.get(key)
 
     def _note_gap(self, channel: bytes, after: MessageId) -> None:
-        """Tells an operator how long the history should be. Who reads from the very beginning wants what there is."""
+        """Tells an operator how long the history should be. A read from the very beginning does not count."""
         session = self._session
         if after.ms:
             backend = session.backend
@@ -198,7 +199,7 @@ class CatchUp:
         outbox.stream.append(outbox.encoder.gap(*key, after, until))
 
     def tell_of_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
-        """Channels of which a shard knows nothing any more may have lost something: that is told of the pattern."""
+        """Reports a gap for a pattern: channels that the shard has forgotten may have lost messages."""
         self._write_gap(("pattern", pattern, pattern), after, until)
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:

@@ -1,7 +1,6 @@
-"""Questions between nodes about their subscriptions, replicas and scripts, for PUBSUB, WAIT, EVALSHA and SCRIPT, and
-about all that operators look at (topics.py).
+"""Questions that nodes ask each other: for PUBSUB, WAIT, EVALSHA and SCRIPT, and for operators (topics.py).
 
-Their form on the wire (msgpack), and a node's answer.
+This file has their form on the wire (msgpack), and makes a node's answer.
 
 A question that can't be read (from a newer node) is answered by nothing, b""; an answer that can't be read is left out,
 as is that of a node out of reach. Answers have a size limit: a list that would pass it says that it is not complete.
@@ -49,19 +48,19 @@ class Numsub(msgspec.Struct, tag=True, frozen=True):
 
 
 class Holds(msgspec.Struct, tag=True, frozen=True):
-    """For WAIT: 1 if this node's replicas have applied the shards' logs so far, else 0. By shard number."""
+    """Asks for WAIT whether a node has applied each shard's log up to `applied[shard]`. The answer is 1 or 0."""
 
     applied: list[int]
 
 
 class Cleaned(msgspec.Struct, tag=True, frozen=True):
-    """1 if this node's replicas have applied the shards' logs so far, and nothing that was erased is on its disk."""
+    """Asks whether a node has applied the logs that far, and has no erased data on its disk. The answer is 1 or 0."""
 
     applied: list[int]
 
 
 class ScriptsOf(msgspec.Struct, tag=True, frozen=True):
-    """Those of the scripts with these digests that this node knows."""
+    """Asks a node for the scripts with these digests, as far as it knows them."""
 
     digests: list[bytes]
 
@@ -74,7 +73,7 @@ class ForgetScripts(msgspec.Struct, tag=True, frozen=True): ...
 
 
 class About(msgspec.Struct, tag=True, frozen=True):
-    """What this node tells about a topic: see topics.py."""
+    """Asks a node about a topic: see topics.py."""
 
     topic: str
     given: dict[str, str]
@@ -86,7 +85,7 @@ class Names(msgspec.Struct, frozen=True):
 
 
 class NameCounts(msgspec.Struct, frozen=True):
-    """`counts` has the subscribers of the name at the same place."""
+    """`counts[i]` is the number of subscribers of the name at place `i`."""
 
     names: list[bytes]
     counts: list[int]
@@ -111,7 +110,7 @@ def encode(question: Question) -> bytes:
 
 
 def answer_bytes(registry: Delivery, question: bytes) -> Generator[None, None, bytes]:
-    """A peer's question, answered."""
+    """Answers a peer's question."""
     try:
         asked = _questions.decode(question)
     except msgspec.DecodeError:
@@ -120,7 +119,7 @@ def answer_bytes(registry: Delivery, question: bytes) -> Generator[None, None, b
 
 
 def answer(registry: Delivery, question: Question) -> Generator[None, None, Names | Counts | NameCounts | Told]:
-    """In one step, if it is short."""
+    """Answers a question. A short answer takes one step."""
     fanout = registry.fanout
     match question:
         case Holds(applied):

@@ -1,9 +1,9 @@
-"""Fan-out: who on this node receives which channel, and the one loop that hands messages to them.
+"""Fan-out: knows which subscriber of this node receives which channel, and hands out messages in one loop.
 
-The trip of a run: `receivers` (said to its publisher), then `on_run`; for each run, in the order they were applied.
-Consecutive runs of one channel and kind are joined; `spill` writes them out when another channel's come, before any
-subscription changes, and at the end of the turn. So the order between channels is kept, and a subscriber gets one
-append a turn and channel. Bytes are made once for each (joined run, protocol, space, pattern) and shared.
+Each run goes, in log order, to `receivers` (for the publisher's reply) and then to `on_run`. Consecutive runs of one
+channel and kind are joined; `spill` writes them out when another channel's come, before any subscription changes, and
+at the end of the turn. So the order between channels is kept, and a subscriber gets one append a turn and channel.
+Bytes are made once for each (joined run, protocol, space, pattern) and shared.
 
 A run that nobody here receives costs some dictionary lookups. Which patterns match a channel is remembered, for a
 bounded number of channels, until a pattern comes or goes.
@@ -35,14 +35,14 @@ if TYPE_CHECKING:
     from riverbus.core.ports import ReplyEncoder
     from riverbus.core.state.entries import Run
 
-SUBSCRIPTION_COST = 500  # bytes beside its name: of a subscriber that is alone with it
-PATTERN_COSTS = {b"*": 128, b"[": 512, b"?": 16}  # ... and of each of these in a pattern
-ASKED_PER_PUBLISH = 256  # patterns that are asked for a new channel in the time that a publish takes, some 10 us
-MATCHED_PER_PUBLISH = 4  # ... and deliveries by a pattern
+SUBSCRIPTION_COST = 500  # the bytes that a name's only subscription takes, without the name
+PATTERN_COSTS = {b"*": 128, b"[": 512, b"?": 16}  # the further bytes for each of these characters in a pattern
+ASKED_PER_PUBLISH = 256  # a new channel is tried against so many patterns in the time of a publish, some 10 us
+MATCHED_PER_PUBLISH = 4  # so many deliveries by a pattern take the time of a publish
 
 
 class Subscribers:
-    """Those of one channel, pattern or shard channel, grouped by protocol, in order of subscription."""
+    """The subscribers of one channel, pattern or shard channel, grouped by protocol, in order of subscription."""
 
     __slots__ = ("count", "glob", "groups")
 
@@ -88,14 +88,14 @@ class Fanout:
         self._blocked = blocked
         self._dirty = dirty
         self.traffic = Traffic()
-        self.held_bytes = 0  # by subscriptions, about
+        self.held_bytes = 0  # about how much memory the subscriptions take
         self._channels: Table = {}
         self._patterns: Table = {}
         self._shards: Table = {}
         self._bus: Table = {}
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
-        self._globs = GlobIndex()  # of `_patterns`
-        self._matched = 0  # by runs since `take_pattern_work`
+        self._globs = GlobIndex()  # the index of `_patterns`
+        self._matched = 0  # how many patterns runs have matched since `take_pattern_work`
         # Matching patterns by channel, in two generations: a cheap stand-in for least recently used.
         self._young: dict[bytes, tuple[Subscribers, ...]] = {}
         self._old: dict[bytes, tuple[Subscribers, ...]] = {}
@@ -104,13 +104,14 @@ class Fanout:
         self._kind = -1
         self.runs: list[tuple[MessageId, Sequence[bytes]]] = []
         self._targets: tuple[Subscribers | None, Subscribers | None, tuple[Subscribers, ...]] = (None, None, ())
-        self.first_out: tuple[bytes, MessageId] | None = None  # since the registry last looked: a channel and an id
+        # The first channel and id handed out since the registry last looked.
+        self.first_out: tuple[bytes, MessageId] | None = None
         self.hits: list[tuple[CatchUp, bytes]] = []  # deliveries to sessions that lag; see core/delivery/catch_up.py
 
     # --- subscriptions ----------------------------------------------------------------------------------------------
 
     def subscribe(self, space: str, name: bytes, outbox: Outbox) -> None:
-        """From the next run on. The caller knows that this session is not subscribed yet."""
+        """Subscribes a session from the next run on. The caller knows that it is not subscribed yet."""
         self.spill()
         table = self._tables[space]
         subscribers = table.get(name)
@@ -155,7 +156,7 @@ class Fanout:
     # --- the trip ---------------------------------------------------------------------------------------------------
 
     def take_pattern_work(self) -> int:
-        """What patterns took since the last call, measured in publishes that none of them matches."""
+        """The time that patterns took since the last call. The unit is a publish that matches no pattern."""
         asked, self._globs.asked = self._globs.asked, 0
         matched, self._matched = self._matched, 0
         return asked // ASKED_PER_PUBLISH + matched // MATCHED_PER_PUBLISH
@@ -231,9 +232,12 @@ class Fanout:
                     self._settle(("bus", channel, None), [(at, some)], len(some))
 
     def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str = FLEETING_UNREAD) -> None:
-        """Messages that no channel keeps: they have no ids, and whoever can't take them now never will.
+        """Delivers messages that no channel keeps.
 
-        `unread` counts those of full sockets. BUS.SUBSCRIBE receives what was published, and no events.
+        They have no ids, and a subscriber that can't take them now loses them.
+
+        The counter `unread` counts the messages that full sockets lose. BUS.SUBSCRIBE receives what was published, and
+        no events.
         """
         self.spill()
         if kind == PUBLISH:
@@ -279,7 +283,7 @@ class Fanout:
         self._counters.delivered_messages += count * len(members)
 
     def _settle(self, key: Key, runs: Sequence[tuple[MessageId, Sequence[bytes]]], count: int) -> None:
-        """What the loop gave to sessions that lag."""
+        """Settles the deliveries that the loop gave to sessions that lag."""
         if not self.hits:
             return
         first, (last, some) = runs[0][0], runs[-1]
@@ -306,7 +310,7 @@ class Fanout:
         return sum(table[channel].count for table in tables if channel in table)
 
     def receiving(self, channels: Iterable[bytes]) -> Iterator[tuple[Key, list[Outbox]]]:
-        """All subscriptions to these channels: as a cursor names them, and whose they are."""
+        """All subscriptions to these channels: the key of each, as a cursor has it, and its outboxes."""
         for channel in channels:
             for space in ("channel", "shard", "bus"):
                 if (subscribers := self._tables[space].get(channel)) is not None:
@@ -316,7 +320,7 @@ class Fanout:
                 yield ("pattern", channel, subscribers.glob.pattern), list(subscribers)
 
     def receiving_patterns(self) -> Iterator[tuple[bytes, list[Outbox]]]:
-        """All subscriptions to patterns, and whose they are."""
+        """All patterns that have subscribers, each with its outboxes."""
         for pattern, subscribers in self._patterns.items():
             yield pattern, list(subscribers)
 

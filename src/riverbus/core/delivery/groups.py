@@ -1,6 +1,6 @@
-"""What a node tells of consumer groups: how much waits for them, and for how long.
+"""Reports on consumer groups: how many entries wait for them, and for how long.
 
-The leader of a stream's shard tells of it, so that each group is told of once. To find the streams that have groups,
+Only the leader of a stream's shard reports on it, so each group is reported once. To find the streams that have groups,
 all channels are looked at, but no more than LOOKED_AT_PER_S of them a second, however often somebody asks.
 """
 
@@ -34,10 +34,10 @@ class GroupTold(msgspec.Struct, frozen=True):
     consumers: int
     pending: int
     lag: int | None  # entries that were never delivered. None: that can't be known, as in XINFO GROUPS
-    waits_s: float | None  # since the first of them came
-    silent_s: float | None  # since a consumer last asked for entries
-    oldest_s: float | None  # since the delivery of the pending entry that was delivered first
-    oldest_consumer: str = ""  # who has it
+    waits_s: float | None  # the seconds since the first of those entries came
+    silent_s: float | None  # the seconds since a consumer last asked for entries
+    oldest_s: float | None  # the seconds since the earliest delivery of a pending entry
+    oldest_consumer: str = ""  # the consumer that has the oldest pending entry
     database: int = 0  # as in SELECT
 
     @property
@@ -48,7 +48,7 @@ class GroupTold(msgspec.Struct, frozen=True):
 class Groups:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._streams: list[tuple[int, bytes]] = []  # those with groups, and their shards
+        self._streams: list[tuple[int, bytes]] = []  # the shard and name of each stream that has groups
         self._look_at = float("-inf")
 
     def tell(self, given: Given) -> Generator[None, None, list[GroupTold]]:
@@ -115,7 +115,7 @@ def _seconds(ms: int) -> float:
 
 
 def _oldest(group: Group) -> tuple[int, int] | None:
-    """When the pending entry that was delivered first was delivered, and to whom. Given back ones have no consumer."""
+    """The earliest delivery time of a pending entry, and its consumer. An entry that was given back has no consumer."""
     found: tuple[int, int] | None = None
     for block in sorted(group.pending.blocks, key=lambda block: block.oldest):
         if found is not None and block.oldest >= found[0]:  # all of its entries are younger

@@ -1,4 +1,4 @@
-"""What a session owes its client, in order: replies in the order of their commands, deliveries in between.
+"""Holds a session's output in order: replies in the order of their commands, and deliveries in between.
 
 A reply that waits for something has a place in line (`PendingReply`); what is known behind it waits in that line too.
 A message is delivered into `stream`: the outbox itself, or, while some reply is known and not yet written because
@@ -38,7 +38,7 @@ class Inbox(Protocol):
 
 
 class Owner(Protocol):
-    """Who put a command in line: a session, or the transaction that it executes."""
+    """The owner of a command in line: a session, or the transaction that the session executes."""
 
     @property
     def is_closed(self) -> bool: ...
@@ -59,9 +59,9 @@ class PendingReply(msgspec.Struct, eq=False):
 
     owner: Owner | None
     order: Order
-    count: int = 1  # of pipelined commands that it answers
-    charge_bytes: int = 0  # that they hold until they are answered
-    name: str = ""  # of the command, for INFO
+    count: int = 1  # the number of pipelined commands that it answers
+    charge_bytes: int = 0  # the bytes that the commands hold until they are answered
+    name: str = ""  # the command's name, for INFO
     asked: Command | None = None  # the command, for SLOWLOG; none if it waits by its nature
     began: float = 0.0
     names: tuple[bytes, ...] = ()  # keys and channels: see `InFlight`
@@ -72,7 +72,7 @@ class PendingReply(msgspec.Struct, eq=False):
     is_muted: bool = False
 
     def resolve(self, reply: Reply) -> None:
-        """The reply is known. Once."""
+        """Sets the reply. Call it only once."""
         owner, self.owner = self.owner, None
         assert owner is not None, "a command was answered twice"
         owner.on_resolved(self, reply)
@@ -119,7 +119,7 @@ def error_reply(error: BusError) -> ErrorReply:
 
 
 class Outbox:
-    """See the module. `session` is whom it belongs to; `encoder` what its subscriptions are written with."""
+    """See the header of this file. The outbox belongs to `session`; `encoder` writes its deliveries."""
 
     __slots__ = (
         "_ordinal",
@@ -139,13 +139,13 @@ class Outbox:
         self.session = session
         self.encoder = encoder
         self.unsent: list[bytes] = []  # in its final order
-        self.unsent_bytes = 0  # of it, replies
-        self.held_bytes = 0  # replies known, behind one that isn't
+        self.unsent_bytes = 0  # the bytes of the replies in `unsent`
+        self.held_bytes = 0  # the bytes of known replies that wait behind an unknown one
         self.stream = self.unsent
         self.inbox: Inbox = self.unsent
         self.is_dirty = False
         self._waiting: deque[PendingReply] = deque()
-        self._sink: PendingReply | None = None  # whose `parts` the stream is
+        self._sink: PendingReply | None = None  # its `parts` are the stream now
         self._ordinal = 0
 
     @property
@@ -163,7 +163,7 @@ class Outbox:
         return self.unsent_bytes + self.held_bytes
 
     def add(self, data: bytes) -> None:
-        """A reply that is known at once."""
+        """Adds a reply that is known at once."""
         waiting = self._waiting
         if not waiting:
             self.unsent.append(data)
@@ -180,7 +180,7 @@ class Outbox:
         self.held_bytes += len(data)
 
     def reserve(self, pending: PendingReply) -> None:
-        """The next place in line."""
+        """Gives `pending` the next place in line."""
         self._ordinal += 1
         pending.ordinal = self._ordinal
         self._waiting.append(pending)
@@ -232,7 +232,7 @@ class Outbox:
         return data
 
     def clear(self) -> None:
-        """The connection is gone: nobody is owed anything."""
+        """The connection is gone: drops all output."""
         self.unsent.clear()
         self._waiting.clear()
         self.stream = self.inbox = _NOWHERE

@@ -1,4 +1,4 @@
-"""Questions to all other nodes about what only they know (their sessions), with a deadline: scatter, gather.
+"""Asks all other nodes about what only they know (their sessions), and gathers the answers until a deadline.
 
 An unreachable node is not waited for; a node that does not answer in time is left out.
 """

@@ -33,10 +33,10 @@ class Relayer:
         self._fanout = registry.fanout
         self._dropped = registry.counters.dropped
         self._gathered = BatchBuilder(0)
-        self._messages = 0  # in it
+        self._messages = 0  # the number of messages in `_gathered`
 
     def publish(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        """To the subscribers here, now; to those of other nodes at the end of the turn."""
+        """Delivers to the subscribers here at once, and to the other nodes at the end of the turn."""
         self._fanout.traffic.add(channel, len(payloads), sum(map(len, payloads)))
         self._fanout.deliver_now(channel, kind, payloads)
         if self._members.peers:
@@ -46,7 +46,7 @@ class Relayer:
                 self.flush()
 
     def flush(self) -> None:
-        """The end of a turn. Cheap when there is nothing."""
+        """Sends the gathered messages, at the end of a turn. It is cheap when there are none."""
         if not self._messages:
             return
         frame, self._gathered = Relay(self._gathered.finish(0)), BatchBuilder(0)
@@ -58,7 +58,7 @@ class Relayer:
         self._messages = 0
 
     def on_relay(self, relay: Relay) -> None:
-        """From another node. Raises DamagedEntry."""
+        """Delivers the messages that another node has relayed. Raises DamagedEntry."""
         try:
             runs = decode_batch(relay.batch).ops
         except UnknownEntry as unknown:

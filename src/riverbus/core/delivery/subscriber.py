@@ -1,4 +1,4 @@
-"""Whom messages are delivered to, whatever protocol it speaks; and what all subscribers of a node share.
+"""A subscriber of any protocol, and the state that all subscribers of a node share.
 
 `Session` (core/sessions/session.py) is a subscriber that also sends commands. A subscriber keeps up as long as its
 socket does. Else it reads what it missed from the channels' windows, by cursors (catch_up.py).
@@ -27,30 +27,30 @@ from riverbus.messages import ErrorReply
 if TYPE_CHECKING:
     from riverbus.core.ports import Backend, Output, ReplyEncoder
 
-LAST_WORDS_S = 1.0  # for a client that is given up to read them; then what it has not read is freed
+LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
 SPACES = ("channel", "pattern", "shard", "bus")
 
 
 class Delivery:
-    """What the subscribers of a node share, and who of them has something to do or to write at the end of the turn."""
+    """The state that a node's subscribers share. It knows which of them have work or output at the end of the turn."""
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.counters = Counters()
-        self.dirty: list[Subscriber] = []  # has something to write, or its state changed; see Subscriber.take_output
-        self.receivers: deque[Subscriber] = deque()  # ... and it is messages: how many may be, a publisher decides
-        self.resumable: list[Subscriber] = []  # something that a command waited for has happened
+        self.dirty: list[Subscriber] = []  # these have output, or a new state; see Subscriber.take_output
+        self.receivers: deque[Subscriber] = deque()  # these have messages to write; one publish may add any number
+        self.resumable: list[Subscriber] = []  # a command of these has waited for something that has happened
         self.late: dict[Subscriber, None] = {}  # subscribers that read from history, in the order of their turns
         self.blocked = BlockedReads()
         self.scripts = KnownScripts()
         self.topics = Topics()
         self.journal = Journal()
         self.fanout = Fanout(self.counters, self.receivers, self.blocked)
-        self.steps_left = limits.STEPS_PER_TURN  # of work on commands in this turn; then they wait for the next
+        self.steps_left = limits.STEPS_PER_TURN  # the work on commands that this turn may still do
         self._is_turn_asked = False
 
     def ask_for_turn(self) -> None:
-        """There is more to do than this turn will: have another."""
+        """Asks for another turn, because this one can't do all the work."""
         if not self._is_turn_asked:
             self._is_turn_asked = True
             self.backend.schedule(self.backend.time(), self._on_turn)
@@ -60,7 +60,7 @@ class Delivery:
 
 
 class DurableName(Protocol):
-    """What a subscriber tells the name that outlives its connection (core/delivery/durable/connection.py)."""
+    """The durable name of a subscriber, which outlives its connection (core/delivery/durable/connection.py)."""
 
     is_ended: bool
 
@@ -114,7 +114,8 @@ class Subscriber:
         self.address = address
         self.name = b""
         self.user = "default"
-        self.subscribed: dict[str, dict[bytes, int]] = {space: {} for space in SPACES}  # ... and since which moment
+        # By space and name: the moment when each subscription began.
+        self.subscribed: dict[str, dict[bytes, int]] = {space: {} for space in SPACES}
         self.catch_up: CatchUp | None = None
         self.durable: DurableName | None = None
         self.is_closing = False  # it is closed once all is answered, and nothing more is carried out
@@ -123,8 +124,8 @@ class Subscriber:
         self.is_resumable = False
         self.is_held_back = False  # it holds much, and clients' memory is short (core/sessions/holdings.py)
         self.wants_room = False  # something waits until what it was sent is written
-        self.taken_bytes = 0  # of output, ever
-        self.published = self.published_bytes = 0  # messages that were accepted, ever
+        self.taken_bytes = 0  # the bytes of all output so far
+        self.published = self.published_bytes = 0  # counts all messages that were accepted so far
         self._unread_bytes = 0
         self._party: Party | None = None
         self.outbox = Outbox(self, encoder)
@@ -136,7 +137,7 @@ class Subscriber:
         return self.outbox.is_dirty
 
     def take_output(self) -> bytes:
-        """What is to be written now, perhaps nothing. Called for each subscriber in `Delivery.dirty`, once a turn."""
+        """The bytes to write now, perhaps none. It is called once a turn for each subscriber in `Delivery.dirty`."""
         outbox = self.outbox
         outbox.is_dirty = False
         data = outbox.take()
@@ -187,7 +188,7 @@ class Subscriber:
         self.leave_channels()
 
     def _note_end(self) -> None:
-        # Without a subscription it may end later than its socket, of which nothing is known then.
+        # Without a subscription, the subscriber may end later than its socket. Then nothing is known about the socket.
         is_known = self.is_subscriber or (self._party is not None and self.output.acknowledged_bytes() > 0)
         party = self.party
         if is_known:
@@ -227,7 +228,10 @@ class Subscriber:
             fanout.subscribe(space, name, self.outbox)
 
     def unsubscribe_all(self) -> bool:
-        """Without confirmations. A durable name's cursors stay, as if the client had gone. False: there are more."""
+        """Ends subscriptions without confirmations. Returns False if there are more.
+
+        The cursors of a durable name stay, as if the client had gone.
+        """
         self.registry.fanout.spill()
         if self.is_closed:  # it lagged too much
             return True
@@ -243,7 +247,7 @@ class Subscriber:
         return not self.is_subscriber
 
     def leave_channels(self) -> bool:
-        """For a closed one: end as many subscriptions as this turn has time for. True: there are none left."""
+        """Ends as many subscriptions of a closed subscriber as this turn has time for. True: none are left."""
         registry = self.registry
         for space, names in self.subscribed.items():
             steps = limits.STEPS_OF_PATTERN if space == "pattern" else 1
@@ -257,14 +261,14 @@ class Subscriber:
         return True
 
     def release(self) -> None:
-        """Behind `leave_channels`: break its cycles, for nobody collects them (runtime/collector.py)."""
+        """Call it after `leave_channels`. It breaks reference cycles, which nobody collects (runtime/collector.py)."""
         if self.durable is not None:
             self.durable.release()
         self.catch_up = self.durable = None
         del self.outbox
 
     def disconnect(self, reason: str | None) -> None:
-        """Give the client up now; `reason` is a counter's. None when it was asked for (CLIENT KILL)."""
+        """Drops the client now. `reason` names a counter; it is None if somebody asked for this (CLIENT KILL)."""
         if not self.is_closed:
             if reason is not None:
                 self.count_drop(reason)
@@ -283,7 +287,7 @@ class Subscriber:
         self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
 
     def count_drop(self, reason: str) -> None:
-        """It is given up for this reason."""
+        """Counts that the client is dropped for this reason."""
         self.counters.drop(reason, self.label)
         self.party.why = reason
 
@@ -295,19 +299,19 @@ class Subscriber:
             self.registry.dirty.append(self)
 
     def want_resume(self) -> None:
-        """`resume` at the end of this turn."""
+        """Has `resume` called at the end of this turn."""
         if not self.is_resumable and not self.is_closed:
             self.is_resumable = True
             self.registry.resumable.append(self)
 
     def want_turn(self) -> None:
-        """`resume` at the end of this turn or, if that is under way, of the next, which is asked for."""
+        """Has `resume` called at the end of this turn, or of the next if this one is ending. Asks for that turn."""
         if not self.is_closed:
             self.want_resume()
             self.registry.ask_for_turn()
 
     def resume(self) -> None:
-        """Whatever can go on now, goes on."""
+        """Continues all work of the subscriber that can go on now."""
         self.is_resumable = False
         if not self.is_closed:
             self.go_on()
@@ -352,13 +356,13 @@ class Subscriber:
 
     @property
     def label(self) -> str:
-        """The client, for whoever reads the node's log."""
+        """Names the client in the node's log."""
         name = f"{self.name.decode(errors='replace')} at " if self.name else ""
         return f"{name}{self.address}"
 
     @property
     def party(self) -> Party:
-        """How the journal knows it."""
+        """The subscriber's record in the journal."""
         if self._party is None:
             self._party = Party(self.id, False, self.address)
         self._party.name, self._party.user = self.name.decode(errors="backslashreplace"), self.user
@@ -366,13 +370,13 @@ class Subscriber:
 
     @property
     def unconfirmed_bytes(self) -> int:
-        """Of what it was sent or is to be, so much has not arrived at the client's machine, as far as is known."""
+        """The bytes of output, sent or not, that are not known to have arrived at the client's machine."""
         under_way = max(0, self.taken_bytes - self.output.acknowledged_bytes())
         return under_way + sum(map(len, self.outbox.unsent))
 
     @property
     def manner(self) -> tuple[str, float]:
-        """Its library, and for how many seconds it has said nothing."""
+        """The client's library, and for how many seconds the client has been silent."""
         return "", 0.0
 
     @property
@@ -392,19 +396,19 @@ class Subscriber:
 
     @property
     def is_unfinished(self) -> bool:
-        """True if it has to go on to hold less."""
+        """True if the subscriber can free memory only by going on with its work."""
         return False
 
     # --- what a protocol adds -----------------------------------------------------------------------------------------
 
     def go_on(self) -> None:
-        """What had to wait may go on."""
+        """Continues the work that had to wait."""
 
     def on_taken(self) -> None:
-        """What it was sent is written: for one that `wants_room`."""
+        """The output was taken to be written. It is called for a subscriber that `wants_room`."""
 
     def finish(self) -> None:
         """The client sends nothing more, and `is_done`: close the connection once it has its answers."""
 
     def on_end(self) -> None:
-        """The connection is gone: give up what else it holds."""
+        """The connection is gone: frees everything else that the subscriber holds."""

@@ -1,10 +1,11 @@
-"""What the nodes of a cluster tell of themselves, by topic: for `riverbus top`, `explain`, `doctor` and the console.
+"""The nodes of a cluster report on themselves by topic, for `riverbus top`, `explain`, `doctor` and the console.
 
 A topic is a name and a function. The function gets what was asked, as text, and returns what JSON can have; a long one
 is a generator, which takes a step in each turn. It raises ValueError to refuse what was asked. Any part of a node adds
-topics (`Delivery.topics`), and whoever asks gets the answers of all nodes in reach: `ask_all`.
+topics (`Delivery.topics`), and `ask_all` gets the answers of all nodes in reach.
 
-Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is none.
+Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is not valid
+text.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from riverbus.limits import ANSWER_BYTES_MAX
 
 Given = Mapping[str, str]
 Tell = Callable[[Given], object]
-ROWS_DEFAULT, ROWS_MAX = 100, 1000  # of an answer that lists something
+ROWS_DEFAULT, ROWS_MAX = 100, 1000  # the rows of an answer that lists something
 _ESCAPE = re.compile(rb"\\(?:\\|x([0-9a-f]{2}))")
 
 
@@ -90,10 +91,10 @@ def text_of(name: bytes) -> str:
 
 
 def shown(text: str) -> str:
-    """Names of users and errors may have bytes of a client that are no text. JSON can't have them."""
+    """Makes text fit for JSON. Names of users and errors may hold a client's bytes that are not valid text."""
     return text_of(text.encode(errors="surrogateescape"))
 
 
 def name_of_text(text: str) -> bytes:
-    """The name of which this is the text."""
+    """The name that this text stands for."""
     return _ESCAPE.sub(lambda found: bytes.fromhex(found[1].decode()) if found[1] else b"\\", text.encode())

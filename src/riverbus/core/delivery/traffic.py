@@ -1,4 +1,4 @@
-"""Which channels have most of the messages that this node applies or relays, for `riverbus top`.
+"""Finds the channels that have most of the messages that this node applies or relays, for `riverbus top`.
 
 A run of messages costs one look into a table of bounded size, however many messages it has. When the table is full, the
 lighter half of its channels makes room. So a channel with a noticeable part of the traffic is always in it.
@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 import msgspec
 
-CHANNELS_MAX = 1024  # in the table
+CHANNELS_MAX = 1024  # the size of the table
 PERIOD_S = 5.0  # the rates are those of the last whole period
 
 
 class ChannelTraffic(msgspec.Struct, gc=False):
-    """Sums while a period lasts; in an answer, amounts a second."""
+    """Holds sums while a period lasts. In an answer it holds amounts per second."""
 
     messages: float = 0
     bytes: float = 0
@@ -37,7 +37,7 @@ class ChannelTraffic(msgspec.Struct, gc=False):
 class _Period(NamedTuple):
     seconds: float
     channels: dict[bytes, ChannelTraffic]
-    others: ChannelTraffic  # of channels that had to make room
+    others: ChannelTraffic  # the traffic of the channels that were dropped from the table
 
 
 class Traffic:
@@ -75,7 +75,7 @@ class Traffic:
         return _Period(max(1.0, now - (self._since or now)), self._channels, self._others)
 
     def busiest(self, now: float, count: int) -> tuple[ChannelTraffic, list[tuple[bytes, ChannelTraffic]]]:
-        """What all channels have in a second, and those that have most."""
+        """The traffic per second of all channels together, and of the busiest ones."""
         period = self._last or self._present(now)
         whole = ChannelTraffic(period.others.messages, period.others.bytes)
         for sums in period.channels.values():

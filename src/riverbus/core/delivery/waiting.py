@@ -19,19 +19,19 @@ _EVERYONE = 2**62
 
 
 class Waiting(Protocol):
-    """What a session that is blocked holds of its read."""
+    """The read of a blocked session, as the session sees it."""
 
     def give_up(self) -> None:
         """The connection is gone."""
         ...
 
     def unblock(self, reply: Reply) -> None:
-        """Answer so, unless something better is on its way (CLIENT UNBLOCK)."""
+        """Ends the read with this reply, unless a better one is on its way (CLIENT UNBLOCK)."""
         ...
 
 
 class BlockedRead(Protocol):
-    """One that waits. `ordinal` is its place in order of arrival; `group` None for XREAD."""
+    """A read that waits. `ordinal` is its place in order of arrival. `group` is None for XREAD."""
 
     ordinal: int
 
@@ -48,7 +48,7 @@ class BlockedRead(Protocol):
 
     @property
     def is_asking(self) -> bool:
-        """It looks already: it will see what has just happened."""
+        """The read is looking for messages already, so it will see what has just happened."""
         ...
 
     def retry(self) -> None:
@@ -64,7 +64,7 @@ class BlockedReads:
         self.woken: dict[bytes, int] = {}  # new messages, or _EVERYONE
         self.late: dict[BlockedRead, None] = {}  # woken, and looking in a later turn
         self._ordinal = 0
-        self.count = 0  # of clients that are blocked
+        self.count = 0  # the number of blocked clients
 
     def add(self, read: BlockedRead) -> None:
         self._ordinal += 1
@@ -82,7 +82,7 @@ class BlockedReads:
                 del self.waiting[channel]
 
     def on_run(self, channel: bytes, count: int = 1) -> None:
-        """`count` messages came to the channel; or so many were not taken by whom they had woken."""
+        """`count` messages came to the channel, or the reads that they woke did not take them."""
         if channel in self.waiting:
             self.woken[channel] = self.woken.get(channel, 0) + count
 
@@ -95,7 +95,7 @@ class BlockedReads:
         self.woken.update(dict.fromkeys(self.waiting, _EVERYONE))
 
     def retry_woken(self) -> None:
-        """So many of those that were woken as a turn has room for, in order of arrival."""
+        """Retries as many woken reads as a turn has room for, in order of arrival."""
         woken, self.woken = self.woken, {}
         reads = dict(self.late)
         for channel, count in woken.items():

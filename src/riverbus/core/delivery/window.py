@@ -36,7 +36,7 @@ def left_s(machine: StateMachine, channel: bytes, ms: int, now_ms: int) -> float
     if oldest is None:
         return None
     covered_s = max(1, now_ms - oldest.ms) / 1000
-    ahead_s = (ms - oldest.ms) / 1000  # so long are older messages dropped first
+    ahead_s = (ms - oldest.ms) / 1000  # for so long, older messages are dropped first
     left = [(ms + rule.age_ms - now_ms) / 1000]
     for size, most in ((kept.length, rule.count), (kept.retained_bytes, rule.bytes)):
         if size:

@@ -1,4 +1,4 @@
-"""How a subscriber with a durable name catches up: it is the inbox for good, so that it sees each delivery.
+"""Lets a subscriber with a durable name catch up. It stays the inbox for ever, so that it sees each delivery.
 
 It does two things more than `CatchUp`. It tells the `DurableConnection` what it hands out, with ids. And a pattern that
 comes back reads what it missed: `PatternScan` looks for matching channels with news, a part of a shard's channels at a
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
     from riverbus.core.delivery.subscriber import Subscriber
 
-_STEP_COST = 16  # of an empty part of the registry, as channels looked at
+_STEP_COST = 16  # an empty part of the registry costs as much as a look at so many channels
 
 
 class PatternScan:
-    """Of one shard for one pattern. Parts below `partition` are done."""
+    """The scan of one shard for one pattern. The parts below `partition` are done."""
 
     __slots__ = ("exact", "glob", "partition", "pattern", "shard", "whole")
 
@@ -41,7 +41,7 @@ class PatternScan:
         self.partition = 0
 
     def is_before(self, channel: bytes) -> bool:
-        """The channel's part is still to be scanned."""
+        """Does the scan still have to reach the channel's part?"""
         return crc32(channel) % PARTITIONS >= self.partition
 
     def after(self, channel: bytes) -> MessageId:
@@ -60,7 +60,7 @@ class DurableCatchUp(CatchUp):
 
     @property
     def is_empty(self) -> bool:
-        """Never: it goes on being the inbox, so that it sees what is delivered."""
+        """Always False: this object stays the inbox, so that it sees each delivery."""
         return False
 
     @property
@@ -136,9 +136,9 @@ class DurableCatchUp(CatchUp):
         return scan is not None and scan.is_before(channel)
 
     def _step(self, scan: PatternScan) -> int:
-        """One part of the registry: each of its channels is there or has a tombstone, and is met once.
+        """Scans one part of the registry, and meets each of its channels once: as a channel or as a tombstone.
 
-        From here on live messages of the part are this lag's. Returns the channels looked at, about.
+        From here on the part's live messages are not left to the scan. Returns about how many channels it looked at.
         """
         machine = self._session.backend.machines[scan.shard]
         number, whole = scan.partition, scan.whole

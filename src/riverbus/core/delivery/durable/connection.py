@@ -30,19 +30,19 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.durable.opening import Begin
     from riverbus.core.delivery.subscriber import Subscriber
 
-Where = tuple[int, Key]  # a shard, and what was delivered there
+Where = tuple[int, Key]  # a shard, and the key of a delivery in it
 
 
 @dataclass(slots=True)
 class Flight:
-    """What was delivered by the output up to its byte `until`, which is infinite until the output is taken."""
+    """The deliveries in the output up to byte `until`. `until` is infinite until the output is taken."""
 
     until: float = inf
     spans: dict[Where, tuple[MessageId, MessageId]] = field(default_factory=dict)  # the first and the last message
 
 
 class DurableProgress:
-    """How far the client has come with one target in one shard: `whole`, and of a pattern `exact` (DurablePlace)."""
+    """How far the client has come with one target in one shard. See DurablePlace for `whole` and `exact`."""
 
     __slots__ = ("exact", "is_given_up", "is_set_back", "owner", "shard", "target", "token", "whole")
 
@@ -55,7 +55,7 @@ class DurableProgress:
         self.shard = shard
         self.whole = place.id
         self.exact = dict(place.exact)
-        self.is_given_up = False  # by UNSUBSCRIBE
+        self.is_given_up = False  # UNSUBSCRIBE sets it
         self.is_set_back = False  # the log's place is ahead, and wrong
 
     def advance(self, channel: bytes, last: MessageId) -> None:
@@ -67,19 +67,19 @@ class DurableProgress:
             del self.exact[next(iter(self.exact))]
 
     def settle(self, whole: MessageId) -> None:
-        """Of a pattern: everything up to `whole` was received."""
+        """Notes that the client has received all messages of a pattern up to `whole`."""
         self.whole = max(self.whole, whole)
         self.exact = {name: id_ for name, id_ in self.exact.items() if id_ > self.whole}
 
     def cursors(self, keep_ms: int) -> list[DurableCursor]:
-        """What the log is to be told. It moves no cursor back: one that must go back is given up first."""
+        """The cursors to save. The log moves no cursor back, so a cursor that must go back is given up first."""
         here = DurablePlace(self.whole, tuple(list(self.exact.items())[-DURABLE_EXACT_MAX:]))
         places = [None] if self.is_given_up else [None, here] if self.is_set_back else [here]
         return [DurableCursor(*self.owner, self.token, keep_ms, self.target, place) for place in places]
 
 
 class DurableConnection:
-    """Of one session, from its name on. Once it `is_ended`, nothing that is delivered counts any more."""
+    """The durable part of a session that has set its name. Once it `is_ended`, deliveries no longer count."""
 
     def __init__(self, names: DurableNames, session: Subscriber, name: bytes, token: int) -> None:
         self.names = names
@@ -104,7 +104,7 @@ class DurableConnection:
     # --- what was delivered, and arrived ------------------------------------------------------------------------------
 
     def on_delivered(self, key: Key, first: MessageId, last: MessageId, shard: int | None = None) -> None:
-        """`shard` is the channel's, unless it is said: a gap of a whole pattern is told of each shard."""
+        """Notes a delivery. `shard` is the channel's by default; a gap of a whole pattern names each shard."""
         flights = self._flights
         if not flights or (flights[-1].until < inf and len(flights) < DURABLE_FLIGHTS_MAX):
             flights.append(Flight())
@@ -116,12 +116,12 @@ class DurableConnection:
         flight.spans[where] = (first, last) if before is None else (min(first, before[0]), max(last, before[1]))
 
     def on_taken(self) -> None:
-        """The session's output was taken: with it all that was delivered, unless it is held behind a reply."""
+        """The session's output was taken. It holds all deliveries so far, unless they wait behind a reply."""
         if self._flights and self._flights[-1].until == inf and not self.session.outbox.is_holding:
             self._flights[-1].until = self.session.taken_bytes
 
     def look(self) -> None:
-        """Ask the world what has arrived. What has moved is to be saved."""
+        """Ask the socket which bytes have arrived. Progress that has moved is marked for saving."""
         if not self._flights:
             return
         acknowledged = self.session.output.acknowledged_bytes()
@@ -136,7 +136,7 @@ class DurableConnection:
         self._settle_patterns()
 
     def _settle_patterns(self) -> None:
-        """Live messages come in the order of their shard's time: before the earliest that is missing nothing is."""
+        """Moves patterns on. Live messages come in time order, so all before the first missing one have arrived."""
         patterns = [target for target in self._progress if target.space == "pattern"]
         if not patterns:
             return
@@ -154,7 +154,7 @@ class DurableConnection:
                     progress.settle(whole_ms(min(time_ms, missing.get((target.name, shard), time_ms)) - 1))
 
     def save_again(self, targets: Iterable[DurableTarget] | None = None) -> None:
-        """All of them, if none are given: also what has not moved."""
+        """Saves the progress of these targets, or of all if none are given, even if it has not moved."""
         self._settle_patterns()
         for target in self._progress if targets is None else targets:
             for progress in self._progress.get(target, {}).values():
@@ -166,7 +166,7 @@ class DurableConnection:
         """The log has a cursor, and the session is subscribed: go on where the name was.
 
         A pattern has a cursor in each shard. If only some shards knew the name, the others begin where it began there.
-        So it is in a backup that was taken while the name was opened, and after an opening that was broken off.
+        This happens in a backup that was taken while the name was opened, and after an opening that was broken off.
         """
         known = [place.id for place, is_known in begins.values() if is_known]
         shards = self._progress[target] = {}
@@ -191,7 +191,7 @@ class DurableConnection:
             self.names.give_up_later(progress)
 
     def on_closed(self) -> None:
-        """The connection is gone, or the name: what is known to have arrived is saved for the last time."""
+        """The connection is gone, or has lost its name. The known progress is saved for the last time."""
         if self.is_ended:
             return
         self.is_ended = True
@@ -212,7 +212,7 @@ class DurableConnection:
             session.need_catch_up()
 
     def release(self) -> None:
-        """Break the cycles, as Subscriber.release; ended before."""
+        """Break the reference cycles, like Subscriber.release. The connection has ended before."""
         del self.session, self.catch_up
 
     def invariants(self) -> None:

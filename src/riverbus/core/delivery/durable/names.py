@@ -1,11 +1,11 @@
-"""A node's connections with a durable name, and what the log is still to be told of them.
+"""Keeps a node's connections with a durable name, and saves their progress in the log.
 
 While something is on its way to a client, `look` asks every `save_ms` what has arrived. What has moved is saved by one
 DurableSave a shard, for all names together. When a connection ends, all of its progress is saved at once. A cursor that
 does not move is saved again in time before it would expire. UNSUBSCRIBE gives one up, but only some seconds later.
 
-What a node's death can double is what was delivered after its last save; what a broken connection can double is what
-its client's kernel had not acknowledged. Nothing can be skipped (docs/durable.md has the promise).
+If a node dies, the messages after its last save can come twice. If a connection breaks, the messages that the client's
+kernel had not acknowledged can come twice. Nothing can be skipped (docs/durable.md has the promise).
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ PREFIX = b"durable:"
 BAD_NAME = ErrorReply(f"ERR a durable name is 'durable:' and 1 to {DURABLE_NAME_BYTES_MAX} characters")
 NAME_IN_USE = ErrorReply("ERR the name of a connection with subscriptions cannot become, or cease to be, a durable one")
 
-_SPACING_S = 0.01  # between the saves of connections that end one after the other
-_REFRESHES = 4  # times that a cursor which does not move is saved while it would last
+_SPACING_S = 0.01  # the time between the saves of connections that end one after the other
+_REFRESHES = 4  # a cursor that does not move is saved so many times within its lifetime
 _CURSOR_BYTES = 64
 _LEFT_PER_TURN = 1024  # places given up in a turn: 2 ms
 
@@ -47,25 +47,25 @@ Left = tuple[tuple[bytes, bytes], int, DurableTarget, int]  # a place's owner, t
 
 
 class DurableNames:
-    """One a node, held by `Registry`. The configuration is set by who puts the node together."""
+    """Each node has one, in its `Registry`. The code that puts the node together sets the configuration."""
 
     def __init__(self, registry: Delivery) -> None:
         self.keep_ms = limits.DURABLE_KEEP_MS_DEFAULT
         self.save_ms = limits.DURABLE_SAVE_MS_DEFAULT
-        self.marker = b""  # of a gap, in the subscriber's own channel; empty: as for any other subscriber
+        self.marker = b""  # marks a gap in the subscriber's own channel; empty: gaps are told as to other subscribers
         self.saves = 0
         self._registry = registry
         self._connections: dict[DurableConnection, None] = {}
-        self._unsaved: dict[int, dict[DurableProgress, None]] = {}  # by shard, in order; also of connections that ended
-        self._left: dict[Left, float] = {}  # by UNSUBSCRIBE, and when they are given up; the earliest comes first
+        self._unsaved: dict[int, dict[DurableProgress, None]] = {}  # by shard, in order; ended connections too
+        self._left: dict[Left, float] = {}  # places left by UNSUBSCRIBE, and when each is given up, earliest first
         self._saving = 0  # writes on their way
         self._saved_at = float("-inf")
-        self._planned: set[Callable[[], None]] = set()  # for which a timer stands
+        self._planned: set[Callable[[], None]] = set()  # the tasks that have a timer
 
     # --- names --------------------------------------------------------------------------------------------------------
 
     def rename(self, session: Subscriber, name: bytes) -> ErrorReply | None:
-        """CLIENT SETNAME and HELLO SETNAME, of any name."""
+        """Handles CLIENT SETNAME and HELLO SETNAME, whether the name is durable or not."""
         is_durable = name.startswith(PREFIX)
         if is_durable and not 0 < len(name) - len(PREFIX) <= DURABLE_NAME_BYTES_MAX:
             return BAD_NAME
@@ -94,10 +94,10 @@ class DurableNames:
     ) -> None:
         """`opened` is called once the log says where to go on."""
         self._registry.fanout.spill()
-        for other in self._connections:  # perhaps the client's last one, of whose end the node does not know yet
+        for other in self._connections:  # one may be the client's old connection, whose end is not known yet
             if other.name == connection.name:
                 other.look()
-        if self._left:  # perhaps by this connection: it goes on where it was
+        if self._left:  # this connection may have left the target: then it goes on where it was
             shards = range(len(self._registry.backend.machines))
             for left in product([connection.owner], [connection.token], targets, shards):
                 self._left.pop(left, None)
@@ -124,7 +124,7 @@ class DurableNames:
         self._plan(self._give_up, DURABLE_LEAVE_S)
 
     def _give_up(self) -> None:
-        """Those whose time has come, some at a time."""
+        """Gives up the places whose time has come, some at a time."""
         now = self._registry.backend.time()
         for left, due in list(islice(self._left.items(), _LEFT_PER_TURN)):
             if due > now:
@@ -140,7 +140,7 @@ class DurableNames:
     # --- saving -------------------------------------------------------------------------------------------------------
 
     def want_saved(self, progress: DurableProgress) -> None:
-        """By the next save."""
+        """Marks the progress for the next save."""
         self._unsaved.setdefault(progress.shard, {})[progress] = None
 
     def save_soon(self) -> None:
@@ -169,7 +169,7 @@ class DurableNames:
         self._save()
 
     def _plan(self, task: Callable[[], None], within_s: float) -> None:
-        """Call it once, unless that is planned already."""
+        """Sets a timer for the task, unless it has one already."""
         if task not in self._planned:
             self._planned.add(task)
             backend = self._registry.backend
@@ -185,7 +185,7 @@ class DurableNames:
                 self._save_in(shard, waiting)
 
     def _save_in(self, shard: int, waiting: dict[DurableProgress, None]) -> None:
-        """As much as one write may hold; the rest follows soon."""
+        """Saves as much as one write may hold. The rest follows soon."""
         self._saved_at = self._registry.backend.time()
         size = 0
         taken: list[DurableProgress] = []
@@ -211,7 +211,7 @@ class DurableNames:
             progress.is_set_back = False
 
     def on_unsaved(self, unsaved: list[DurableProgress]) -> None:
-        """Once more, later."""
+        """A save has failed. It is tried again later."""
         self._saving -= 1
         for progress in unsaved:
             if len(self._unsaved[progress.shard]) < DURABLE_CURSORS_MAX:
@@ -229,14 +229,14 @@ class DurableNames:
             if cursor.place is None:
                 given_up.setdefault((cursor.user, cursor.durable), []).append(cursor.target)
         if given_up:
-            self._registry.fanout.spill()  # what waits there is not delivered yet
+            self._registry.fanout.spill()  # messages that wait in the fan-out are not delivered yet
         for connection in self._connections if given_up else ():
             if targets := given_up.get(connection.owner):
                 connection.save_again(targets)
                 self.save_soon()
 
     def on_state_replaced(self) -> None:
-        """A snapshot was read in place of entries: nobody told what these did."""
+        """A snapshot has replaced some entries, so this node has not seen what they did."""
         for connection in self._connections:
             connection.save_again()
             self.save_soon()

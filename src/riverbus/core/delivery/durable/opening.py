@@ -18,10 +18,10 @@ from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, O
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
 
-Begin = tuple[DurablePlace, bool]  # where a target's subscriber goes on in a shard; did the shard know the name?
+Begin = tuple[DurablePlace, bool]  # where a target's subscriber goes on in a shard, and whether the shard knew the name
 Opened = Callable[[dict[DurableTarget, dict[int, Begin]]], Reply]  # by shard
 
-_WEATHER = (NotAccepted, OutcomeUnknown, Overloaded, DiskFull)  # passes: to try again does no harm
+_WEATHER = (NotAccepted, OutcomeUnknown, Overloaded, DiskFull)  # these errors pass, and a retry does no harm
 _RETRY_S = 0.1
 
 
@@ -79,7 +79,7 @@ class Opening:
 
 
 class _Question:
-    """To one shard (`Written`)."""
+    """A question to one shard (a `Written`)."""
 
     __slots__ = ("_opening", "_shard", "_targets")
 
