@@ -1,1 +1,1 @@
-"""What each command does for the client that asked it: a file a family; `table.py` lists them all."""
+"""Carries out each command for its client. Each family of commands has a file; `table.py` lists them all."""

@@ -1,9 +1,9 @@
-"""Which transactions are operations of the log, and these operations: one for each shard.
+"""Decides which transactions are operations of the log, and makes these operations: one for each shard.
 
-One that changes keys, or watches some, has to be. With WATCH it is all or nothing, so it is refused if its keys are of
-several shards. Without, each shard has its part, one after the other. One of plain XADDs is an operation if that can be
-one. All others are carried out command by command (transactions.py), and so is what is no part of an operation, such as
-a message for a channel of another shard: behind them.
+A transaction that changes or watches keys has to be one. With WATCH it is all or nothing, so it is refused if its keys
+are of several shards. Without, each shard has its part, one after the other. A transaction of plain XADDs is an
+operation if one operation is enough. All others are carried out command by command (transactions.py), and so are
+commands that belong to no operation, such as a message for a channel of another shard. They come after the operations.
 
 An operation is applied at once on every node, so its work has a bound: it is weighed before it is in the log.
 """
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Operation(NamedTuple):
-    """`places`: which of the queued commands it has. One with keys of several shards is in several operations."""
+    """`places` are the queued commands in this operation. A command with keys of several shards is in several."""
 
     shard: int
     noun: commands.Transaction
@@ -45,7 +45,7 @@ _WRITES = {noun for noun in PARTS if FACTS[noun].order is Order.WRITE and noun i
 def atomic_plan(
     session: Session, queued: Sequence[Command], watched: Mapping[bytes, int]
 ) -> list[Operation] | ErrorReply | None:
-    """None: there is no need, command by command will do. An error if there is and it can't be."""
+    """The operations of a transaction. None: it needs none. An error: it needs them, but they can't be made."""
     shard_of = session.backend.shard_of
     is_needed = bool(watched) or any(type(command) in _WRITES for command in queued)
     is_wanted = is_needed or any(isinstance(command, Publish) and command.kind == XADD for command in queued)
@@ -83,7 +83,7 @@ def atomic_plan(
 
 
 def _pieces(session: Session, command: Command) -> dict[int, Command]:
-    """What each shard has to do of it. A RENAME from one to another is refused where it stands."""
+    """Each shard's part of a command. A RENAME from one shard to another has none: it is refused in its place."""
     if isinstance(command, _FLUSHES):
         return dict.fromkeys(range(len(session.backend.machines)), command)
     pieces = by_shard(session, command)
@@ -95,7 +95,7 @@ def _is_message(command: Command) -> bool:
 
 
 def prepared_for_log(session: Session, command: Command, among: int) -> Command:
-    """As the log takes it: nothing blocks, nothing depends on this node. `among`: see `bounded`."""
+    """The command as the log takes it: it does not block, nor depend on this node. See `bounded` for `among`."""
     match command:
         case commands.XRead():
             starts = starts_of(session, command)

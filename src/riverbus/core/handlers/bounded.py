@@ -1,4 +1,4 @@
-"""One command does so much at once, where it is applied, and no more: it is cut down here, before it is in the log.
+"""Limits how much work one command does when it is applied. The command is cut down here, before it is in the log.
 
 What is applied is applied whole, on every node, while nobody else is served there. What a command leaves over is there
 for the next one (XREADGROUP, XAUTOCLAIM), or for the next part of the same one (XTRIM, in parts.py).
@@ -19,7 +19,7 @@ CUT_DOWN = (XAdd, XAutoClaim, XReadGroup, XTrim)
 
 
 def bounded(session: Session, command: Any, among: int = 1) -> Any:
-    """The command as the log takes it. `among` so many of one operation, what one may do is shared out."""
+    """The command as the log takes it. If an operation has `among` such commands, they share the work of one."""
     items = max(1, WRITE_ITEMS_MAX // among)
     match command:
         case XAutoClaim():
@@ -35,7 +35,7 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
 
 
 def _read_group(command: XReadGroup, among: int) -> XReadGroup:
-    """COUNT is of each stream, but with CLAIM."""
+    """COUNT holds for each stream. With CLAIM it holds for all streams together."""
     if command.claim_ms is not None:
         most = WRITE_ITEMS_MAX // among
     else:

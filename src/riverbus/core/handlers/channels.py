@@ -1,4 +1,4 @@
-"""BUS.CHANNELS, BUS.ERASE and BUS.ERASED: for who looks after channels."""
+"""BUS.CHANNELS, BUS.ERASE and BUS.ERASED: commands for people who look after channels."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def _listed(session: Session, command: BusChannels, others: list[census.NameCoun
 
 
 def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -> Iterator[ChannelRow | None]:
-    """Of all channels with messages or subscribers; None for one that is passed over."""
+    """The rows of all channels with messages or subscribers. It yields None for a channel that it passes over."""
     matches = (lambda _: True) if command.pattern is None else Glob(command.pattern).matches
     backend = session.backend
     for shard, machine in enumerate(backend.machines):
@@ -110,7 +110,7 @@ def erase(session: Session, command: Erase) -> Reply:
 
 
 def erased(session: Session, _: BusErased) -> Reply:
-    """A node out of reach counts as one that still has them."""
+    """A node out of reach counts as one that still has the erased messages."""
     backend = session.backend
     pending = PendingReply(session.pipeline.owner, Order.READ)
     session.pipeline.expect(pending)

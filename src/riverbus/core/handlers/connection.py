@@ -123,7 +123,7 @@ def select(session: Session, command: Select) -> Reply:
 
 
 def quit_(session: Session, _: Quit) -> Reply:
-    if session.durable is not None:  # what comes now would reach the client with the reply, and then once more
+    if session.durable is not None:  # a message that comes now would reach the client with the reply, and again later
         session.unsubscribe_all()
     session.close_when_answered()
     return OK

@@ -70,7 +70,7 @@ class GroupRead:
         self._pending = PendingReply(session.pipeline, Order.WRITE)
         self._timer: Cancellable | None = None
         self._is_waiting = False  # an empty answer came
-        self._is_over: Reply | None = None  # what an empty answer becomes now: it is out of time, or was unblocked
+        self._is_over: Reply | None = None  # replaces an empty answer, once the read is out of time or unblocked
         self.is_asking = False
         self.ordinal = 0
 
@@ -91,7 +91,7 @@ class GroupRead:
         self.retry()
 
     def retry(self) -> None:
-        is_answered = self._pending.owner is None  # while it waited to ask again
+        is_answered = self._pending.owner is None  # it was answered while it waited to ask again
         if self.is_asking or is_answered or self._session.is_closed:
             return
         self.is_asking = True
@@ -104,12 +104,12 @@ class GroupRead:
         if error is not None:
             self.failed(error)
         elif (wrong := self._without_group()) is not None:
-            self._session.backend.write(wrong.keys[0], wrong, self)  # whose answer says what is wrong
+            self._session.backend.write(wrong.keys[0], wrong, self)  # the answer to this says what is wrong
         else:
             self._ask_all()
 
     def _without_group(self) -> XReadGroup | None:
-        """The command, of the first key alone that has no such group."""
+        """The command, reduced to the first key that has no such group."""
         for key, after in zip(self._command.keys, self._command.after, strict=True):
             groups = query(self._session, key, XInfoGroups(key))
             if not isinstance(groups, list) or all(group[b"name"] != self.group for group in groups):
@@ -181,7 +181,7 @@ class GroupRead:
             self._session.registry.blocked.remove(self)
 
     def _pass_on(self) -> None:
-        """It may have been woken for a message that it will not take: the next in line shall look."""
+        """The read may have been woken for a message that it will not take. The next read in line is woken."""
         blocked = self._session.registry.blocked
         for key in self.channels:
             blocked.on_run(key)

@@ -1,7 +1,7 @@
-"""What a node says of itself and its clients in Redis' words: INFO, CONFIG GET, the lines of CLIENT LIST.
+"""Describes a node and its clients in Redis' words: INFO, CONFIG GET, the lines of CLIENT LIST.
 
-Fields that tools parse have Redis' names and a true value or, where the thing doesn't exist here, Redis' for "none".
-What is Riverbus' own stands in a section of its own, `# Riverbus`.
+Fields that tools parse have Redis' names and true values. If the thing doesn't exist here, the value is Redis' value
+for "none". Riverbus' own fields have their own section, `# Riverbus`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from riverbus.messages import Reply
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
-REDIS_VERSION = "7.2.5"  # whose behaviour this is; clients look at it to know what they may send
+REDIS_VERSION = "7.2.5"  # the bus behaves like this version; clients look at it to know what they may send
 
 Fields = Mapping[str, object]
 
@@ -26,7 +26,7 @@ Fields = Mapping[str, object]
 
 
 def _server(registry: Registry, _: Fields) -> Fields:
-    """The version, the process and the port are the world's to know: it says them by CONFIG GET's settings."""
+    """Only the world knows the version, the process and the port. It gives them as settings of CONFIG GET."""
     config = registry.backend.access().config()
     uptime_s = registry.uptime_s
     return {
@@ -56,7 +56,7 @@ def _clients(registry: Registry, _: Fields) -> Fields:
 
 
 def _memory(registry: Registry, _: Fields) -> Fields:
-    """What the shards hold and may hold, and what the process takes."""
+    """The memory that the shards hold and may hold, and the memory of the process."""
     used = sum(machine.memory_bytes for machine in registry.backend.machines)
     config = registry.backend.access().config()
     resident, maximum = config.get("process-memory", str(used)), config.get("maxmemory", "0")
@@ -89,7 +89,7 @@ def memory_stats(registry: Registry) -> Reply:
 
 
 def _human(size: int) -> str:
-    """As Redis writes it: 1.50M"""
+    """A size as Redis writes it, such as 1.50M."""
     value = float(size)
     for unit in "BKMG":
         if value < 1024 or unit == "G":
@@ -180,7 +180,7 @@ def _latencystats(registry: Registry, _: Fields) -> Fields:
 
 
 def latency_histogram(registry: Registry, names: tuple[bytes, ...]) -> Reply:
-    """Of commands, as LATENCY HISTOGRAM has it: how many took at most so many microseconds."""
+    """The reply of LATENCY HISTOGRAM: for each command, how many calls took at most so many microseconds."""
     latencies = registry.counters.latencies
     wanted = [name.decode("utf-8", "replace").lower() for name in names] or list(latencies)
     found: dict[Reply, Reply] = {}
@@ -242,7 +242,7 @@ _REDIS_CONFIG = {
     "proto-max-bulk-len": str(limits.MESSAGE_BYTES_MAX),
     "save": "",
     "timeout": "0",
-}  # what clients and tools ask of any Redis; the node's own settings are added and go before
+}  # clients and tools ask any Redis for these; the node's own settings are added and override them
 
 
 def settings_of(registry: Registry) -> dict[str, str]:

@@ -48,21 +48,21 @@ if TYPE_CHECKING:
     from riverbus.core.ports import Written
     from riverbus.core.sessions.session import Session
 
-_KEYS_PER_STEP = 1024  # of one shard: of more, the next shard waits for the next turn
-_TRIM_PARTS_MAX = 1024  # while others go on adding it might never end
-_KEY_BYTES = 8  # of framing around a key in a reply, about
+_KEYS_PER_STEP = 1024  # after so many keys of one shard, the next shard waits for the next turn
+_TRIM_PARTS_MAX = 1024  # without a bound, a trim might never end while others go on adding
+_KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
 # --- of one shard -----------------------------------------------------------------------------------------------------
 
 
 def write(session: Session, command: Any) -> Reply:
-    """Any noun that changes the one key it names."""
+    """Carries out any noun that changes the one key it names."""
     return write_to(session, session.backend.shard_of(command.key), command)
 
 
 def write_entries(session: Session, command: Any) -> Reply:
-    """One that names entries by their ids."""
+    """Carries out a write that names entries by their ids."""
     if len(command.ids) <= WRITE_ITEMS_MAX or session.pipeline.execution is not None:
         return write(session, command)
     shard = session.backend.shard_of(command.key)
@@ -120,12 +120,12 @@ def write_to(session: Session, shard: int, noun: Command) -> Reply:
 
 
 def held_bytes(noun: Command) -> int:
-    """About what a command in flight holds."""
+    """About how many bytes a command in flight holds."""
     return 64 + sum(len(field) for field in noun if type(field) is bytes)
 
 
 def read(session: Session, command: Any) -> Reply:
-    """Any noun that asks about the one key it names."""
+    """Carries out any noun that asks about the one key it names."""
     return read_in_steps(session, command.key, command)
 
 
@@ -133,7 +133,7 @@ def read(session: Session, command: Any) -> Reply:
 
 
 class Gather:
-    """The parts of a command that goes to several shards: `whole` is told once, when all are; an error goes first."""
+    """Gathers the replies of a command that goes to several shards. `whole` is told once, at the end. An error wins."""
 
     def __init__(self, whole: Written, count: int, combine: Callable[[list[Reply]], Reply]) -> None:
         self.whole = whole
@@ -176,7 +176,7 @@ class GatheredWrite:
 def gather_writes(
     session: Session, parts: Sequence[tuple[int, Command]], combine: Callable[[list[Reply]], Reply]
 ) -> Reply:
-    """Each of the nouns to its shard. They commit apart: none waits for another."""
+    """Writes each noun to its shard. They commit separately: none waits for another."""
     pending = PendingWrite(session.pipeline.owner, Order.WRITE, charge_bytes=sum(held_bytes(noun) for _, noun in parts))
     session.pipeline.expect(pending)
     gather = Gather(pending, len(parts), combine)
@@ -243,7 +243,7 @@ def flush_all(session: Session, command: FlushAll) -> Reply:
 
 
 def has_databases(session: Session) -> bool:
-    """Can every node of the cluster tell them apart?"""
+    """Can every node of the cluster tell databases apart?"""
     return all(machine.level >= AT_HOME for machine in session.backend.machines)
 
 
@@ -332,8 +332,11 @@ def random_key(session: Session, command: RandomKey) -> Reply:
 
 
 def scan(session: Session, command: Scan) -> Reply:
-    """A cursor is a shard's own times the number of shards, plus the shard's number; 0 begins and ends. A call goes on
-    into the next shards while it has looked at fewer keys than it may, so that few keys are one call, as on Redis."""
+    """The cursor is a shard's own cursor times the number of shards, plus the shard's number. 0 begins and ends.
+
+    A call goes on into the next shards until it has looked at as many keys as it may. So a few keys take one call, as
+    on Redis.
+    """
     shards = len(session.backend.machines)
     first_inner, first = divmod(command.cursor, shards)
     limit = min(command.limit, SCAN_KEYS_MAX)

@@ -3,7 +3,7 @@
 Each part of the latter is an operation of the log, and waits for the one before it.
 
 An operation is applied at once, on every node: 60,000 keys that are deleted would be 0.2 s in which nobody is served.
-So such a command is not one moment's, as DEL of several shards is not; nothing behind it on its connection begins
+So such a command is not atomic, and neither is a DEL of several shards. Nothing behind it on its connection begins
 before it is done. In a transaction it stays whole.
 """
 
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 
 def parts_of(command: Any, field: str, size: int = WRITE_ITEMS_MAX) -> list[Any]:
-    """The command again and again, each time with some of what `field` holds."""
+    """Splits a command into copies, each with some of the items of `field`."""
     items = getattr(command, field)
     return [command._replace(**{field: items[at : at + size]}) for at in range(0, len(items), size)]
 
 
 def by_shard(session: Session, command: Any) -> dict[int, Any]:
-    """What each shard has to do of a command: the same, with the keys that are its own, in their order."""
+    """Each shard's part of a command: the same command with only that shard's keys, in their order."""
     places: dict[int, list[int]] = {}
     for at, key in enumerate(keys_of(command)):
         places.setdefault(session.backend.shard_of(key), []).append(at)
@@ -44,7 +44,7 @@ def by_shard(session: Session, command: Any) -> dict[int, Any]:
 
 
 def put_together(command: Any, replies: list[Reply]) -> Reply:
-    """Of the replies to the parts of `by_shard`, the reply to the whole: an error, or the first one, goes first."""
+    """Makes one reply from the replies to the parts of `by_shard`. If some are errors, the first error is the reply."""
     for reply in replies:
         if type(reply) is ErrorReply:
             return reply
@@ -69,7 +69,7 @@ def joined(replies: list[Reply]) -> Reply:
 
 
 class PartedWrite:
-    """One such command (`Written`). `parts`: each with its shard. The first with a count `until_below` is the last."""
+    """A write in parts (`Written`). `parts` have their shards. A count below `until_below` ends the write."""
 
     def __init__(self, session: Session, parts: Iterable[tuple[int, Any]], until_below: int = 0) -> None:
         self._session = session

@@ -34,7 +34,7 @@ def too_large(size: int, rule: ChannelRule) -> ErrorReply:
 
 
 def publish(session: Session, command: Publish) -> Reply:
-    """The run in parts, each of messages that the rule admits, or of ones that it does not."""
+    """Publishes the run in parts. The rule admits all messages of a part, or none of them."""
     rule = session.backend.rule_of(command.channel)
     is_fleeting = rule.durability == NONE and command.kind != XADD
     pipeline = session.pipeline
@@ -81,7 +81,7 @@ def _publish_fleeting(session: Session, command: Publish, payloads: list[bytes])
 
 
 def refusal(session: Session, command: Command) -> ErrorReply | None:
-    """Of a keyed publish or an XADD: it is one operation of the log, or none."""
+    """Why a rule refuses a keyed publish or an XADD, or None. Such a command is refused as a whole."""
     if not session.backend.has_special_rules:
         return None
     if isinstance(command, XAdd):
@@ -98,7 +98,7 @@ def refusal(session: Session, command: Command) -> ErrorReply | None:
 
 
 def admitted(session: Session, commands: list[Command]) -> list[Command]:
-    """The commands of a transaction, which may be one operation: what a rule refuses answers so, in its place."""
+    """Checks the commands of a transaction, which may be one operation. A refused one becomes its error."""
     if not session.backend.has_special_rules:
         return commands
     kept: list[Command] = []

@@ -109,7 +109,7 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
 
 
 def _first_part(session: Session, command: Subscribe | Unsubscribe) -> tuple[bytes, ...]:
-    """Its names, or as many as may be in one turn: then the command goes on with the others in the next ones."""
+    """The command's names, or as many as one turn may take. The command goes on with the others in later turns."""
     names = command.names
     steps = STEPS_OF_PATTERN + max(map(len, names), default=0) // 4 if command.space == "pattern" else 2
     if len(names) > (most := max(1, SUBSCRIBE_STEPS_MAX // steps)):
@@ -154,7 +154,7 @@ def _count(session: Session, space: str) -> int:
 
 
 def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
-    """From just after `since`, or from what this replica has now. The confirmation says after which id it begins."""
+    """Subscribes from just after `since`, or from this replica's newest message. The confirmation has that id."""
     channel, since = command
     held = session.subscribed["bus"]
     if not _is_ready(session):
@@ -174,7 +174,7 @@ def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
 
 
 def _bus_subscribe_fleeting(session: Session, channel: bytes) -> Reply:
-    """To a channel of durability none: there is no place in its history to begin from, and messages have no ids."""
+    """Subscribes to a channel of durability none. It has no history to begin from, and its messages have no ids."""
     session.subscribe("bus", channel)
     session.pipeline.update_plain()
     return Several((Push((b"bus.subscribe", channel, None)),))
@@ -238,7 +238,7 @@ def _ask(
     kind: type[census.AnswerT],
     reply: Callable[[list[census.AnswerT]], Steps],
 ) -> Reply:
-    """This node's part is of the moment when the command is carried out, unless it takes more than a step."""
+    """This node's part shows the moment when the command is carried out, unless it takes more than a step."""
     pending = PendingReply(session.pipeline.owner, Order.FREE)
     session.pipeline.expect(pending)
     own = in_steps(lambda: census.answer(session.registry, question))

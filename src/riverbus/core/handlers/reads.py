@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-_PAGE_ITEMS = 4096  # of a long reply that are encoded in a step: 2 ms
+_PAGE_ITEMS = 4096  # so many items of a long reply are encoded in a step: 2 ms
 
 NO_KEY = Status("none")
 STREAM = Status("stream")
@@ -28,7 +28,7 @@ STRING = Status("string")
 
 
 def make_in_steps(session: Session, make: Callable[[], Steps], *, is_alone: bool = False) -> Reply:
-    """Answer the present command with what takes several turns. `is_alone`: what is behind it waits."""
+    """Answers the present command with work that takes several turns. With `is_alone`, later commands wait."""
     pending = PendingReply(session.pipeline.owner, Order.FREE)
     if is_alone:
         session.pipeline.expect_alone(pending)
@@ -46,7 +46,7 @@ def read_fresh(session: Session, keys: Sequence[bytes], produce: Callable[[], Re
 
 
 def read_shards(session: Session, shards: Sequence[int], produce: Callable[[], Reply]) -> Reply:
-    """As `read_fresh`, of whole shards."""
+    """Like `read_fresh`, for whole shards."""
     done = _expect(session, produce)
     session.backend.fresh_shards(shards, done)
     return NOTHING
@@ -68,7 +68,7 @@ def _expect(session: Session, produce: Callable[[], Reply]) -> Done:
 
 
 def query(session: Session, key: bytes, noun: Command) -> Reply:
-    """What the local replica of the key's shard knows."""
+    """Asks the local replica of the key's shard."""
     backend = session.backend
     return backend.machine(key).query(noun, backend.time_ms(backend.shard_of(key)))
 
@@ -80,7 +80,7 @@ def version_of(session: Session, key: bytes) -> int:
 
 
 def read_in_steps(session: Session, key: bytes, noun: Command) -> Reply:
-    """As `query`, behind a barrier, and a part at a time."""
+    """Like `query`, but behind a barrier, and a part at a time."""
     backend, shard = session.backend, session.backend.shard_of(key)
 
     def steps() -> Steps:
@@ -122,5 +122,5 @@ def _encoded(session: Session, reply: Reply) -> Steps:
 
 
 def room_bytes(session: Session) -> int:
-    """What a reply may take."""
+    """The bytes that a reply may take."""
     return OUTBOX_REPLIES_BYTES_MAX if session.pipeline.execution is None else session.pipeline.execution.room_bytes

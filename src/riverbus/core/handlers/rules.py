@@ -64,7 +64,7 @@ def get(session: Session, command: BusRuleGet) -> Reply:
 
 
 def list_(session: Session, _: BusRuleList) -> Reply:
-    """In order of precedence: the first that matches a channel holds for it."""
+    """Lists the rules in order of precedence: the first that matches a channel holds for it."""
 
     def produce() -> Reply:
         rules = session.backend.machines[RULES_SHARD].rules

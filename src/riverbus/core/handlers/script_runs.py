@@ -68,13 +68,13 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _NOT_REHEARSED = (Publish, PublishOnce, PublishRun, FlushAll, FlushDatabase)
-SCRIPTS = (Eval, ScriptLoad)  # what needs the interpreter
+SCRIPTS = (Eval, ScriptLoad)  # the commands that need the interpreter
 
 Answer = Callable[[Reply], None]
 
 
 def one_by_one(commands: Sequence[Command]) -> list[Command]:
-    """Pipelined publishes are one noun: here each is one of its own."""
+    """Pipelined publishes are one noun. This makes a noun of each publish."""
     singles: list[Command] = []
     for command in commands:
         if isinstance(command, Publish):
@@ -85,13 +85,13 @@ def one_by_one(commands: Sequence[Command]) -> list[Command]:
 
 
 def _names_of(command: Command) -> list[bytes]:
-    """Of its keys, as they are stored."""
+    """The stored names of a command's keys."""
     database = command.database if isinstance(command, Eval) else 0
     return [stored_name(key, database) for key in keys_of(command)]
 
 
 def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[bytes, int], is_array: bool) -> Reply:
-    """Commands among which are scripts, as one operation. With `is_array` the reply is that of EXEC."""
+    """Carries out commands, some of them scripts, as one operation. With `is_array` the reply is that of EXEC."""
     line = session.registry.script_line
     if line.interpreter is None:
         return NO_INTERPRETER
@@ -136,19 +136,19 @@ class ScriptedExecution(Execution):
         is_array: bool,
     ) -> None:
         super().__init__(session, [], sum(map(command_bytes, commands)), whole)
-        self.is_ready = False  # so that nothing but a script's end moves it
+        self.is_ready = False  # only the end of a script moves it on
         self.names = frozenset(name for command in commands for name in _names_of(command))
         self._commands = commands
-        self._watched = watched  # by the client
+        self._watched = watched  # the keys that the client watches
         self._is_array = is_array
         self._tries = 0
         self._is_stepping = False
         self._has_begun = False  # a part of the writes is done: the others have to be
-        self._fresh: set[int] = set()  # shards of which this node has all that was acknowledged before
-        self._answer: Answer | None = None  # of the command that is carried out now
+        self._fresh: set[int] = set()  # for these shards this node has all that was acknowledged before
+        self._answer: Answer | None = None  # takes the reply of the command that is carried out now
 
     def wait_until_fresh(self) -> None:
-        """Then wait in line. So the line, where one script runs at a time, waits for no other node."""
+        """Waits for fresh shards, and then in line. So the line, which runs one script at a time, waits for no node."""
         backend, line = self._session.backend, self._session.registry.script_line
         shards = sorted(set(map(backend.shard_of, self.names)))
 
@@ -167,8 +167,8 @@ class ScriptedExecution(Execution):
     def _reset(self) -> None:
         machine = self._session.backend.machines[0]
         self._rehearsal = Rehearsal(machine.rules)
-        self._replies: list[Reply] = []  # of `_commands`, as far as they are done
-        self._database = 0  # of the present script
+        self._replies: list[Reply] = []  # the replies of `_commands`, as far as they are done
+        self._database = 0  # the database of the present script
         self._used: dict[bytes, int] = {}  # versions of the keys that were used
         self._writes: list[Command] = []
         self._published: set[bytes] = set()
@@ -311,13 +311,13 @@ class ScriptedExecution(Execution):
             answer(NOT_IN_SCRIPT)
 
     def answer(self, reply: Reply) -> None:
-        """Of a command that is about the node, or about all shards, and so has no part in the rehearsal."""
+        """Answers a command that is about the node, or about all shards, and so has no part in the rehearsal."""
         answer, self._answer = self._answer, None
         assert answer is not None
         answer(reply)
 
     def expect(self, pending: PendingReply) -> None:
-        """The same, but its reply comes later."""
+        """Like `answer`, but the reply comes later."""
 
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None:
         if self._answer is not None:
@@ -338,7 +338,7 @@ class ScriptedExecution(Execution):
         answer(self._session.registry.fanout.receivers(command.channel, command.kind))
 
     def _rehearse_fresh(self, command: Any, answer: Answer) -> None:
-        """Only once this node knows what was acknowledged to anybody before the script began."""
+        """Rehearses a command once this node knows all that was acknowledged to anybody before the script began."""
         backend = self._session.backend
         shards = {backend.shard_of(key) for key in touched_by(command)}
         if len(shards) > 1 and "keys" not in command._fields:
@@ -375,7 +375,7 @@ class ScriptedExecution(Execution):
         reply = self._rehearsal.write(command)
         if not isinstance(reply, ErrorReply):
             if isinstance(command, XAdd) and isinstance(reply, bytes) and command.key not in self._published:
-                ms, _, seq = reply.partition(b"-")  # what the script was told has to come true
+                ms, _, seq = reply.partition(b"-")  # the entry must get the id that the script was told
                 command = command._replace(id=MessageId(int(ms), int(seq)), is_seq_auto=False)
             self._writes.append(command)
         return reply
@@ -396,7 +396,7 @@ class ScriptedExecution(Execution):
         elif any(version_of(self._session, key) != version for key, version in versions.items()):
             self._try_again()
         elif not parts and not self._watched:
-            self._finish(None)  # what was read was there at one moment: now
+            self._finish(None)  # all that was read is still the same now
         else:
             first = next((shard for shard in parts if shard in shards), None)
             if first is None and self._watched:
@@ -430,7 +430,7 @@ class ScriptedExecution(Execution):
         if reply is NULL_ARRAY:
             self._try_again()
             return
-        # The shard may have had no memory for what a script was told is done.
+        # The shard may have had no memory for a write that the script was told is done.
         refused = [one for one in reply if type(one) is ErrorReply] if isinstance(reply, list) else []
         later, self._later = self._later, []
         if type(reply) is ErrorReply or refused:

@@ -1,4 +1,4 @@
-"""EVAL and its kin, and SCRIPT LOAD, EXISTS, FLUSH and KILL. script_runs.py has scripts run."""
+"""EVAL and related commands, and SCRIPT LOAD, EXISTS, FLUSH and KILL. script_runs.py runs the scripts."""
 
 from __future__ import annotations
 

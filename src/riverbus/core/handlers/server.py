@@ -192,7 +192,7 @@ class Waiter:
             self._again = backend.schedule(backend.time() + _ASK_AGAIN_S, self._ask)
 
     def unblock(self, reply: Reply) -> None:
-        """With the count, unless it is an error."""
+        """Ends the wait. The client gets the count, unless `reply` is an error."""
         if not self._is_over and not self._session.is_closed:
             self.give_up()
             self._pending.resolve(reply if type(reply) is ErrorReply else self._count)

@@ -8,7 +8,7 @@ _FLAGS = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b
 
 
 def flags_of(script: bytes) -> frozenset[bytes] | ErrorReply:
-    """What the script says of itself, or why it is refused."""
+    """The flags that the script declares, or the error that refuses it."""
     if not script.startswith(b"#!"):
         return frozenset()
     line, end, _ = script.partition(b"\n")

@@ -5,7 +5,7 @@ the one field `message`. A reply is bounded: what would be larger is an error th
 
 XREAD BLOCK takes its `$` behind the barrier, then waits in core/delivery/waiting.py; while it waits nothing else of its
 connection is carried out, as in Redis. In a transaction it doesn't wait. History that was trimmed is passed over, as in
-Redis; who wants to be told uses BUS.SUBSCRIBE.
+Redis; a client that wants to be told uses BUS.SUBSCRIBE.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _PAGE = 1000  # messages taken from the bus in a step: 2 ms
-_PAGE_BYTES = 256 * KIB  # ... and about how many bytes of them: 20 ms, if they are fields of one byte
-_ENTRY_BYTES = 48  # of framing around an entry's fields, about
+_PAGE_BYTES = 256 * KIB  # about so many bytes of messages are taken in a step: 20 ms, if they are fields of one byte
+_ENTRY_BYTES = 48  # about the bytes of framing around an entry's fields
 
 EXPIRED = Status("expired")
 
@@ -41,9 +41,9 @@ class _ReplyTooLarge(Exception):
 def _entries(
     session: Session, channel: bytes, first: MessageId, last: MessageId, limit: int | None, reverse: bool, room: int
 ) -> Generator[None, None, tuple[Reply, int]]:
-    """An array of [id, [name, value, ...]], a page a step, and about how many bytes it is; all as of the first step.
+    """Makes an array of [id, [name, value, ...]], a page in each step, and estimates its bytes.
 
-    Raises _TooLarge.
+    It shows the state at the first step. Raises _ReplyTooLarge.
     """
     view = session.backend.machine(channel).view(channel)
     length = size = 0
@@ -75,7 +75,7 @@ def _entries(
 
 
 def _kind_of(session: Session, channel: bytes) -> Status:
-    """What TYPE says, but EXPIRED of a stream that is none any more by this node's clock and is not freed yet."""
+    """The answer of TYPE, or EXPIRED for a stream that has expired by this node's clock and is not freed yet."""
     kind = query(session, channel, Type(channel))
     assert isinstance(kind, Status)
     if kind == NO_KEY:
@@ -127,7 +127,7 @@ def starts_of(session: Session, command: XRead) -> list[MessageId]:
 def _start_of(session: Session, channel: bytes, after: MessageId | None) -> MessageId:
     machine = session.backend.machine(channel)
     if after is None:
-        # Who makes a stream anew may give it any ids, lower ones than it had in another life, too.
+        # A stream that is made anew may get any ids, even lower ones than it had before.
         is_there = machine.length(channel) or query(session, channel, Type(channel)) == STREAM
         return machine.last_id(channel) if is_there else ID_MIN
     if after == NEWEST:
@@ -145,7 +145,7 @@ def _read(session: Session, command: XRead, starts: list[MessageId], is_retry: b
         if kind == STRING and not is_retry:
             return WRONG_TYPE
         has_string |= kind == STRING
-        if kind in (STRING, EXPIRED) or after == ID_MAX:  # above which there is no id
+        if kind in (STRING, EXPIRED) or after == ID_MAX:  # there is no id above ID_MAX
             continue
         try:
             entries, size = yield from _entries(
@@ -157,7 +157,7 @@ def _read(session: Session, command: XRead, starts: list[MessageId], is_retry: b
         if entries:
             found.append((channel, entries))
     if has_string and found:
-        return WRONG_TYPE  # as in Redis: who waits is told of another type once there is something for it
+        return WRONG_TYPE  # as in Redis: a waiting read hears of a wrong type once there is something for it
     return Pairs(tuple(found)) if found else NULL_ARRAY
 
 

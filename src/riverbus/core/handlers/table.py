@@ -1,7 +1,7 @@
-"""Which function carries out which command: the one whose second parameter is annotated with its noun.
+"""Finds the function that carries out a command: the one whose second parameter is annotated with its noun.
 
-A command that changes, or asks about, the keys that it names and needs nothing more has no function of its own: those
-of keys.py do for all of them.
+A command that changes, or asks about, the keys that it names and needs nothing more has no function of its own: the
+functions of keys.py serve all such commands.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ def _groups(session: Session) -> list[Leading]:
 
 
 def _id_of(node: int) -> bytes:
-    """As Redis writes it: 40 hexadecimal digits."""
+    """A node's id as Redis writes it: 40 hexadecimal digits."""
     return b"%040x" % node
 
 
@@ -148,7 +148,7 @@ def key_slot(_: Session, command: ClusterKeySlot) -> Reply:
 
 
 def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
-    """Of database 0, as Redis Cluster has no other."""
+    """Looks only at database 0, as Redis Cluster has no other."""
     shard = command.slot * len(session.backend.machines) // SLOTS
 
     def steps() -> Steps:

@@ -73,7 +73,7 @@ def discard(session: Session, _: Discard) -> Reply:
 
 
 def watch(session: Session, command: Watch) -> Reply:
-    """The versions that this replica knows now: if it is behind, EXEC aborts once too often, never too seldom."""
+    """Notes the versions that this replica knows now. If it is behind, EXEC aborts once too often, never too seldom."""
     if session.transaction is not None:
         return WATCH_IN_MULTI
     if len(session.watched) + len(command.keys) > limits.WATCHED_MAX:
@@ -131,7 +131,7 @@ def exec_(session: Session, command: Exec) -> Reply:
 
 
 def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
-    """What is queued behind a SELECT is about the keys of that database."""
+    """Puts each command that is queued after a SELECT into that database."""
     database = session.database
     found = []
     for command in queued:
@@ -152,7 +152,7 @@ class _Operations:
         self._execution = execution
         self._queued = queued
         self._left = left
-        self._replies: list[list[Reply]] = [[] for _ in queued]  # of the parts of each command, in order
+        self._replies: list[list[Reply]] = [[] for _ in queued]  # the replies to the parts of each command, in order
         execution.is_ready = False
         for operation in left:
             _count(session, operation.noun)
@@ -187,7 +187,7 @@ class _Operations:
         self._end([])
 
     def _end(self, reply: Reply) -> None:
-        """`reply`, if it is no array, is that of the whole: refused, or a watched key has changed."""
+        """A `reply` that is not an array answers the whole EXEC: it was refused, or a watched key has changed."""
         if isinstance(reply, list):
             found: list[Reply] = []
             for command, replies in zip(self._queued, self._replies, strict=True):

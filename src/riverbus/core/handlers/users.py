@@ -58,7 +58,7 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
     name = DEFAULT if user is None else user.decode("utf-8", "replace")
     if len(password) > PASSWORD_BYTES_MAX or len(name) > ACL_NAME_BYTES_MAX:
         password = b""
-        name = "\0"  # nobody's: it fails as any other, after the same work
+        name = "\0"  # no user has this name: it fails like any other, after the same work
     login = users.login_of(name, password)
     now = session.backend.time()
     held_s = users.failures.held_s(session.address, name, now)

@@ -37,7 +37,7 @@ _PAGE = 16  # entries that are looked at together: all may be large
 
 
 class Workload:
-    """Of one transaction or script."""
+    """The work of one transaction or script."""
 
     __slots__ = ("_added", "_first_names", "_pending", "_session", "_widest", "work")
 
@@ -45,9 +45,9 @@ class Workload:
         self.work = work
         self._session = session
         self._added = 0  # entries
-        self._widest = 1  # what it takes to read the largest of them
+        self._widest = 1  # the work to read the largest of them
         self._pending = 0  # entries that became pending
-        self._first_names: dict[bytes, bytes] = {}  # of keys that were renamed
+        self._first_names: dict[bytes, bytes] = {}  # the first name of each key that was renamed
 
     @property
     def is_too_much(self) -> bool:
@@ -96,7 +96,7 @@ class Workload:
         return min(self._added, most) * self._widest
 
     def _entries(self, name: bytes, first: MessageId, last: MessageId, most: int, is_reverse: bool) -> int:
-        """It ends when there is too much anyway."""
+        """Weighs a read of entries. It stops counting when there is too much work anyway."""
         name = self._first_name(name)
         view = self._session.backend.machine(name).view(name)
         work = 0
@@ -110,7 +110,7 @@ class Workload:
         return work
 
     def _groups(self, name: bytes, most: int) -> int:
-        """Pending entries are told of the group, and of each consumer."""
+        """Weighs a read of groups. Pending entries are reported for the group, and for each consumer."""
         groups = query(self._session, self._first_name(name), XInfoGroups(self._first_name(name)))
         work = 2 * min(most, self._pending)
         for group in groups if isinstance(groups, list) else ():
