@@ -1,1 +1,1 @@
-"""One client's commands and replies, in order; who is connected, and what all of them hold."""
+"""Keeps each client's commands and replies in order. Knows all connected clients, and the memory that they hold."""

@@ -1,11 +1,11 @@
-"""Which writes of clients that pipeline are let in now: as many as can be committed within their time.
+"""Lets in the writes of clients that pipeline: as many as can be committed within their time.
 
 A shard is full when it has as much of this node's writes under way as it gets done in a part of that time
-(core/consensus/pace.py). What is for a full shard waits where no clock runs: in its session's backlog and, as the
+(core/consensus/pace.py). A write for a full shard waits where no clock runs: in its session's backlog and, as the
 session is not read meanwhile, in the client's socket. A command's time begins when it is let in.
 
-A connection with nothing under way is always let in, so who sends one command after the other never waits behind those
-who send thousands. The others go on turn about, when their shard has room again.
+A connection with nothing under way is always let in, so a client that sends one command after the other never waits
+behind clients that send thousands. The others go on in turns, when their shard has room again.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from riverbus.core.ports import Backend
     from riverbus.core.sessions.inflight import InFlight
 
-_ANY = -1  # in the line because the others have their turn first
+_ANY = -1  # the session waits for no shard: the others only have their turn first
 
 
 class Admission:
@@ -42,15 +42,15 @@ class Admission:
         return False
 
     def give_way(self, session: Subscriber) -> None:
-        """It has had its share of this turn."""
+        """The session has had its share of this turn."""
         self.line[session] = _ANY
 
     def let_in(self) -> bool:
-        """At the end of a turn. True if somebody could go on in another one."""
+        """Resumes waiting sessions at the end of a turn. True if some could go on in another turn."""
         line, full = self.line, self._backend.full_shards
         self.share = max(LET_IN_COMMANDS_MIN, LET_IN_COMMANDS // len(line))
         for session, shard in list(line.items()):
             if shard not in full:
-                del line[session]  # whoever is held back again goes to the end
+                del line[session]  # a session that is held back again goes to the end
                 session.resume()
         return any(shard not in full for shard in line.values())

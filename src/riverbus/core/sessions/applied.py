@@ -1,8 +1,8 @@
-"""What an applied entry did to keys, told on this node: blocked readers are woken, keyspace events are delivered.
+"""Tells this node what an applied entry did to keys: it wakes blocked readers, and delivers keyspace events.
 
 Events (notify-keyspace-events) are messages to local subscribers of `__keyspace@<database>__:<key>` and
-`__keyevent@<database>__:<event>`. They are in no log, as in Redis: who does not listen, or whose socket is full, misses
-them, and that is counted.
+`__keyevent@<database>__:<event>`. They are in no log, as in Redis: a client that does not listen, or whose socket is
+full, misses them, and that is counted.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _OF_PAGES = (Attend, CountSubscribers, Dismiss, HooksSeen, PagesLost, QueueHooks
 
 
 class PagesOfNode(Protocol):
-    """Those whom commands of `commands/edge.py` concern (core/edge/edge.py)."""
+    """The node's pages, which the commands of `commands/edge.py` concern (core/edge/edge.py)."""
 
     def on_write(self, noun: Command, outcome: object) -> None: ...
 
@@ -84,7 +84,7 @@ class Applied:
         blocked = self._blocked
         if blocked.waiting:
             if _flushes(noun):
-                blocked.wake_all()  # for which there is no event
+                blocked.wake_all()  # a flush has no event
             for _, name, key in result.events:
                 if name == "xadd":
                     blocked.on_run(key)
@@ -92,7 +92,7 @@ class Applied:
             self.on_events(result.events)
 
     def on_events(self, events: Sequence[Event]) -> None:
-        """Those of no command: what expired, and plain XADDs, which are told as runs besides (`Fanout.on_run`)."""
+        """Handles events of no command: expired keys, and plain XADDs, which also come as runs (`Fanout.on_run`)."""
         blocked = self._blocked
         if blocked.waiting:
             for _, name, key in events:

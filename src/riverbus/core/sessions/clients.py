@@ -1,7 +1,7 @@
-"""What a node tells of its clients: who they are, how much they send and get, and how far behind slow ones are.
+"""Reports on a node's clients: who they are, how much they send and get, and how far behind slow ones are.
 
 Nothing is counted for this but sums that each connection has. Rates are measured from one question to the next, over a
-second or more. So whoever wants rates asks twice: to the first one who asks, they are 0.
+second or more. So you have to ask twice to get rates: in the first answer they are 0.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _PER_STEP = 1024  # clients that are looked at in one turn: a millisecond
 _SHOWN_PER_STEP = 64
-_RATES_S_MIN, _RATES_S_MAX = 1.0, 60.0  # rates are measured over at least, and at most, so long
+_RATES_S_MIN, _RATES_S_MAX = 1.0, 60.0  # the shortest and the longest time over which rates are measured
 _CHANNELS_SHOWN = 5
 
 
@@ -31,16 +31,16 @@ class Lateness(msgspec.Struct, frozen=True):
     channel: str
     late_s: float  # the age of the first message that it has not got
     left_s: float | None  # in so many seconds it begins to lose messages, if it reads none. None: never
-    channels: int  # in which it is behind
+    channels: int  # the number of channels in which it is behind
 
 
 class ClientTold(msgspec.Struct, frozen=True):
     """Rates are amounts a second. What a client gets includes replies."""
 
-    id: str  # for CLIENT KILL ID; of a page, its socket id
+    id: str  # the id for CLIENT KILL ID; for a page, its socket id
     kind: str  # redis or page
     name: str
-    user: str  # of a page, its app
+    user: str  # for a page, its app
     address: str
     library: str
     idle_s: int
@@ -114,8 +114,8 @@ class Clients:
     def tell(self, given: Given) -> Generator[None, None, dict[str, object]]:
         """The topic `clients`: `count`, and `clients`, a list of `ClientTold`.
 
-        `sort`: by which rate, the highest first. `late`: only those that are behind, who has least time first. `match`:
-        a part of the name, user or address, or a channel. `limit`: at most so many.
+        `sort`: by which rate, the highest first. `late`: only those that are behind, first the one that has least time
+        left. `match`: a part of the name, user or address, or a channel. `limit`: at most so many.
         """
         limit, sort = limit_of(given), given.get("sort", "delivered_bytes")
         if sort not in _SORTS:
@@ -178,7 +178,7 @@ class Clients:
         return found
 
     def _forget_later(self) -> None:
-        """When nobody asks any more, the sums of many clients are only a burden."""
+        """Forgets the sums once nobody asks any more, because they take memory for each client."""
         if not self._is_forgetting:
             self._is_forgetting = True
             self._backend.schedule(self._marks[-1][0] + _RATES_S_MAX, self._forget)

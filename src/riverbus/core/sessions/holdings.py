@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 
 
 class Holdings:
-    """`weigh` when a session may hold more than before; `settle` at the end of each turn."""
+    """Call `weigh` when a session may hold more than before, and `settle` at the end of each turn."""
 
     def __init__(self) -> None:
         self.budget_bytes = HOLDINGS_BYTES_DEFAULT
-        self.bytes = 0  # of all sessions in `_sizes`
-        self._sizes: dict[Subscriber, int] = {}  # who holds much; those weighed longest ago are first
+        self.bytes = 0  # the sum of `_sizes`
+        self._sizes: dict[Subscriber, int] = {}  # the sessions that hold much; those weighed longest ago are first
         self._waiting: dict[Subscriber, None] = {}  # held back, the longest first
-        self._finishing: dict[Subscriber, float] = {}  # read although memory is short, until then
+        self._finishing: dict[Subscriber, float] = {}  # these are read until that time, although memory is short
         self._look_at = 0.0
         self._given_up = ""
         self._given_up_at = float("-inf")
@@ -65,7 +65,7 @@ class Holdings:
             session.is_held_back = True
 
     def forget(self, session: Subscriber) -> None:
-        """It holds little, or is gone."""
+        """The session holds little, or is gone."""
         self.bytes -= self._sizes.pop(session, 0)
         self._let_go_on(session)
 
@@ -78,7 +78,7 @@ class Holdings:
             self._finishing.pop(session, None)
 
     def settle(self, now: float) -> list[Subscriber]:
-        """Look again at who held much. Returns whom the caller has to give up."""
+        """Weighs again the sessions that held much. Returns those that the caller has to disconnect."""
         if not self._sizes or (now < self._look_at and not self.is_short and not self._waiting):
             return []
         self._look_at = now + HOLDINGS_LOOK_S
@@ -112,7 +112,7 @@ class Holdings:
         return session
 
     def shortage(self, now: float) -> str | None:
-        """What an operator should know; None if all is well and was so for a while."""
+        """A warning for the operator. None if all is well, and was so for a while."""
         given_up = self._given_up if now < self._given_up_at + HOLDINGS_SAID_S else ""
         if not given_up and not self._waiting:
             return None

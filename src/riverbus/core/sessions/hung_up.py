@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 class HungUp:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self.sessions: dict[Subscriber, float | None] = {}  # until when they have time. None: they may still read
+        self.sessions: dict[Subscriber, float | None] = {}  # the deadline of each. None: the client may still read
 
     def on_half_closed(self, session: Subscriber) -> None:
         """The client sends nothing more. Its socket is closed once all is answered."""
         self.sessions[session] = None
 
     def on_lost(self, session: Subscriber) -> None:
-        """The socket is gone. Who only listens ends at once, and others at the end of the turn, or later."""
+        """The socket is gone. A client that only listens ends at once; others at the end of the turn, or later."""
         if session.is_subscriber:
             if session.is_done:
                 session.on_closed()
@@ -38,7 +38,7 @@ class HungUp:
         self.sessions[session] = self._backend.time() + HUNG_UP_S
 
     def settle(self) -> None:
-        """At the end of a turn, before output is written: end those for whom there is nothing more to do."""
+        """Ends the sessions that have nothing more to do. Call it at the end of a turn, before output is written."""
         now = self._backend.time()
         for session, until in list(self.sessions.items()):
             if session.is_closed or session.is_done or (until is not None and now >= until):

@@ -1,4 +1,4 @@
-"""What of one owner (a connection, or a transaction that it executes) is under way, and what may start beside it.
+"""Counts the unanswered commands of a connection or a transaction, and decides whether the next one may start.
 
 Reads and writes of different names need not wait for each other: an application may share one connection among all
 that it does at the same time.
@@ -25,7 +25,7 @@ class InFlight:
         self.writes = 0
         self.names: dict[bytes, int] = {}  # keys and channels: how many writes of each, or below 0, how many reads
         self.unnamed = 0  # reads and writes that may be about any of them
-        self.early = 0  # of `writes`: answered, and not known to be in the log
+        self.early = 0  # how many of `writes` are answered, but not known to be in the log
         self.commands = 0
         self.bytes = 0
 
@@ -57,7 +57,7 @@ class InFlight:
                 del self.names[name]
 
     def answer_early(self, pending: PendingReply) -> None:
-        """It has its reply, and goes on counting as a write until `settle`."""
+        """The command has its reply, but still counts as a write until `settle`."""
         self.early += 1
         self.commands -= pending.count
 
@@ -67,7 +67,7 @@ class InFlight:
         self.bytes -= pending.charge_bytes
 
     def may_start(self, order: Order, names: tuple[bytes, ...] = ()) -> bool:
-        """Without `names` it waits for all that its order says."""
+        """May a command start now? Without `names` it waits for all commands that its order names."""
         if order is Order.FREE:
             return True
         if order is Order.WRITE:
@@ -79,7 +79,7 @@ class InFlight:
         return not self.commands and not self.writes
 
     def _is_elsewhere(self, names: tuple[bytes, ...], sign: int) -> bool:
-        """Nothing of the other kind, which has this sign, is about these names."""
+        """Is no command of the other kind, which has this sign, about these names?"""
         return bool(names) and not self.unnamed and all(self.names.get(name, 0) * sign <= 0 for name in names)
 
     def invariants(self) -> None:
@@ -91,7 +91,7 @@ class InFlight:
 
 
 def names_of(command: Command | None) -> tuple[bytes, ...]:
-    """The keys and channels that it is about. None: it may be about others, too."""
+    """The keys and channels that a command is about. Empty if it may be about others, too."""
     return () if command is None else touched_by(command)
 
 

@@ -1,4 +1,4 @@
-"""For clients of Redis Sentinel: the node that they all use, under whatever name, and the news when it is another one.
+"""Tells clients of Redis Sentinel which node they all use, under any name, and when it changes.
 
 `names` are those of CONFIG SET sentinel-masters, and those that clients have asked for at this node. When the master
 stops or dies, subscribers of `+switch-master` are told, for each name, as by a Sentinel.
@@ -36,7 +36,7 @@ class Masters:
         self._asked[name] = None
 
     def look(self, master: NodeAddress) -> None:
-        """At each tick."""
+        """Call it at each tick. It tells subscribers if the master has changed."""
         before, self._master = self._master, master
         if before is None or before == self._master:
             return

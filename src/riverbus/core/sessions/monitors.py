@@ -1,7 +1,7 @@
 """MONITOR: connections that are shown each command as it arrives at this node, from whichever client.
 
-What is shown is what the protocol hands over as `Traced`; it leaves out what must not be seen (passwords) and what
-Redis leaves out (admin commands). A monitor that doesn't keep up is disconnected: there is no history to serve it from.
+A monitor sees the commands that the protocol hands over as `Traced`. Passwords are left out, and so are admin commands,
+as in Redis. A monitor that doesn't keep up is disconnected: there is no history to serve it from.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ _QUOTED = [_ESCAPES.get(byte, chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}
 
 
 def quoted(argument: bytes) -> str:
-    """As Redis prints a string (sdscatrepr)."""
+    """Quotes a string as Redis prints it (sdscatrepr)."""
     return '"' + "".join([_QUOTED[byte] for byte in argument]) + '"'
 
 
 class Monitors:
-    """`are_on`: there is one."""
+    """The monitors of a node. `are_on` is true if there is at least one."""
 
     def __init__(self) -> None:
         self._registry: dict[Subscriber, None] = {}
@@ -44,7 +44,7 @@ class Monitors:
         self.are_on = bool(self._registry)
 
     def show(self, client: Subscriber, database: int, commands: Sequence[Command]) -> list[Command]:
-        """The commands, without their traces, which every monitor is shown."""
+        """Shows the traces to every monitor, and returns the commands without their traces."""
         bare: list[Command] = []
         for command in commands:
             if not isinstance(command, Traced):

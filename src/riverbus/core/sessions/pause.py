@@ -1,7 +1,7 @@
 """CLIENT PAUSE: for a while this node's clients are not answered; their commands wait in their backlogs.
 
 While writes alone are paused, commands that read go on, but behind a write of the same connection they wait as well.
-Leaves to others: which commands a pause holds up (`Pipeline` asks `holds`).
+`Pipeline` asks `holds` whether a pause holds up a command.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class PendingMemory(PendingPublish, eq=False, kw_only=True):
-    """core/ports.py PublishedEarly. If it is applied, or fails, before a majority is known, it is as any publish."""
+    """core/ports.py PublishedEarly. If it is applied, or fails, before a majority is known, it is like any publish."""
 
     session: Session
     is_answered: bool = False

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 
 class Registry(Delivery):
-    """See the module. `by_id` is in order of arrival."""
+    """See the header of this file. `by_id` is in order of arrival."""
 
     def __init__(self, backend: Backend, handlers: Mapping[type, Handler]) -> None:
         super().__init__(backend)
@@ -64,14 +64,15 @@ class Registry(Delivery):
         self.script_line = ScriptLine()
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
-        self.pages: Mapping[str, Subscriber] = {}  # those of browsers (core/edge/)
+        self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/edge/)
         self.write_each: WriteEach = _write_each
-        self._asked: deque[tuple[Callable[[], bytes], Callable[[bytes], None]]] = deque()  # by other nodes
-        self._closed: list[Subscriber] = []  # and not released yet
-        self._started_at: float | None = None  # the first turn's time: there is none before
-        self.front_warnings: dict[str, str] = {}  # of the front, for `Engine.warnings`
+        # The questions of other nodes.
+        self._asked: deque[tuple[Callable[[], bytes], Callable[[bytes], None]]] = deque()
+        self._closed: list[Subscriber] = []  # closed, but not released yet
+        self._started_at: float | None = None  # the time of the first turn; before it no time is known
+        self.front_warnings: dict[str, str] = {}  # the front's warnings, for `Engine.warnings`
         self.rejected = 0  # connections that the front refused, which counts them here
-        self.turn = 0  # of those that have ended
+        self.turn = 0  # the number of turns that have ended
         self._last_id = 0
         clients = Clients(self, lambda: [*self.by_id.values(), *self.pages.values()])
         self.topics.add("clients", clients.tell)
@@ -100,16 +101,16 @@ class Registry(Delivery):
         return 0 if self._started_at is None else int(self.backend.time() - self._started_at)
 
     def forget(self, session: Session) -> None:
-        """For Session.on_closed."""
+        """Session.on_closed calls this."""
         del self.by_id[session.id]
         self.release_later(session)
 
     def release_later(self, subscriber: Subscriber) -> None:
-        """It is closed, and may still have channels to leave."""
+        """Releases a closed subscriber later, because it may still have channels to leave."""
         self._closed.append(subscriber)
 
     def look(self) -> None:
-        """At each tick."""
+        """Call it at each tick."""
         topology = self.backend.topology()
         self.masters.look(topology.nodes[0])
         if not topology.is_led:  # this node may not hear of changes
@@ -126,7 +127,10 @@ class Registry(Delivery):
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
     def end_turn(self) -> None:
-        """Deliver what was applied, wake who waited for it, go on with what had to wait. Cheap if there is nothing."""
+        """Delivers applied messages, wakes blocked reads, and resumes commands.
+
+        It is cheap if there is nothing to do.
+        """
         self.turn += 1
         if self._started_at is None:
             self._started_at = self.backend.time()
@@ -171,7 +175,7 @@ class Registry(Delivery):
                 session.log_in(DEFAULT)
 
     def _resume(self) -> None:
-        """Those for whom there is no time any more are the first in the next turn."""
+        """Resumes sessions. Those that this turn has no time for come first in the next turn."""
         self.steps_left = limits.STEPS_PER_TURN
         resumable, self.resumable = self.resumable, []
         for at, session in enumerate(resumable):
@@ -182,7 +186,7 @@ class Registry(Delivery):
         self.fanout.spill()
 
     def flush(self) -> None:
-        """Write the replies, and messages to some subscribers: the others have their turn when it has come.
+        """Write the replies, and messages to some subscribers: the others wait for their turn.
 
         Then, if clients hold too much, disconnect some of them.
         """
@@ -239,7 +243,7 @@ class Registry(Delivery):
         self._asked.append((in_steps(lambda: census.answer_bytes(self, question)), reply))
 
     def ask_all(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
-        """What this node and all others in reach tell about a topic (topics.py). This node's answer comes first."""
+        """Asks this node and all others in reach about a topic (topics.py). This node's answer comes first."""
         question = census.encode(census.About(topic, dict(given)))
 
         def on_own(own: bytes) -> None:
@@ -248,7 +252,7 @@ class Registry(Delivery):
         self.answer(question, on_own)
 
     def ask_this(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
-        """As `ask_all`, of this node alone."""
+        """Like `ask_all`, but asks only this node."""
         question = census.encode(census.About(topic, dict(given)))
         self.answer(question, lambda own: done(census.decode_answers([own], Told)))
 
@@ -265,11 +269,14 @@ class Registry(Delivery):
                 break
 
     def on_state_replaced(self, shard: int, old: StateMachine, new: StateMachine) -> None:
-        """A snapshot took the place of `old`: what it brought was never fanned out. Subscribers read it as if slow."""
+        """A snapshot has replaced `old`.
+
+        Its new messages were never fanned out, so subscribers read them by cursors.
+        """
         self.users.is_stale = True
         self.fanout.spill()
-        # Of a channel whose messages came and grew too old meanwhile there is nothing but its last id: that is a gap.
-        known = max(ID_MIN, MessageId(old.time_ms, 0).previous())  # what was published since has a higher id
+        # If a channel's messages came and grew too old meanwhile, only its last id is left: that is a gap.
+        known = max(ID_MIN, MessageId(old.time_ms, 0).previous())  # every message published since then has a higher id
         names = [*new.names(), *(name for name, _ in new.forgotten_after(known))]
         if new.forgotten_until > known:
             names += self._tell_of_forgotten(shard, known, new.forgotten_until)
@@ -288,7 +295,7 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def _tell_of_forgotten(self, shard: int, after: MessageId, until: MessageId) -> list[bytes]:
-        """So many channels came and went that not even the last ids of all are known. Returns those subscribed to."""
+        """Reports a gap to patterns, as the last ids of some channels are lost. Returns the subscribed channels."""
         for pattern, members in self.fanout.receiving_patterns():
             for outbox in members:
                 outbox.session.need_catch_up().tell_of_forgotten(pattern, shard, after, until)

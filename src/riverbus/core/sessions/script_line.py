@@ -1,4 +1,4 @@
-"""The line of a node's scripts: one runs at a time. One that names a key which another is still writing waits for that.
+"""The line of a node's scripts: one runs at a time. A script waits while another one still writes a key that it names.
 
 So scripts of one node that change the same key take turns, and don't undo each other's work until one has luck. Those
 of other nodes may still come between: then a script runs again (handlers/scripts.py).
@@ -25,7 +25,7 @@ class ScriptRun(Protocol):
 
 
 class ScriptLine:
-    """`interpreter` is the world's, and None where scripts can't run."""
+    """The world provides `interpreter`. It is None where scripts can't run."""
 
     def __init__(self) -> None:
         self.interpreter: Interpreter | None = None

@@ -1,4 +1,4 @@
-"""What a node knows of one connected client.
+"""A session holds all that a node knows about one connected client.
 
 The owner of the socket gives the session commands and takes its output. `on_blocked` and `on_writable` say whether the
 socket accepts more. pipeline.py keeps the order of commands, and `handlers/` carries them out. Nothing here waits.
@@ -79,7 +79,10 @@ class Session(Subscriber):
         self.forget_client()
 
     def forget_client(self) -> None:
-        """The state of a new connection, but for its id, addresses and library: RESET. Has no subscriptions."""
+        """RESET: gives the session the state of a new connection, but for its id, addresses and library.
+
+        The session must have no subscriptions.
+        """
         self.registry.monitors.remove(self)
         self.protocol = 2
         self.outbox.encoder = self._encoders[0]
@@ -90,8 +93,8 @@ class Session(Subscriber):
         self.rights: Rights | None = self.registry.users.rights(self.user)  # None: everything
         self.transaction: QueuedTransaction | None = None
         self.watched: dict[bytes, int] = {}  # versions by key
-        self.watched_bytes = 0  # about what they take, while there are any
-        self.moving_endpoint: str | None = None  # CLIENT MAINT_NOTIFICATIONS: not None if it is to be told of a stop
+        self.watched_bytes = 0  # about the memory that they take, while there are any
+        self.moving_endpoint: str | None = None  # CLIENT MAINT_NOTIFICATIONS: set if the client wants news of a stop
         self.wishes: set[str] = set()  # e: CLIENT NO-EVICT, T: CLIENT NO-TOUCH, r: READONLY
         self.track(None)
         self.pipeline.reply_mode = "on"
@@ -118,7 +121,7 @@ class Session(Subscriber):
 
     @property
     def wants_read(self) -> bool:
-        """False: pause reading its socket. A stranger goes on once all was answered, and read by him."""
+        """False: pause reading the socket. A client that is not logged in goes on once it has read all its replies."""
         if self.is_held_back:
             return False
         return self.pipeline.wants_read if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
@@ -152,7 +155,7 @@ class Session(Subscriber):
         self.pipeline.update_plain()
 
     def renew_rights(self) -> None:
-        """Users have changed. A right to what it is subscribed to that is no more ends its connection."""
+        """Users have changed. If the client has lost the right to one of its subscriptions, its connection ends."""
         users = self.registry.users
         if users.get(self.user) is None:
             self._revoke()
@@ -172,7 +175,7 @@ class Session(Subscriber):
             self.pipeline.judge_blocked()
 
     def _revoke(self) -> None:
-        """What is in flight is still answered."""
+        """Ends the connection of a client that has lost a right. Commands in flight are still answered."""
         self.count_drop(USER_REVOKED)
         if self.is_blocked or self.blocked_read is not None:
             self.disconnect(None)
@@ -185,12 +188,12 @@ class Session(Subscriber):
         self.note_refusal(denial.reason, context, denial.object, self.user)
 
     def note_refusal(self, reason: str, context: str, what: bytes, user: str) -> None:
-        """For ACL LOG."""
+        """Notes a refusal for ACL LOG."""
         now, wall_ms, line = self.backend.time(), self.backend.wall_ms(), client_line(self, self.last_command)
         self.registry.users.log.add(reason, context, what, user, line, now, wall_ms)
 
     def note_error(self, command: Command, error: ErrorReply) -> None:
-        """For the journal, if it is about channels."""
+        """Notes an error in the journal, if the command is about channels."""
         journal = self.registry.journal
         if journal.is_on:
             _, channels, patterns = FACTS[type(command)].subjects_of(command)
@@ -208,7 +211,10 @@ class Session(Subscriber):
 
     @property
     def is_done(self) -> bool:
-        """Also if it waits for a message, or only for a leader: then its client may try again elsewhere by now."""
+        """Is all carried out?
+
+        Also true if it waits for a message, or only for a leader: the client may try elsewhere.
+        """
         if self.blocked_read is not None:
             return True
         return self.pipeline.is_idle and not (self.is_writing and self.backend.topology().is_led)
@@ -239,7 +245,7 @@ class Session(Subscriber):
 
     @property
     def idle_s(self) -> float:
-        """Since the last command, or since it connected."""
+        """The seconds since the last command, or since the client connected."""
         return self.backend.time() - self.active_at
 
     @property
@@ -249,7 +255,7 @@ class Session(Subscriber):
 
     @property
     def is_unfinished(self) -> bool:
-        """True if it has to go on to hold less: it began a command or a transaction, or a long reply is half made."""
+        """True if it can free memory only by going on: it began a command or a transaction, or a reply is half made."""
         pipeline = self.pipeline
         return self.transaction is not None or ((pipeline.is_idle or self.wants_room) and not self.is_blocked)
 

@@ -1,4 +1,4 @@
-"""What CONFIG SET changes: it holds for the whole cluster and is replicated in shard 0, so a restart does not end it.
+"""The settings of CONFIG SET. They hold for the whole cluster and are replicated in shard 0, so they survive restarts.
 
 While an upgrade is under way, a change is this node's alone, and ends with it. Everything else is in the node's
 configuration file (runtime/config/config.py). The flags of keyspace events are kept as a set of letters and shown in
@@ -12,13 +12,13 @@ from contextlib import suppress
 
 from riverbus.limits import SLOWLOG_ENTRIES_MAX, STREAM_NODE_ENTRIES_MAX
 
-SETTINGS_SHARD = 0  # whose state has them
-EVENT_CLASSES = "g$lshzxetd"  # what `A` stands for, in the order in which Redis shows them
-_FLAGS = EVENT_CLASSES + "nKEm"  # the order behind that
+SETTINGS_SHARD = 0  # the shard whose state has the settings
+EVENT_CLASSES = "g$lshzxetd"  # the classes that `A` stands for, in the order in which Redis shows them
+_FLAGS = EVENT_CLASSES + "nKEm"  # all flags, in that order
 
 
 class BadSetting(ValueError):
-    """The value is none for this setting; the text is the reason."""
+    """The value is not valid for this setting. The text is the reason."""
 
 
 class NodeSettings:
@@ -26,7 +26,7 @@ class NodeSettings:
         self.stream_node_entries = 100
         self.event_flags: frozenset[str] = frozenset()
         self.masters: tuple[str, ...] = ("mymaster",)  # names that SENTINEL MASTERS lists
-        self.slow_usec = 100_000  # SLOWLOG has what takes so long; below 0: nothing
+        self.slow_usec = 100_000  # SLOWLOG has the commands that take so long; below 0: none
         self.slowlog_entries = 128
 
     @property

@@ -1,9 +1,9 @@
 """SLOWLOG: the commands of this node that took long until they were answered, the newest ones.
 
 A command's time is from the turn in which it came to the turn in which it was answered. For a write, that is the time
-of the disks of a majority. The clock is read once a turn, so what is answered in its own turn took no time. What waits
-by its nature (XREAD BLOCK, WAIT, EXEC) is not here. Of the arguments there are only the keys and channels: no payloads,
-and no passwords.
+of the disks of a majority. The clock is read once a turn, so what is answered in its own turn took no time. Commands
+that wait by their nature (XREAD BLOCK, WAIT, EXEC) are not here. Only keys and channels are kept of the arguments: no
+payloads, and no passwords.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ class Slowlog:
     def __init__(self, settings: NodeSettings) -> None:
         self._settings = settings
         self._entries: deque[Reply] = deque()
-        self._count = 0  # since the node started: the next entry's number
+        self._count = 0  # the entries since the node started: the next entry's number
 
     def __len__(self) -> int:
         return len(self._entries)
 
     def newest(self, count: int) -> list[Reply]:
-        """-1: all of them."""
+        """The newest `count` entries. -1 means all of them."""
         return list(self._entries)[: None if count < 0 else count]
 
     def clear(self) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.delivery.waiting import BlockedReads
 
-_KEY_COST = 600  # bytes beside its name
+_KEY_COST = 600  # the bytes that a cached key takes, without its name
 
 
 class _CachedKey:
@@ -53,7 +53,7 @@ class Tracking:
         self._keys: dict[bytes, _CachedKey] = {}  # by their stored names
         self._names_bytes = 0
         self.mode = mode
-        self.is_asked = False  # by CLIENT CACHING, for the next command or transaction
+        self.is_asked = False  # CLIENT CACHING sets it, for the next command or transaction
 
     @property
     def held_bytes(self) -> int:
@@ -84,7 +84,7 @@ class Tracking:
         self._tell([plain_name(name)])
 
     def forget_all(self) -> None:
-        """Any of them may have changed."""
+        """Tells the client that any of its keys may have changed."""
         if self._keys:
             self.clear()
             self._tell(None)

@@ -2,13 +2,13 @@
 
 With a command that changes keys, or with WATCH, EXEC is one operation of one shard's log (`atomic_plan`): all of it or
 nothing, with no other client's command in between, and WATCH by the keys' versions. It needs keys of one shard, and is
-refused before anything is done otherwise. What is no operation of the log (PING, SUBSCRIBE, DBSIZE, ...) is carried
-out behind it, in its place in the array.
+refused before anything is done otherwise. A command that is not an operation of the log (PING, SUBSCRIBE, DBSIZE, ...)
+is carried out behind it, in its place in the array.
 
 A transaction of publishes, subscriptions and reads alone goes over any shards: in EXEC the same orders hold as on a
 connection (`Order`): consecutive publishes are in flight together and keep their order; a read waits for the publishes
 before it. Nothing else of the connection is carried out meanwhile, and what is delivered to it comes behind the array.
-Only an EXEC of a few writes to one shard is as any write: see `names_of_exec`.
+Only an EXEC of a few writes to one shard is like any write: see `names_of_exec`.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ _QUEUED = Status("QUEUED")
 
 
 class QueuedTransaction:
-    """What MULTI gathers."""
+    """The commands that MULTI gathers."""
 
     __slots__ = ("bytes", "command_count", "commands", "is_failed")
 
     def __init__(self) -> None:
         self.commands: list[Command] = []
-        self.command_count = 0  # as the client counts: a Publish noun is as many as it has payloads
+        self.command_count = 0  # as the client counts: a Publish noun counts once for each payload
         self.is_failed = False  # something was refused: EXEC will be, too
         self.bytes = 0
 
@@ -101,7 +101,7 @@ class Execution:
         self._queue = deque(commands)
         self._whole = whole
         self._items: list[Reply] = []  # None stands in for a reply that is not known yet
-        self._places: dict[PendingReply, int] = {}  # ... and this is where it goes
+        self._places: dict[PendingReply, int] = {}  # the place of each missing reply in `_items`
         self._inflight = InFlight()
         self._reply_bytes = 0
         self.is_ready = True
@@ -122,7 +122,7 @@ class Execution:
 
     @property
     def room_bytes(self) -> int:
-        """What the rest of the array may take."""
+        """The bytes that the rest of the array may take."""
         return limits.OUTBOX_REPLIES_BYTES_MAX - self._reply_bytes
 
     def advance(self) -> None:
@@ -192,7 +192,7 @@ class Execution:
         self.end(flat)
 
     def go_on(self, replies: list[Reply], members: list[bool]) -> None:
-        """The operation is done; what is no part of it is carried out at the end of this turn."""
+        """The operation is done. The commands that are not in it are carried out at the end of this turn."""
         self._known = deque(replies)
         self._members = deque(members)
         self.is_ready = True
@@ -271,7 +271,7 @@ class AtomicWrite:
 
 
 def _reply_bytes(reply: Reply) -> int:
-    """About what a reply takes on the wire."""
+    """About how many bytes a reply takes on the wire."""
     if isinstance(reply, bytes | str):
         return len(reply) + 16
     if isinstance(reply, Verbatim):
