@@ -31,7 +31,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
         _refuse(session, said, reason)
         return
     channel = session.app.prefix + said.channel.encode()
-    member = session.member_of.get(channel)  # of a presence channel
+    member = session.member_of.get(channel)  # the page's user, if this is a presence channel
     user_id: int | str | None = member.decode() if member else None
     if member and session.backend.machine(channel).level >= AT_HOME:  # nodes of the release before read only text
         user_id = presence.signed_id(channel, member)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from riverbus.edge_messages import App
 
 COUNT = "pusher_internal:subscription_count"
-_LARGE, _LARGE_S = 100, 5.0  # above so many subscribers, nobody is told more often
+_LARGE, _LARGE_S = 100, 5.0  # above so many subscribers, a count is told at most once in so many seconds
 _LOOK_S = 1.0
 
 
@@ -38,7 +38,7 @@ class SubscriberCounts:
         self._told: dict[bytes, tuple[int, float]] = {}  # by channel: the last count, and when it was told
         self._written: dict[bytes, float] = {}  # by large channel: when the log was last told
         self._has_hooks = self._is_looking = False
-        self._next = 0  # of the channels that a leader counts: they take turns if they are too many
+        self._next = 0  # an index into the channels that a leader counts: they take turns if they are too many
 
     def configure(self, apps: Sequence[App]) -> None:
         self._has_hooks = any(hooks_wanted(app) & COUNTS for app in apps)
@@ -47,10 +47,10 @@ class SubscriberCounts:
 
     def on_subscribed(self, session: EdgeSession, channel: bytes) -> None:
         if session.app.has_counts:
-            self._told[channel] = 0, self._told.get(channel, (0, 0.0))[1]  # who is new has not heard the old count
+            self._told[channel] = 0, self._told.get(channel, (0, 0.0))[1]  # a new page has not heard the old count
 
     def _ask(self, channels: Sequence[bytes], done: Callable[[dict[bytes, int]], None]) -> None:
-        """How many subscribers they have."""
+        """Finds out how many subscribers these channels have."""
 
         def add_up(answers: Sequence[bytes]) -> None:
             counted = [answer.counts for answer in census.decode_answers(answers, census.Counts)]
@@ -113,7 +113,7 @@ class SubscriberCounts:
             self._ask(channels, self._write)
 
     def _write(self, counts: dict[bytes, int]) -> None:
-        """What the log has not been told. A write that fails is made again at the next look."""
+        """Writes the counts that are new to the log. A write that fails is made again at the next look."""
         now = self._backend.time()
         self._written = {channel: at for channel, at in self._written.items() if now - at < _LARGE_S}
         new: defaultdict[int, list[tuple[bytes, int]]] = defaultdict(list)

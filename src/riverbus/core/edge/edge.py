@@ -66,7 +66,7 @@ class Edge:
         self._opened = 0
         self._pages = Counter[str]()  # by the app's key
         self._arrivals = Rates()  # by key and address
-        self._line: deque[EdgeSession] = deque()  # who is looked at next
+        self._line: deque[EdgeSession] = deque()  # the pages in the order in which they are looked at
         self._is_looking = False
 
     def configure(self, apps: Sequence[App]) -> None:
@@ -146,7 +146,7 @@ class Edge:
         return session
 
     def forget(self, session: EdgeSession) -> None:
-        """For EdgeSession.on_end."""
+        """EdgeSession.on_end calls this."""
         del self.sessions[session.socket_id]
         self._pages[session.app.key] -= 1
         self.presence.on_end(session)
@@ -154,13 +154,13 @@ class Edge:
         self.registry.release_later(session)
 
     def on_writable(self, session: EdgeSession) -> None:
-        """For EdgeSession.on_writable."""
+        """EdgeSession.on_writable calls this."""
         if session.missed_members:
             self.users.on_writable(session)
             self.presence.on_writable(session)
 
     def on_subscribed(self, session: EdgeSession, channel: bytes) -> None:
-        """To a channel without members."""
+        """A page has subscribed to a channel without members."""
         self.presence.occupy(session, channel)
         self.counts.on_subscribed(session, channel)
 

@@ -5,7 +5,7 @@ refused is tried again for as long as the app wants, and holds up only its own c
 not be posted any more. A new leader begins with what the log still has, so some hooks come twice, with one number.
 
 A request has one hook, or up to `batch` of those that are ready. A hook that was refused comes alone the next time. So
-one that its webhook can't bear keeps no others away.
+a hook that its webhook always refuses blocks no others.
 
 A webhook may hang for some channels and serve all others. Once a channel's request has hung, its next ones wait for one
 of a few places of their own, and take none from the others. A webhook that refuses at once could be asked too often: so
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from riverbus.messages import BusError
 
 _LOOK_S = 1.0
-_NO_LIFE = -1  # of a hook that its webhook need not get any more
-_SENT_S = 0.25  # between two entries that say what has arrived
+_NO_LIFE = -1  # the `life` of a hook that its webhook need not get any more
+_SENT_S = 0.25  # the time between two entries that say which hooks have arrived
 
 
 def place_of(url: str) -> str:
@@ -54,7 +54,7 @@ class _Job(msgspec.Struct, eq=False):
     channel: bytes
     shard: int
     number: int
-    life: int  # of this node as the shard's leader
+    life: int  # the life of this node as the shard's leader
     event: bytes
     began_at: float
     tries: int = 0
@@ -81,14 +81,14 @@ class _Receiver:
         self.lines: dict[bytes, deque[_Job]] = {}
         self.ready = _Queue(limits.HOOKS_AT_ONCE)
         self.hung = _Queue(limits.HOOKS_HUNG_AT_ONCE)  # channels whose last request it refused late, or never answered
-        self.refusals = 0  # in a row, without those that hung
+        self.refusals = 0  # the refusals in a row, without the requests that hung
 
     def is_for(self, hook: Hook) -> bool:
         return is_for(self.app, self.webhook, hook.channel) and self.webhook in webhooks_of(self.app, hook.name)
 
 
 class Hooks:
-    """`poster` is the world's. Without one, and without webhooks, nothing is posted."""
+    """The world provides `poster`. If it is None, or if there are no webhooks, nothing is posted."""
 
     def __init__(self, registry: Registry) -> None:
         self.poster: Poster | None = None
@@ -98,8 +98,8 @@ class Hooks:
         self._seen: dict[int, int] = {}  # by shard that this node leads: the last number that was looked at
         self._lives: dict[int, int] = {}
         self._open: dict[tuple[int, int], int] = {}  # by shard and number: how many webhooks still want it
-        self._sent: dict[int, list[int]] = {}  # by shard: what the log has to be told
-        self._dropped: dict[int, int] = {}  # by shard: what its log had no room for, as far as it is counted
+        self._sent: dict[int, list[int]] = {}  # by shard: the hooks that the log has to be told are done
+        self._dropped: dict[int, int] = {}  # by shard: how many hooks its log had no room for, as last counted
         self._is_looking = self._is_telling = False
 
     def configure(self, apps: Sequence[App]) -> None:
@@ -155,7 +155,7 @@ class Hooks:
             self._pump(receiver)
 
     def _forget(self, shard: int) -> None:
-        """Another node posts its hooks."""
+        """Forgets a shard, because another node posts its hooks."""
         if self._seen.pop(shard, None) is not None:
             self._lives[shard] = self._lives.get(shard, 0) + 1
             self._sent.pop(shard, None)
@@ -167,7 +167,7 @@ class Hooks:
         return job.life == self._lives.get(job.shard, 0)
 
     def _take(self, shard: int, number: int, hook: Hook, some: Sequence[_Receiver] | None = None) -> None:
-        """For all webhooks, or for some."""
+        """Queues a hook for all webhooks that want it, or only for those in `some`."""
         receivers = [receiver for receiver in (self._receivers if some is None else some) if receiver.is_for(hook)]
         self._open[shard, number] = self._open.get((shard, number), 0) + len(receivers)
         for receiver in receivers:
@@ -192,7 +192,7 @@ class Hooks:
                     self._post(receiver, queue, jobs)
 
     def _gather(self, receiver: _Receiver, queue: _Queue) -> list[_Job]:
-        """What one request takes, in order for each channel. Its channels wait until it has ended."""
+        """Gathers the hooks of one request, in order for each channel. Their channels wait until the request ends."""
         jobs: list[_Job] = []
         most = 1 if queue is receiver.hung else receiver.webhook.batch
         size = 0
@@ -217,7 +217,7 @@ class Hooks:
     def _post(self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job]) -> None:
         events = b",".join([job.event for job in jobs])
         body = b'{"time_ms":%d,"events":[%b]}' % (self._backend.wall_ms(), events)
-        secrets = receiver.app.secrets  # while it is being changed, some backends know only one: each has its turn
+        secrets = receiver.app.secrets  # while the secret changes, some backends know only one: each has its turn
         secret = secrets[jobs[0].tries % len(secrets)]
         headers = {
             "Content-Type": "application/json",
@@ -242,7 +242,7 @@ class Hooks:
             queue = receiver.hung
         else:
             receiver.refusals += 1
-        waiting: dict[bytes, int] = {}  # channels whose first hook must be tried again: how often it was
+        waiting: dict[bytes, int] = {}  # channels whose first hook must be tried again, with its tries so far
         for job in jobs:
             job.tries += 1
             is_late = now - job.began_at >= receiver.webhook.retry_s

@@ -1,4 +1,4 @@
-"""What an app's backend signs of a member, as the log has it and as pages get it.
+"""The data of a member that an app's backend signs, as the log has it and as pages get it.
 
 It stays JSON all the way: `{"user_id":ID,"user_info":ANYTHING}`.
 """
@@ -41,7 +41,7 @@ def read_member(channel_data: str) -> tuple[bytes, bytes]:
 
 
 def member_of(user_id: int | str, user_info: msgspec.Raw) -> tuple[bytes, bytes]:
-    """As `read_member`."""
+    """Like `read_member`, for values that are decoded already."""
     member = str(user_id)
     if not 0 < len(member) <= limits.PAGE_USER_LENGTH_MAX:
         raise ValueError(f"a user's id has 1 to {limits.PAGE_USER_LENGTH_MAX} characters")
@@ -69,7 +69,7 @@ def id_of(info: bytes) -> int | str:
 
 
 def list_of(members: Mapping[bytes, Present]) -> msgspec.Raw:
-    """What a page is told that subscribes."""
+    """The list of members that a page gets when it subscribes."""
     parts = [_listed(member, present.info) for member, present in members.items()]
     ids, infos = b",".join([user_id for user_id, _ in parts]), b",".join([info for _, info in parts])
     return msgspec.Raw(b'{"presence":{"ids":[%b],"hash":{%b},"count":%d}}' % (ids, infos, len(parts)))

@@ -4,11 +4,12 @@ The log has it (core/state/attendance.py). This part keeps the log in line with 
 wherever they may differ, and writes all differences of a turn and a shard in one operation. So a lost write, or a
 leader that took this node for dead, is mended by the next comparison.
 
-A page is subscribed once the log has its member. It gets the list as of then, and later changes in the log's order,
+A page is subscribed once the log has its member. It gets the list of that moment, and later changes in the log's order,
 which messages share. A member whose last page is gone stays for the app's grace, so that nobody notices a reload.
 
-Pages of one user may have different infos. The others see that of the page with which he came. If he comes back within
-the grace with another info, he leaves and comes in one operation, unless another node has a page of his: so all see it.
+Pages of one user may have different infos. The others see the info of the user's first page. A user who comes back
+within the grace with another info leaves and comes in one operation, so that all see it. That does not happen if
+another node has a page of the user.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _RETRY_S = 0.2
 
 
 def members_of(backend: Backend, channel: bytes) -> list[str]:
-    """The ids of a presence channel's members, as this node's replica has them. `channel` is that of the bus."""
+    """The ids of a presence channel's members, as this node's replica has them. `channel` is the name on the bus."""
     return [member.decode() for member in backend.machine(channel).attendance.members(channel)]
 
 
@@ -77,11 +78,11 @@ class Presence:
         self._backend = registry.backend
         self._origin = origin
         self._local: dict[Pair, _Local] = {}
-        self._audience: dict[bytes, dict[EdgeSession, bytes]] = {}  # by channel: subscribed pages, and who they are
-        self._lists: dict[bytes, subscribing.Answer] = {}  # by channel: what a page gets that subscribes now
+        self._audience: dict[bytes, dict[EdgeSession, bytes]] = {}  # by channel: subscribed pages, and their members
+        self._lists: dict[bytes, subscribing.Answer] = {}  # by channel: the answer for a page that subscribes now
         self._unsure: defaultdict[int, dict[Pair, None]] = defaultdict(dict)  # by shard: to be compared with the log
         self._writing: set[int] = set()  # shards that an operation is on its way to
-        self._unknown: set[int] = set()  # ... and where an earlier one may still come into force
+        self._unknown: set[int] = set()  # shards where an earlier operation may still come into force
         self._is_turn_asked = False
         self._joined = 0, 0  # the newest turn in which pages were subscribed, and how many
 
@@ -118,7 +119,10 @@ class Presence:
         page: _Wait | bytes = b"",
         hooks: int = 0,
     ) -> None:
-        """The page is a reason for the member to be in the channel. If it waits, it is subscribed when he is."""
+        """Keeps the member in the channel for this page.
+
+        A page that waits is subscribed once the log has the member.
+        """
         local = self._local.setdefault((channel, member), _Local(hooks))
         local.hooks |= hooks
         if not local.pages:
@@ -134,12 +138,12 @@ class Presence:
             self.hold(session, channel, b"", hooks=hooks)
 
     def pages_of(self, pair: Pair) -> list[EdgeSession]:
-        """Those of this node."""
+        """The pages of this member on this node."""
         local = self._local.get(pair)
         return [] if local is None else list(local.pages)
 
     def signed_id(self, channel: bytes, member: bytes) -> int | str:
-        """A member of one of this node's pages, as its app's backend has signed it."""
+        """The id of a member of one of this node's pages, as the app's backend has signed it."""
         return id_of(self._local[channel, member].info)
 
     def quit(self, session: EdgeSession, channel: bytes, grace_s: float = 0.0) -> None:
@@ -163,7 +167,7 @@ class Presence:
             self.quit(session, channel, session.app.grace_s)
 
     def on_writable(self, session: EdgeSession) -> None:
-        """Its socket was full, and it has missed changes: it gets the lists of now, as after a reconnect."""
+        """The page's socket was full, and it has missed changes. It gets the present lists, as after a reconnect."""
         missed, session.missed_members = session.missed_members, {}
         for channel in missed:
             if session in self._audience.get(channel, ()):
@@ -183,13 +187,14 @@ class Presence:
     def _on_turn(self) -> None:
         self._is_turn_asked = False
         shards = [shard for shard, pairs in self._unsure.items() if pairs and shard not in self._writing]
-        first = self._registry.turn % len(shards) if shards else 0  # another one each time, for there is a bound
+        # The work is bounded, so another shard is first each time.
+        first = self._registry.turn % len(shards) if shards else 0
         for shard in shards[first:] + shards[:first]:
             self._compare(shard)
 
     def _compare(self, shard: int) -> None:
         """Subscribe the pages whose members the log has, and write what it lacks."""
-        if shard in self._unknown:  # what is written now stands behind that one: then its outcome is known
+        if shard in self._unknown:  # this write follows the unknown one: then the outcome of that is known
             self._write(shard, Attend(self._origin))
             return
         attendance, now = self._backend.machines[shard].attendance, self._backend.time()
@@ -229,7 +234,7 @@ class Presence:
             self._ask_for_turn()
 
     def _is_old(self, pair: Pair, local: _Local) -> bool:
-        """The log has what was signed for him before he left, and only this node has pages of the user."""
+        """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
         present = self._backend.machine(pair[0]).attendance.members(pair[0]).get(pair[1])
         is_ours = present is not None and present.origins == (self._origin,)
         return present is not None and is_ours and bool(local.pages) and present.info != local.info
@@ -239,7 +244,7 @@ class Presence:
         write(self._backend, shard, noun, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
-        """What was written is in the log, or perhaps not: compare again."""
+        """A write has ended, and may or may not be in the log. The shard is compared again."""
         now, pause_s = self._backend.time(), 0.0
         if error is not None:
             if isinstance(error, OutcomeUnknown):
@@ -265,7 +270,7 @@ class Presence:
                 session.fail(Failure(4100, "the log can't be told of this member now"))
 
     def _on_full(self, shard: int) -> None:
-        """The shard took some and left others out. Who waits is refused; what nobody waits for is not tried again."""
+        """The shard is full and left some members out. Pages that wait are refused; no other member is tried again."""
         attendance, pairs = self._backend.machines[shard].attendance, self._unsure[shard]
         for pair in [pair for pair in pairs if pair in self._local and not attendance.is_held(self._origin, pair)]:
             for session, wait in list(self._local[pair].pages.items()):
@@ -300,7 +305,10 @@ class Presence:
         subscribing.refuse(session, wanted.channel, "this channel has as many members as it may", 413)
 
     def _list_for(self, session: EdgeSession, channel: bytes) -> subscribing.Answer:
-        """In it, a page is what was signed for itself. The others may see an older page of the same user."""
+        """The list for one page, with the info that was signed for it.
+
+        Others may see an older info of the same user.
+        """
         members, member = self._backend.machine(channel).attendance.members(channel), session.member_of[channel]
         info = self._local[channel, member].pages[session]
         if member in members and isinstance(info, bytes) and members[member].info != info:
@@ -308,7 +316,7 @@ class Presence:
         return self._list(channel)
 
     def _list(self, channel: bytes) -> subscribing.Answer:
-        """Made once for all who get it before the next change."""
+        """The list of a channel. It is made once for all pages that get it before the next change."""
         if (known := self._lists.get(channel)) is None:
             members = self._backend.machine(channel).attendance.members(channel)
             known = self._lists[channel] = subscribing.Answer(list_of(members))
@@ -335,7 +343,7 @@ class Presence:
                 self._tell_changes(channel, pages, list(some))
 
     def _tell_changes(self, channel: bytes, pages: dict[EdgeSession, bytes], changes: list[MemberChange]) -> None:
-        """Nobody is told of himself."""
+        """Tells pages about changes. No page is told about its own member."""
         self._registry.fanout.spill()
         concerned = {change.member for change in changes}
         joined: dict[str, bytes] = {}  # by the encoder's key: one append for each page

@@ -1,6 +1,6 @@
-"""What the edge needs beside core/ports.py: an encoder that also writes what only one page is told.
+"""The edge's ports beside core/ports.py, such as an encoder that also writes what only one page is told.
 
-And what a session needs of the edge that it belongs to.
+This file also says what a session needs from the edge that it belongs to.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Poster(Protocol):
 
 
 class EdgeSessions(Protocol):
-    """core/edge/edge.py has it."""
+    """core/edge/edge.py implements this."""
 
     registry: Registry
     handlers: Handlers

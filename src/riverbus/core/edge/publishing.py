@@ -20,11 +20,11 @@ from riverbus.messages import ID_MIN, BusError, ErrorReply, Kind, MessageId, Not
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
 
-Told: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id a channel; 0-0 where nothing is kept
+Told: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id for each channel; 0-0 where nothing is kept
 
 
 class BadRequest(Exception):
-    """A backend's request can't be carried out. `status` is of HTTP."""
+    """A backend's request can't be carried out. `status` is the HTTP status."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -32,16 +32,16 @@ class BadRequest(Exception):
 
 
 class NewEvent(msgspec.Struct):
-    """What a backend asks to publish. `socket_id` is the page that is not to get it."""
+    """An event that a backend asks to publish. `socket_id` is the page that must not get it."""
 
     name: str
     data: str
     channels: list[str] = []
     channel: str | None = None
     socket_id: str | None = None
-    info: str | None = None  # what the answer is to say of the channels
+    info: str | None = None  # which facts about the channels the answer should have
     idempotency_key: str | None = None
-    traceparent: str | None = None  # one that is none is left out, as its standard has it
+    traceparent: str | None = None  # an invalid one is left out, as its standard says
 
     def targets(self) -> list[str]:
         """Raises BadRequest."""
@@ -78,7 +78,7 @@ class _Message(NamedTuple):
 
 
 class _Outcomes:
-    """Each message says how it ended. Then `told` hears of all."""
+    """Collects the outcome of each message. Then it calls `told` once for all."""
 
     def __init__(self, count: int, told: Told) -> None:
         self._ids = [ID_MIN] * count
@@ -96,7 +96,7 @@ class _Outcomes:
             self._told(self._error() or self._ids)
 
     def _error(self) -> BusError | None:
-        """What is true of the whole request."""
+        """The error of the whole request, if there is one."""
         errors = self._errors
         if not errors or (len(errors) == len(self._ids) and not any(isinstance(e, OutcomeUnknown) for e in errors)):
             return errors[0] if errors else None
@@ -114,7 +114,7 @@ class _Waiter:
         self._outcomes.settle(self._at, run.plus(offset))
 
     def written(self, reply: Reply) -> None:
-        """With a key. An error means that the channel did not take it."""
+        """The reply to a publish with a key. An error means that the channel did not take the message."""
         if isinstance(reply, ErrorReply):
             self.failed(NotAccepted(reply.text))
         else:
@@ -163,7 +163,7 @@ def _messages(registry: Delivery, app: App, event: NewEvent) -> list[_Message]:
 
 
 def _message(registry: Delivery, channel: bytes, payload: bytes, key: bytes, name: str) -> _Message:
-    """`name` is that of the channel for whoever asks. Raises BadRequest."""
+    """`name` is the channel's name as the caller knows it. Raises BadRequest."""
     backend, is_kept = registry.backend, True
     if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")

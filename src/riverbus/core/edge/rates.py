@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from riverbus.limits import ADDRESSES_MAX
 
-Second: TypeAlias = tuple[float, int]  # its begin, and what has happened in it
+Second: TypeAlias = tuple[float, int]  # when it began, and how many things have happened in it
 NOTHING: Second = (0.0, 0)
 
 
@@ -18,13 +18,13 @@ def spend(second: Second, per_second: int, now: float, count: int = 1) -> Second
 
 
 class Rates:
-    """The present seconds of many, such as addresses. Whoever was quiet for the longest is forgotten first."""
+    """The present second of each of many senders, such as addresses. The longest quiet one is forgotten first."""
 
     def __init__(self) -> None:
         self._seconds: OrderedDict[str, Second] = OrderedDict()
 
     def is_over(self, who: str, per_second: int, now: float, count: int = 1) -> bool:
-        """Otherwise it counts. `per_second` 0: no limit."""
+        """Is the sender over its limit? If not, this call is counted. `per_second` 0: no limit."""
         if not per_second:
             return False
         second = spend(self._seconds.get(who, NOTHING), per_second, now, count)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Reach:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._failures = 0  # one after the other. Counted, not timed: a process that was stopped has asked nobody.
+        self._failures = 0  # failures in a row. They are counted, not timed: a stopped process has asked nobody.
 
     @property
     def is_alone(self) -> bool:

@@ -5,8 +5,8 @@ itself: then all that was sent before has arrived. The answer confirms a *mark* 
 it when the connection ends. When the page is back, at any node, its channels go on after the mark: nothing is missing,
 and some events come again. Until all of its channels are back, the mark stays where it is.
 
-If a node dies, its pages go on from where the last of them was. A page that is far behind is *aside*: it has a place of
-its own in the log, so that it holds back no other page.
+If a node dies, its pages go on from where the slowest of them was. A page that is far behind is *aside*: it has a place
+of its own in the log, so that it holds back no other page.
 """
 
 from __future__ import annotations
@@ -54,17 +54,18 @@ class NamedSession(EdgeSession):
         self.returns = returns
         self.page = page
         self.began_at = self.heard_at
-        self.number = 0  # of its place in the log; 0: it has none yet
+        self.number = 0  # the number of its place in the log; 0: it has none yet
         self.mark: Mark = ()  # what the page has confirmed
-        self.marked_at = self.began_at  # when all of that had been sent
-        self.digests: set[int] | None = set()  # of the channels that it had before. None: nobody knows
-        self.resumed: set[int] = set()  # ... and which of them it has again
-        self.asked: deque[tuple[Mark, float] | None] = deque()  # what its next answers confirm, and when it was asked
+        self.marked_at = self.began_at  # when everything up to `mark` had been sent
+        self.digests: set[int] | None = set()  # the digests of the channels that it had before. None: nobody knows
+        self.resumed: set[int] = set()  # the digests of those channels that it has again
+        # For each open ping: the mark that it confirms, and its time.
+        self.asked: deque[tuple[Mark, float] | None] = deque()
         self.asked_at = 0.0
         self.quiet_bytes = -1  # if no more were sent, the page has everything
 
     def greet(self, more: Mapping[str, object]) -> None:
-        """Once it is known how far the page had come: it subscribes as soon as it is greeted."""
+        """Greets the page once its place is known, because it subscribes as soon as it is greeted."""
         self.returns.open(self, partial(EdgeSession.greet, self, more))
 
     def take_place(self, place: PagePlace) -> None:
@@ -79,7 +80,7 @@ class NamedSession(EdgeSession):
         return bool(self.mark) and not is_whole and self.backend.time() < self.began_at + _AWAY_S
 
     def digests_now(self) -> tuple[int, ...] | None:
-        """Of the channels that it has, and of those that it may still come back to."""
+        """The digests of the page's channels, and of those that it may still come back to."""
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
         if self.is_returning:
             if self.digests is None:
@@ -134,19 +135,20 @@ class Returns:
 
     def __init__(self, registry: Registry, origin: int) -> None:
         """`origin` names this life of the node in the log."""
-        self.mark: Mark = ()  # what was sent by now, to pages that keep up
+        self.mark: Mark = ()  # the mark of all that was sent by now to pages that keep up
         self._registry = registry
         self._backend = registry.backend
         self._origin = origin
         self._pages: dict[bytes, NamedSession] = {}
         self._early: list[NamedSession] = []  # looked at every second, until they are asked for the first time
-        self._line: deque[NamedSession] = deque()  # who is asked next
-        # The log does not know yet that they have left. With what has to be said at the next look; None: it is said.
+        self._line: deque[NamedSession] = deque()  # the pages in the order in which they are asked
+        # Pages that have left, which the log does not know yet. Each has the write for the next look; None: it was
+        # sent.
         self._leaving: dict[NamedSession, PageLeft | None] = {}
         self._lost: dict[NamedSession, None] = {}  # the log believes that they are away
-        # The log has a place of their own for them, as if they were away. False: perhaps it has.
+        # Pages that have a place of their own in the log, as if they were away. False: the log may not have it yet.
         self._aside: dict[NamedSession, bool] = {}
-        self._unsure: dict[NamedSession, int] = {}  # by shard, whose log may have places that nobody here knows
+        self._unsure: dict[NamedSession, int] = {}  # each with a shard whose log may have places unknown here
         self._numbers: dict[int, int] = {}  # by shard: the newest place
         self._told: dict[int, PagesAt] = {}  # by shard
         self._tell_at = 0.0
@@ -169,7 +171,7 @@ class Returns:
         self._open(session, greet)
 
     def _open(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        if not session.page:  # another connection has taken the name: this page is as any other
+        if not session.page:  # another connection has taken the name: this page is like any other
             greet()
             return
         shard = self._backend.shard_of(session.page)
@@ -189,7 +191,7 @@ class Returns:
             self._try_again(session, greet)
         elif self._is_at_level(session.page):
             self._open(session, greet)
-        else:  # an upgrade is under way: this page is as any other
+        else:  # an upgrade is under way: this page is like any other
             self.on_end(session)
             greet()
 
@@ -218,7 +220,7 @@ class Returns:
         greet()
 
     def _place_of(self, session: NamedSession) -> PagePlace | None:
-        """What the log has just said. None if it had no room, or if the page is somewhere else by now."""
+        """The page's place as the log has it now. None if the log had no room, or the page is somewhere else by now."""
         place = self._backend.machine(session.page).pages.places.get(session.page)
         if place is None or place.sockets[-1] != session.socket_id.encode():
             return None
@@ -304,7 +306,7 @@ class Returns:
         return session.number > 0 and session.page != b"" and session.marked_at + limits.PAGE_BEHIND_S < now
 
     def _set_aside(self, session: NamedSession) -> None:
-        """Also one that is aside already: the log would forget it."""
+        """Gives the page a place of its own. A page that has one is written again, or the log would forget it."""
 
         def on_said(error: BusError | None) -> None:
             if session not in self._aside:  # it has caught up meanwhile
@@ -317,12 +319,12 @@ class Returns:
         write(self._backend, self._backend.shard_of(session.page), noun, on_said, AT_HOME)
 
     def take_back(self, session: NamedSession) -> None:
-        """It keeps up. If the log believes that it is away, the next look says that it is here."""
+        """The page keeps up again. If the log believes that it is away, the next look says that it is here."""
         if self._aside.pop(session, None) is not None:
             self._lost[session] = None
 
     def _tell(self) -> None:
-        """If this node dies, its pages go on from where the last of them is."""
+        """Tells the log how far the slowest page has come. If this node dies, its pages go on from there."""
         here = (*self._early, *self._line, *self._leaving)
         marks = {session.mark for session in here if session.number and not self._aside.get(session)}
         if not marks:

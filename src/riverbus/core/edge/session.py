@@ -61,17 +61,18 @@ class EdgeSession(Subscriber):
         self.encoder = encoders[0]
         self.app = app
         self.socket_id = socket_id
-        self.sockets = {socket_id}  # with those that the page had before: an event may be for all but one socket
+        self.sockets = {socket_id}  # also the page's earlier sockets: an event may be for all but one socket
         self.heard_at = self.backend.time()
-        self.is_let_in = False  # to a channel for which its app's backend has signed
+        self.is_let_in = False  # it was let into a channel for which its app's backend has signed
         self.is_mute = is_mute
-        self.is_pinged = False  # and has not answered yet
-        self.signed_in: tuple[bytes, bytes] | None = None  # as a user: id and info, as a member has them
-        self.watched: tuple[str, ...] = ()  # users of whom it is told when they come and go
-        self.member_of: dict[bytes, bytes] = {}  # by presence channel, also one that it waits for: its user
-        # Channels of whose members a full socket has missed a change. An empty name stands for the watchlist.
+        self.is_pinged = False  # it was pinged, and has not answered yet
+        self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
+        self.watched: tuple[str, ...] = ()  # the page is told when these users come and go
+        self.member_of: dict[bytes, bytes] = {}  # its user in each presence channel, also in one that it waits for
+        # Channels in which the page missed a change of members, as its socket was full. An empty name stands for the
+        # watchlist.
         self.missed_members: dict[bytes, None] = {}
-        self.second = NOTHING  # its client events
+        self.second = NOTHING  # counts its client events
 
     @property
     def party(self) -> Party:
@@ -85,7 +86,7 @@ class EdgeSession(Subscriber):
 
     @property
     def message_bytes_max(self) -> int:
-        """Only pages that a backend knows may send events, and so much at once."""
+        """The largest message that the page may send. Only a page that a backend has signed for may send events."""
         return limits.PAGE_MESSAGE_BYTES_MAX + (self.app.data_max if self.is_let_in else 0)
 
     def greet(self, more: Mapping[str, object]) -> None:
@@ -103,7 +104,7 @@ class EdgeSession(Subscriber):
             self.edge.handlers[type(message)](self, message)
 
     def give_ids(self) -> None:
-        """From now on events say their ids."""
+        """From now on events carry their ids."""
         if self.encoder is not self.encoders[1]:
             self.encoder = self.encoders[1]
             self.write_with(self.encoder)
@@ -140,7 +141,7 @@ class EdgeSession(Subscriber):
         self.tell("pusher:ping", {})
 
     def fail(self, failure: Failure) -> None:
-        """Some codes end the connection."""
+        """Tells the page about a failure. Some codes end the connection."""
         self.send(self.encoder.fail(failure))
         self.is_closing = self.is_closing or failure.is_final
 

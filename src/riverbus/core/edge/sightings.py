@@ -1,9 +1,9 @@
-"""What this node's pages do that webhooks want to know: they send events to each other, and find a cache channel empty.
+"""Writes hooks for what this node's pages do: they send events to each other, or find a cache channel empty.
 
-The log has it first, then pages are told. So whatever a page was told its app's webhook is told, too, whoever dies.
-A shard gets one operation at a time, with all that has gathered meanwhile. If nobody knows how it ended, it is written
-again with the same number, which the log takes once. What the log does not take in time is given up, and so is what is
-more than webhooks could take: then no page hears of it either.
+The log has it first, then pages are told. So the app's webhook hears of every event that a page got, even if a node
+dies. A shard gets one operation at a time, with all that has gathered meanwhile. If nobody knows how it ended, it is
+written again with the same number, which the log takes once. What the log does not take in time is given up, and so is
+what is more than webhooks could take: then no page hears of it either.
 """
 
 from __future__ import annotations
@@ -42,14 +42,18 @@ class Sightings:
         self._backend = backend
         self._origin = origin
         self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
-        self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: its number, and what it has
+        self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
         self._sequence = 0
-        self._second = NOTHING  # with the KiB that it brought
+        self._second = NOTHING  # counts the KiB of hooks in the present second
         self._missed: dict[bytes, float] = {}  # by channel: no other hook for a miss until then
-        self._missing: dict[bytes, list[Callable[[], None]]] = {}  # by channel: who is told once the log has the hook
+        # By channel: the calls to make once the log has the hook.
+        self._missing: dict[bytes, list[Callable[[], None]]] = {}
 
     def add(self, hook: Hook, told: Callable[[bool], None]) -> bool:
-        """Does the log have it? `told` hears that once, in a later turn. False: nobody will, for there is too much."""
+        """Adds a hook. `told` is called once, in a later turn, with whether the log has it.
+
+        Returns False if there are too many hooks. Then `told` is not called.
+        """
         now = self._backend.time()
         second = spend(self._second, limits.HOOKS_SEEN_PER_SECOND, now, 1 + len(hook.more) // limits.KIB)
         if second is None:
@@ -107,7 +111,7 @@ class Sightings:
         write(self._backend, shard, noun, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
-        """In a later turn, as an entry may be applied just now."""
+        """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
         now, oldest = self._backend.time(), self._writing[shard][1][0].at
         counts_once = self._backend.machines[shard].level >= AT_HOME
         can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)

@@ -1,4 +1,4 @@
-"""Who knows an app's secret: HMAC-SHA256 in hex, compared in constant time.
+"""Checks that a sender knows an app's secret: HMAC-SHA256 in hex, compared in constant time.
 
 https://pusher.com/docs/channels/library_auth_reference/auth-signatures/
 https://pusher.com/docs/channels/library_auth_reference/rest-api/#authentication
@@ -20,7 +20,7 @@ def sign(secret: str, text: str) -> str:
 
 
 def is_signed(app: App, signature: str, text: str) -> bool:
-    """By the present secret, or by the old one while it is being changed."""
+    """Is the text signed with the present secret, or with the old one while the secret is being changed?"""
     given = signature.encode()
     matches = [hmac.compare_digest(sign(secret, text).encode(), given) for secret in app.secrets]
     return True in matches
@@ -50,7 +50,7 @@ def request_refusal(app: App, method: str, path: str, query: Mapping[str, str], 
 
 
 def is_signed_body(query: Mapping[str, str], body: bytes | bytearray) -> bool:
-    """Of a believed request. One without a body needs no digest."""
+    """Does the body match the digest of a request whose signature is right? An empty body needs no digest."""
     if not body and "body_md5" not in query:
         return True
     return query.get("body_md5") == md5(body, usedforsecurity=False).hexdigest()

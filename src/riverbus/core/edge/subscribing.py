@@ -58,7 +58,7 @@ def refuse(session: EdgeSession, name: str, error: str, status: int) -> None:
 
 
 class Answer:
-    """What pages are told of a channel that they subscribe to: encoded once for all who are told the same."""
+    """The answer to a subscription. It is encoded once for all pages that get the same answer."""
 
     __slots__ = ("_frames", "_said")
 
@@ -67,7 +67,7 @@ class Answer:
         self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last place, and the frame with it
 
     def give(self, session: EdgeSession, name: str, place: MessageId) -> None:
-        """`place` is for those who resume."""
+        """Sends the answer. `place` is for pages that resume."""
         known, frame = self._frames.get(session.encoder.key, (None, b""))
         if known != place:
             frame = session.encoder.tell(Told(SUCCEEDED, self._said, name, place))
@@ -157,7 +157,7 @@ def quit_(presence: Presence, session: EdgeSession, wanted: Quit) -> None:
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
     session.unsubscribe("bus", channel)
-    if not wanted.channel.startswith(USER_CHANNEL):  # who leaves that one is still online
+    if not wanted.channel.startswith(USER_CHANNEL):  # a page that leaves its user's channel is still online
         presence.quit(session, channel)
     if session.catch_up is not None:
         session.catch_up.forget("bus", {channel})

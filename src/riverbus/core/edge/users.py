@@ -1,7 +1,8 @@
 """Users who sign in: their backend reaches them on whatever page they are, and they see which others are online.
 
-A user is online while the log has a page of his in his own channel, `#server-to-user-ID`, by the ways of members.py: so
-he stays for the app's grace, and a dead node's users go as its members do. Only his own pages may subscribe to it.
+A user is online while the log has one of the user's pages in the user's own channel, `#server-to-user-ID`. members.py
+does that work: so the user stays for the app's grace, and a dead node's users go as its members do. Only the user's own
+pages may subscribe to it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from riverbus.edge_messages import App
 
 _REFUSED, _TOO_MANY = 4009, 4302
-_USER = b""  # the one member of his channel
+_USER = b""  # the only member of a user's channel
 WATCHLIST = "pusher_internal:watchlist_events"
 
 
@@ -92,7 +93,7 @@ class SignedIn:
             self.tell_all(session)
 
     def tell_all(self, session: EdgeSession) -> None:
-        """Who of the page's watchlist is online now, and who is not."""
+        """Tells a page which users of its watchlist are online now, and which are not."""
         by_event: dict[str, list[str]] = {"online": [], "offline": []}
         for user in session.watched:
             channel = channel_of(session.app, user)

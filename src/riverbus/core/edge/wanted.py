@@ -1,4 +1,4 @@
-"""Which webhooks an app has for what."""
+"""Finds the webhooks that an app has for each kind of event."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ EVENTS = (
 
 @lru_cache(64)
 def hooks_wanted(app: App) -> int:
-    """For `Attendee.hooks`."""
+    """The flags of the hooks that the app wants, for `Attendee.hooks`."""
     occupancy = OCCUPANCY if webhooks_of(app, "channel_occupied") or webhooks_of(app, "channel_vacated") else 0
     members = MEMBERS if webhooks_of(app, "member_added") or webhooks_of(app, "member_removed") else 0
     return occupancy | members | (COUNTS if app.has_counts and webhooks_of(app, "subscription_count") else 0)
@@ -30,7 +30,7 @@ def hooks_wanted(app: App) -> int:
 
 @lru_cache(256)
 def webhooks_of(app: App, name: str) -> tuple[Webhook, ...]:
-    """Those that are to be told of such events, in some channels or all."""
+    """The webhooks that want events of this name, in some channels or in all."""
     return tuple([webhook for webhook in app.webhooks if _matches(webhook.events, name)])
 
 

@@ -30,7 +30,7 @@ class _Telling:
 
 
 def write(backend: Backend, shard: int, noun: Command, done: Done = lambda error: None, level: int = PAGES) -> None:
-    """As `Backend.write_shard`, for what came with `level`. `done` is told once: None if it is in force here."""
+    """Like `Backend.write_shard`, for a noun that needs `level`. `done` is called once: with None if it is applied."""
     if backend.machines[shard].level < level:
         done(NotAccepted(UPGRADE_IS_UNDER_WAY))
     else:
