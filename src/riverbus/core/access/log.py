@@ -1,4 +1,4 @@
-"""ACL LOG: who was refused what on this node, the newest first, bounded; like refusals within a minute are one entry.
+"""ACL LOG: a bounded list of this node's refusals, the newest first. Similar refusals within a minute are one entry.
 
 It holds names (of users, commands, keys, channels), never a password nor any other argument.
 """
@@ -34,7 +34,7 @@ class DenialLog:
     def __init__(self) -> None:
         self._entries: deque[Refused] = deque(maxlen=ACL_LOG_ENTRIES_MAX)
         self._last_number = -1
-        self.total = 0  # refusals, also those whose entries have gone
+        self.total = 0  # the number of refusals, also those whose entries have gone
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -57,14 +57,14 @@ class DenialLog:
         )
 
     def __iter__(self) -> Iterator[Refused]:
-        """The one that was refused last comes last."""
+        """The entries, with the latest refusal last."""
         return reversed(self._entries)
 
     def clear(self) -> None:
         self._entries.clear()
 
     def reply(self, limit: int, now: float) -> Reply:
-        """As ACL LOG answers."""
+        """The reply of ACL LOG."""
         return [_reply(entry, now) for _, entry in zip(range(limit), self._entries, strict=False)]
 
 

@@ -1,14 +1,14 @@
-"""Failed logins, so that whoever guesses passwords is told to wait, and nobody else.
+"""Counts failed logins, so that a client that guesses passwords has to wait, and nobody else does.
 
 Many programs share an address: behind a balancer, a NAT, on one machine. So failures are counted by address and user,
-FAILED_LOGINS_MAX within FAILED_LOGINS_S, and by address alone only for who tries many users. A program that sends the
-same old password again and again guesses nothing: it is counted once. And who is held back comes in all the same with
-a password that was right before. Without a bound that would be a way to guess, so an address has one look at these in
-_LOOK_S. Whoever comes sooner waits for his look: a guesser sends most of them, but has no more than one at a time on
+FAILED_LOGINS_MAX within FAILED_LOGINS_S, and by address alone only if it tries many users. A program that sends the
+same old password again and again guesses nothing: it is counted once. A client that is held back still gets in with a
+password that was right before. Without a bound that would be a way to guess, so an address gets one such check in
+_LOOK_S. A client that comes sooner waits for its turn. A guesser sends most of the attempts, but only one at a time on
 each connection.
 
-An address is a host; of IPv6 the first 64 bits, of which any customer has them all. Everything here is bounded: what
-happened the longest ago is forgotten first.
+An address is a host, or for IPv6 the first 64 bits, because one customer has all addresses that share them. All tables
+are bounded: they forget the oldest entry first.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from riverbus.limits import ADDRESSES_MAX, FAILED_LOGINS_S
 K = TypeVar("K")
 V = TypeVar("V")
 
-_USERS = 10  # so many times the failures of one user are allowed to all users of an address together
+_USERS = 10  # all users of an address together may fail so many times as often as one user
 _LOOK_S = FAILED_LOGINS_S / 10_000
-_LOOKS_AT_ONCE_S = 1.0  # what an address has not used for so long is still there
-_LOOK_WAIT_S = 5.0  # nobody waits longer for his look: then he is refused
+_LOOKS_AT_ONCE_S = 1.0  # an address may save up its unused checks for so long
+_LOOK_WAIT_S = 5.0  # a login that would wait longer for its check is refused
 
 
 def host_of(address: str) -> str:
-    """Of `host:port` or `[host]:port`, as CLIENT LIST shows it."""
+    """The host of `host:port` or `[host]:port`, which is how CLIENT LIST shows an address."""
     host = address.rpartition(":")[0].strip("[]")
     if ":" not in host or "." in host:
         return host
@@ -41,7 +41,7 @@ def host_of(address: str) -> str:
 
 
 class _Failures:
-    """Of one address, or of one user from one address, since `since`."""
+    """The failures of one address, or of one user from one address, since `since`."""
 
     __slots__ = ("count", "since")
 
@@ -51,7 +51,7 @@ class _Failures:
 
 
 class _Table:
-    """Failures by what they are counted by; what failed longest ago is forgotten first."""
+    """Failures by address and user. The row that failed longest ago is forgotten first."""
 
     def __init__(self) -> None:
         self._rows: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
@@ -73,7 +73,7 @@ class _Table:
 
 
 class FailedLogins:
-    """Which logins are refused without a look at the password. `failures_max` 0: none.
+    """Decides which logins are refused without a check of the password. If `failures_max` is 0, none are.
 
     A `login` is a keyed digest of a user's name and a password: the same for the same pair, and no hint at either.
     """
@@ -82,12 +82,13 @@ class FailedLogins:
         self.failures_max = failures_max
         self._of_user = _Table()  # by address and user
         self._of_host = _Table()
-        self._wrong: OrderedDict[tuple[str, bytes], None] = OrderedDict()  # by address: they are counted already
+        # Wrong logins that are counted already, by address.
+        self._wrong: OrderedDict[tuple[str, bytes], None] = OrderedDict()
         self._right: OrderedDict[bytes, None] = OrderedDict()
-        self._looks: OrderedDict[str, float] = OrderedDict()  # when an address has its next
+        self._looks: OrderedDict[str, float] = OrderedDict()  # when each address gets its next check
 
     def held_s(self, address: str, user: str, now: float) -> int:
-        """So many seconds this user may log in from this address only if `was_right`; 0: as everybody."""
+        """For so many seconds this user may log in from this address only if `was_right`. 0: it is not held back."""
         host = host_of(address)
         held = self._over(self._of_user, (host, user), 1, now) or self._over(self._of_host, (host, ""), _USERS, now)
         return 0 if held is None else int(held.since + FAILED_LOGINS_S - now) + 1
@@ -98,7 +99,7 @@ class FailedLogins:
         return row if is_over else None
 
     def look_at(self, address: str, now: float) -> float | None:
-        """When `was_right` may be asked for somebody who is held back. None: too many wait for that."""
+        """When `was_right` may be asked for a client that is held back. None: too many clients wait for that."""
         host = host_of(address)
         at = max(now - _LOOKS_AT_ONCE_S, self._looks.get(host, 0.0))
         if at > now + _LOOK_WAIT_S:

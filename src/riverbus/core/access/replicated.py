@@ -21,7 +21,7 @@ DEFAULT = "default"
 
 class AclState:
     def __init__(self) -> None:
-        self.users: dict[str, User] = {}  # in order of their making; without `default` until it is changed
+        self.users: dict[str, User] = {}  # in order of creation; `default` is missing until it is changed
         self.changes = 0
         self._sizes: dict[str, int] = {}
         self._bytes = 0
@@ -46,7 +46,7 @@ class AclState:
         return OK
 
     def delete_users(self, noun: AclDelUser) -> Reply:
-        """How many of them there were."""
+        """Deletes users. Returns how many of them existed."""
         gone = 0
         for name in map(text_of, noun.names):
             if name != DEFAULT and self.users.pop(name, None) is not None:

@@ -2,8 +2,8 @@
 
 A command is allowed if one selector allows all of it: its name, every key with what is done to it, every channel; a
 pattern only if it is granted letter for letter. What it touches is taken from its noun (commands/facts.py), so that a
-command in a transaction, or one that waits, is judged like any other. Who may do everything has no `Rights` at all:
-nothing is asked of them.
+command in a transaction, or one that waits, is judged like any other. A user who may do everything has no `Rights` at
+all, so nothing is checked.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _RANK = {COMMAND: 0, KEY: 1, CHANNEL: 2}
 
 Categories = Mapping[
     str, frozenset[str]
-]  # of each command by its full lower-case name: "client|list" -> {"admin", ...}
+]  # the categories of each command by its full lower-case name: "client|list" -> {"admin", ...}
 
 
 class Denial(NamedTuple):
@@ -49,7 +49,7 @@ class Denial(NamedTuple):
         )
 
     def describe(self, user: str) -> str:
-        """For ACL DRYRUN."""
+        """The text that ACL DRYRUN answers."""
         what = "run" if self.reason == COMMAND else "access"
         name = self.object.decode("utf-8", "replace")
         return f"User {user} has no permissions to {what} the '{name}' {self.reason}"
@@ -98,7 +98,7 @@ class _Grants:
 
 
 class Rights:
-    """Of one user, restricted in some way. `user` is its name."""
+    """The rights of one user who is restricted in some way. `user` is the user's name."""
 
     __slots__ = ("_grants", "_publishes", "user")
 
@@ -108,7 +108,7 @@ class Rights:
         self._publishes: dict[tuple[bytes, int, str], Denial | None] = {}  # the hot path's answers, while they hold
 
     def denial(self, command: Command) -> Denial | None:
-        """Why the command is refused; of several selectors the one that came nearest says it, as in Redis."""
+        """Why the command is refused. As in Redis, the selector that came nearest to allowing it gives the reason."""
         if type(command) is Publish:
             return self.publish_denial(command)
         return self._judge(name_of(command), FACTS[type(command)].subjects_of(command))
@@ -141,7 +141,7 @@ class Rights:
 
 
 def rights_of(user: User, categories: Categories) -> Rights | None:
-    """None: the user may do everything."""
+    """The user's compiled rights. None: the user may do everything."""
     root = user.root
     if root.is_allkeys and root.is_allchannels and root.is_allcommands and not root.commands:
         return None
@@ -161,7 +161,7 @@ def allowed_commands(selector: Selector, categories: Categories) -> frozenset[st
 
 
 def _meant(name: str, categories: Categories) -> set[str]:
-    """What a rule is about. One that names what this version doesn't know is about nothing."""
+    """The commands that a name in a rule stands for. A name that this version doesn't know stands for none."""
     if name.startswith("@"):
         category = name[1:]
         return {each for each, held in categories.items() if category in held}

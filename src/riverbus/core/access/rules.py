@@ -26,7 +26,7 @@ _HEXADECIMAL = frozenset("0123456789abcdef")
 
 
 class RuleError(Exception):
-    """A rule that can't be applied; the text is Redis' reason, `rule` what it is about (never a password)."""
+    """A rule can't be applied. The text is Redis' reason, and `rule` is the wrong rule (never a password)."""
 
     def __init__(self, rule: str, reason: str) -> None:
         super().__init__(reason)
@@ -40,7 +40,7 @@ class RuleError(Exception):
 
 
 class CommandNames(Protocol):
-    """Which commands there are; for `check_names`."""
+    """Tells `check_names` which commands exist."""
 
     def has_command(self, name: str) -> bool: ...
 
@@ -55,7 +55,7 @@ class Selector:
     keys: dict[bytes, int] = field(default_factory=dict)  # pattern -> READ, WRITE or both
     is_allchannels: bool = False
     channels: dict[bytes, None] = field(default_factory=dict)
-    is_allcommands: bool = False  # what the command rules begin from: everything, or nothing
+    is_allcommands: bool = False  # whether the command rules begin with all commands, or with none
     commands: list[str] = field(default_factory=list)  # "+get", "-@read", "+client|list", in order
 
     def describe_commands(self) -> str:
@@ -102,7 +102,7 @@ def _describe_key(pattern: bytes, access: int) -> str:
 
 
 def text_of(pattern: bytes) -> str:
-    """Reversible, whatever the bytes."""
+    """A pattern as text. Any bytes can be got back from the text."""
     return pattern.decode("utf-8", "surrogateescape")
 
 
@@ -115,18 +115,18 @@ def bytes_of(pattern: str) -> bytes:
 
 
 def default_user() -> User:
-    """The one user of a bus on which nobody has made any: everything, without a password."""
+    """The only user of a bus on which nobody has made any. It may do everything, without a password."""
     return read_user("default", ["on", "nopass", "~*", "&*", "+@all"])
 
 
 def rules_of(user: User) -> list[str]:
-    """Canonical rules that make this user of a new one."""
+    """The canonical rules that turn a new user into this one."""
     root = user.root.describe().split(" ")
     return [*user.flags(), *("#" + each for each in user.hashes), *root, *(f"({s.describe()})" for s in user.selectors)]
 
 
 def read_user(name: str, rules: Iterable[str]) -> User:
-    """A new user of these rules. Raises RuleError."""
+    """Makes a new user from these rules. Raises RuleError."""
     user = User(name)
     for rule in rules:
         apply_rule(user, rule)
@@ -134,7 +134,7 @@ def read_user(name: str, rules: Iterable[str]) -> User:
 
 
 def changed(user: User, rules: Iterable[str]) -> User:
-    """The user after more rules, whole or not at all. Raises RuleError."""
+    """The user with these rules added: all of them, or none. Raises RuleError."""
     new = user.copy()
     for rule in rules:
         apply_rule(new, rule)
@@ -143,7 +143,7 @@ def changed(user: User, rules: Iterable[str]) -> User:
 
 
 def check_size(size: int) -> None:
-    """Of a user, or of the rules of one command. Raises RuleError."""
+    """Checks the size of a user, or of the rules of one command. Raises RuleError."""
     if size > ACL_USER_BYTES_MAX:
         raise RuleError("", f"the user's rules would take more than {ACL_USER_BYTES_MAX} bytes")
 
@@ -165,7 +165,7 @@ def checked_name(name: bytes) -> str:
 
 
 def merged(rules: Iterable[bytes]) -> list[bytes]:
-    """Selectors that came as several arguments, `(~a` and `+get)`, made one rule. Raises RuleError."""
+    """Joins a selector that came as several arguments, `(~a` and `+get)`, into one rule. Raises RuleError."""
     whole: list[bytes] = []
     open_rule: bytes | None = None
     for rule in rules:
@@ -205,9 +205,9 @@ def check_names(rules: Iterable[str], names: CommandNames) -> None:
 
 
 def check_names_in_turn(user: User, rules: Iterable[str], names: CommandNames) -> None:
-    """As `check_names`; but where another rule was wrong before that, as the user is here, RuleError is of that one.
+    """Like `check_names`, but if an earlier rule is wrong for this user, RuleError is about that rule.
 
-    Redis stops at the first. What is wrong with no name is judged where the rules are applied.
+    Redis stops at the first wrong rule. If all names are right, other faults are found when the rules are applied.
     """
     rules = list(rules)
     try:
@@ -258,7 +258,7 @@ def _inner(selector_rule: str) -> list[str]:
 
 
 def apply_rule(user: User, rule: str) -> None:
-    """One rule. Raises RuleError and may then have changed part of the user: see `changed`."""
+    """Applies one rule. If it raises RuleError, a part of the user may have changed: see `changed`."""
     match rule.lower():
         case "on" | "off":
             user.is_on = rule.lower() == "on"
@@ -276,7 +276,7 @@ def apply_rule(user: User, rule: str) -> None:
             user.root = Selector()
             user.selectors.clear()
         case "sanitize-payload" | "skip-sanitize-payload":
-            pass  # about RESTORE, which there is not
+            pass  # these are about RESTORE, which this bus does not have
         case _ if rule[:1] in ("#", "!"):
             _apply_hash(user, rule)
         case _ if rule.startswith("(") and rule.endswith(")"):

@@ -5,7 +5,7 @@ users, `default` is one of them; it is off unless it is configured itself. Witho
 everything without a password, until ACL SETUSER says otherwise.
 
 Users are known by what this node has applied: a node that is cut off judges by what it last knew (docs/security.md).
-What a change means for who is connected is the business of core/sessions/.
+core/sessions/ decides what a change means for connected clients.
 """
 
 from __future__ import annotations
@@ -24,17 +24,20 @@ from riverbus.limits import FAILED_LOGINS_MAX
 if TYPE_CHECKING:
     from riverbus.core.access.replicated import AclState
 
-USERS_SHARD = 0  # in whose replicated state the users are
+USERS_SHARD = 0  # the shard whose replicated state has the users
 
 
 _OPEN, _SHUT = default_user(), User(DEFAULT)
 
 
 class Access(Protocol):
-    """What the world says about clients: the users of its configuration, and what CONFIG GET shows."""
+    """The world provides this: the users of its configuration, and the settings that CONFIG GET shows."""
 
     def users(self) -> Mapping[str, User]:
-        """By name; the same mapping each time, as long as nothing changed. Empty: nobody configured users."""
+        """The users by name; empty if none are configured.
+
+        It is the same mapping each time, until something changes.
+        """
         ...
 
     def categories(self) -> Mapping[str, frozenset[str]]:
@@ -44,23 +47,24 @@ class Access(Protocol):
     def check_password(
         self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]
     ) -> None:
-        """Is it one of these SHA-256 digests, or what the configuration has for this user? `done` once, now or later.
+        """Does the password match one of these SHA-256 digests, or the user's configured one?
 
-        Constant time, and the same work for every name. None: it was not looked at, as too many wait for that.
+        The check takes constant time, and the same work for every name. `done` is called once, now or later. It gets
+        None if the password was not checked, because too many checks wait.
         """
         ...
 
     def random_bytes(self, count: int) -> bytes:
-        """Good for secrets."""
+        """Random bytes that are good for secrets."""
         ...
 
     def config(self) -> Mapping[str, str]:
-        """For CONFIG GET; `port`, `process-id` and `riverbus-version` are shown by INFO, too."""
+        """The settings for CONFIG GET. INFO shows `port`, `process-id` and `riverbus-version`, too."""
         ...
 
 
 class Users:
-    """See the module. There is one a node."""
+    """See the header of this file. Each node has one."""
 
     def __init__(self, access: Access, replicated: Callable[[], AclState]) -> None:
         self._access = access
@@ -87,7 +91,7 @@ class Users:
         return sorted({DEFAULT, *self._access.users(), *self._replicated().users})
 
     def lines(self) -> list[str]:
-        """Those of ACL LIST."""
+        """The lines of ACL LIST."""
         return [user.describe() for name in self.names() if (user := self.get(name)) is not None]
 
     def has_command(self, name: str) -> bool:
@@ -102,7 +106,7 @@ class Users:
         return name in configured or (bool(configured) and name == DEFAULT)
 
     def is_open(self) -> bool:
-        """True: a new connection is `default`'s without a password."""
+        """True: a new connection is logged in as `default` without a password."""
         default = self.get(DEFAULT)
         return default is not None and default.is_on and default.is_nopass
 
@@ -111,7 +115,7 @@ class Users:
         return default is not None and default.is_nopass
 
     def rights(self, name: str) -> Rights | None:
-        """None: everything. Compiled once for each change of the user."""
+        """The user's rights, compiled once for each change of the user. None: the user may do everything."""
         user = self.get(name) or User(name)
         compiled = self._compiled.get(name)
         if compiled is None or compiled[0] != user:
@@ -121,11 +125,11 @@ class Users:
     # --- logging in -------------------------------------------------------------------------------------------------
 
     def login_of(self, name: str, password: bytes) -> bytes:
-        """What `failures` knows a pair of name and password by."""
+        """The keyed digest by which `failures` knows a pair of name and password."""
         return hmac.digest(self._login_key, bytes_of(name) + b"\0" + password, "sha256")[:16]
 
     def check_password(self, name: str, password: bytes, done: Callable[[bool | None], None]) -> None:
-        """`done` once, now or later. The work is the same whether there is such a user or not."""
+        """Calls `done` once, now or later. The work is the same whether there is such a user or not."""
         user = self.get(name)
         hashes = () if user is None else tuple(user.hashes)
 
@@ -139,6 +143,6 @@ class Users:
         self._access.check_password(name, password, hashes, checked)
 
     def renew(self) -> None:
-        """After `is_stale` was set: forget what was compiled of users that are no more."""
+        """Call it after `is_stale` was set. It forgets the compiled rights of users that no longer exist."""
         self.is_stale = False
         self._compiled = {name: held for name, held in self._compiled.items() if self.get(name) is not None}
