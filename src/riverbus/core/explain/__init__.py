@@ -1,1 +1,1 @@
-"""Where a message went, for `riverbus explain`: read from the journals of all nodes."""
+"""Finds out where a message went, for `riverbus explain`. It reads the journals of all nodes."""

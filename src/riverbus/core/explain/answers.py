@@ -1,4 +1,6 @@
-"""What a node tells of past messages, as JSON. Times are Unix milliseconds, by the clocks of the majority of the nodes.
+"""A node's answers about past messages, as JSON.
+
+Times are Unix milliseconds, by the clocks of the majority of the nodes.
 
 `OUTCOMES` are the words for what became of a message for one subscriber, the best first. A client that has the message
 at one node did not miss it at another.
@@ -21,7 +23,7 @@ REFUSED = "refused"  # its subscription was refused
 OTHER_KIND = "other_kind"  # it was subscribed, but this kind of message goes to other subscribers, or to none
 NOT_YET = "not_yet"  # it subscribed only later
 GONE = "gone"  # it had left before
-UNKNOWN = "unknown"  # nobody who knows had it as a subscriber: a node that has forgotten may have served it
+UNKNOWN = "unknown"  # no node knows it as a subscriber; a node that has forgotten may have served it
 OUTCOMES = (AT_ONCE, LATER, UNDER_WAY, WAITING, CUT_OFF, LEFT_BEHIND, GAP, REFUSED, OTHER_KIND, NOT_YET, GONE)
 DELIVERED = (AT_ONCE, LATER)
 AWAY = (NOT_YET, GONE)
@@ -38,7 +40,7 @@ class Who(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def digest_of(who: Who) -> int:
-    """The same for all connections of a client that has a name."""
+    """A digest that is the same for all connections of a client that has a name."""
     return crc32(f"{who.user} {who.name}".encode())
 
 
@@ -46,20 +48,20 @@ class Missed(msgspec.Struct, omit_defaults=True):
     """A subscriber without the message. `at_ms` is when it ended, came, was refused, or was told of the gap."""
 
     who: Who
-    what: str  # of OUTCOMES
+    what: str  # one of OUTCOMES
     at_ms: int
     back_ms: int | None = None  # it had left, and came back then
     why: str = ""  # this node ended its connection for this reason (core/counters.py), or refused it with this error
 
 
 class Sent(msgspec.Struct, omit_defaults=True):
-    """Told by the node whose client published the message."""
+    """How a message was sent. The node whose client published it reports this."""
 
     who: Who
     received_ms: int
-    sent_ms: int  # to the shard's leader
+    sent_ms: int  # when it was sent to the shard's leader
     leader: str
-    why: str  # it was not sent earlier
+    why: str  # why it was not sent earlier
     others: int  # messages in the same batch
 
 
@@ -73,7 +75,7 @@ class SeenEntry(msgspec.Struct, omit_defaults=True):
     applied_ms: int
     leader: str = ""  # who proposed it, if this node knows
     on_disk_ms: int | None = None
-    is_older: bool = False  # than the node's last start: it has read the entry from its own log
+    is_older: bool = False  # the entry is older than the node's last start: it was read from the node's own log
 
 
 class Portion(msgspec.Struct):
@@ -82,7 +84,7 @@ class Portion(msgspec.Struct):
     first: str  # id
     last: str
     count: int
-    what: str  # of OUTCOMES, or UNKNOWN
+    what: str  # one of OUTCOMES, or UNKNOWN
 
 
 class Connection(msgspec.Struct, omit_defaults=True):
@@ -92,7 +94,7 @@ class Connection(msgspec.Struct, omit_defaults=True):
     name: str
     since_ms: int
     until_ms: int | None = None
-    why: str = ""  # this node ended the connection
+    why: str = ""  # why this node ended the connection
 
 
 class RefusedTo(msgspec.Struct, omit_defaults=True):
@@ -106,10 +108,10 @@ class RefusedTo(msgspec.Struct, omit_defaults=True):
 
 
 class Followed(msgspec.Struct, omit_defaults=True):
-    """What one node knows of a subscriber, by its name or id, and a channel."""
+    """One node's answer about a subscriber, named by its name or id, and a channel."""
 
     connections: list[Connection] = []
-    portions: list[Portion] = []  # of all messages of the channel that the node knows, the oldest first
+    portions: list[Portion] = []  # they cover all messages of the channel that the node knows, the oldest first
     refusals: list[RefusedTo] = []
     others: list[Who] = []  # connections by this name that have no subscription to the channel
 
@@ -125,22 +127,22 @@ class Brief(msgspec.Struct, omit_defaults=True):
 
 
 class Newest(msgspec.Struct, omit_defaults=True):
-    """What one node knows of a channel's last messages, and of what was refused."""
+    """One node's answer about a channel's last messages, and about refused commands."""
 
     messages: list[Brief] = []
     refusals: list[RefusedTo] = []
 
 
 class Trip(msgspec.Struct, omit_defaults=True):
-    """What one node knows of a message."""
+    """One node's answer about a message."""
 
-    begins_ms: int  # it knows nothing of entries from before this
-    leaver_ms: int  # ... nor of subscribers that had gone before this
+    begins_ms: int  # the node knows nothing about entries from before this time
+    leaver_ms: int  # the node knows nothing about subscribers that left before this time
     is_kept: bool  # the message is in the history
-    last_id: str  # the channel's
+    last_id: str  # the channel's last id
     entry: SeenEntry | None = None
     sent: Sent | None = None
     delivered: dict[str, int] = {}  # subscriptions here, by outcome
-    had: list[int] = []  # `digest_of` the clients with a name that have it
+    had: list[int] = []  # the `digest_of` each client with a name that has the message
     missed: list[Missed] = []
-    left_out: int = 0  # of `missed`: there are too many to name
+    left_out: int = 0  # how many are missing in `missed`, because there are too many to name

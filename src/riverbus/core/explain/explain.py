@@ -1,7 +1,7 @@
-"""What this node knows of past messages: the topic `explain` (core/delivery/topics.py). `riverbus explain` asks for it.
+"""Answers questions about past messages: the topic `explain` (core/delivery/topics.py). `riverbus explain` asks for it.
 
-With a `channel` alone it answers by the `Newest` messages, with an `id` by its `Trip`, with a `subscriber` by what that
-one `Followed`: see answers.py. life.py and following.py join the answers of all nodes.
+A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by `Followed`: see answers.py. life.py
+and following.py join the answers of all nodes.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Explain:
         return self._followed(channel, given["subscriber"]) if "subscriber" in given else self._newest(channel)
 
     def _wall_ms(self, moment: int) -> int:
-        """By the clocks of the majority, as far as this node knows them."""
+        """A moment as Unix milliseconds, by the clocks of the majority as far as this node knows them."""
         ahead_ms = self._clocks.ahead_ms(self._backend.topology().node)
         return self._backend.wall_ms() - ahead_ms - int(self._backend.time() * 1000) + ms_of(moment)
 
@@ -100,7 +100,7 @@ class Explain:
     def _find(
         self, shard: int, channel: bytes, id_: MessageId
     ) -> Generator[None, None, tuple[EntryPage | None, RunOf | None]]:
-        """The newest pages first: that is what most people ask about."""
+        """Searches the newest pages first, because most people ask about new messages."""
         name = hash(channel)
         for at, page in enumerate(reversed(list(self._journal.pages.get(shard, ())))):
             if at % EXPLAIN_PAGES == EXPLAIN_PAGES - 1:
@@ -255,7 +255,7 @@ class Explain:
 
 
 def _is_about(refusal: WasRefused, channel: bytes) -> bool:
-    """It would have been a subscription to the channel."""
+    """Was the refused command a subscription to the channel?"""
     if refusal.command == "psubscribe":
         return any(Glob(pattern).matches(channel) for pattern in refusal.names)
     return refusal.command in ("subscribe", "ssubscribe", "bus.subscribe") and channel in refusal.names

@@ -40,7 +40,7 @@ class Following(msgspec.Struct):
     subscriber: str
     summary: str
     connections: dict[str, list[Connection]]
-    portions: list[dict[str, object]]  # of messages: `first`, `last`, `count`, `what`, and `text`
+    portions: list[dict[str, object]]  # portions of messages: `first`, `last`, `count`, `what`, and `text`
     refusals: dict[str, list[RefusedTo]]
     others: dict[str, list[Who]]
     silent: dict[str, str]

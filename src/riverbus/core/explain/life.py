@@ -1,4 +1,4 @@
-"""Joins what the nodes know of a message to its life: steps in the order of time, and who did not get it.
+"""Joins the nodes' answers about a message into its life: its steps in order, and the subscribers that missed it.
 
 This is what /api/explain answers. Each step and each missed delivery has a word for programs (`what`), and a sentence.
 """
@@ -27,7 +27,7 @@ class Step(msgspec.Struct):
 
 
 class Absent(msgspec.Struct, omit_defaults=True):
-    """A subscriber that did not get the message. `what` is of OUTCOMES in answers.py."""
+    """A subscriber that did not get the message. `what` is one of OUTCOMES in answers.py."""
 
     node: str
     who: Who
@@ -47,7 +47,7 @@ class Life(msgspec.Struct):
     steps: list[Step]
     deliveries: dict[str, dict[str, int]]  # by node: subscriptions, by outcome
     missed: list[Absent]
-    left_out: int  # more of them, which are not named
+    left_out: int  # the number of further ones, which are not named
     remarks: list[str]  # what can't be known, and why
     silent: dict[str, str]  # nodes that gave no answer, with the reason
 
@@ -81,7 +81,7 @@ def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
 
 def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: str) -> list[Step]:
     found: list[Step] = []
-    floor = 0  # nothing comes before what it follows from, whatever the nodes' clocks say
+    floor = 0  # no step comes before its cause, whatever the nodes' clocks say
 
     def add(at_ms: int, node: str, what: str, text: str) -> int:
         found.append(Step(0, max(at_ms, floor), node, what, text))
@@ -112,7 +112,7 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
 
 
 def _absent(trips: Mapping[str, Trip], first_ms: int, forgetful: Sequence[str]) -> Iterator[Absent]:
-    """`forgetful`: nodes that don't know whom they had as subscribers then."""
+    """`forgetful` are the nodes that no longer know which subscribers they had then."""
     had = {digest for trip in trips.values() for digest in trip.had}
     told: set[object] = set()
     away: dict[object, tuple[str, Missed]] = {}
@@ -133,7 +133,7 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, forgetful: Sequence[str]) 
 
 
 def _nearer(known: tuple[str, Missed] | None, new: tuple[str, Missed]) -> tuple[str, Missed]:
-    """Of a client that was away: when it left last, and when it came back."""
+    """Joins two reports of a client that was away: when it left last, and when it came back."""
     if known is None:
         return new
     gone = [each for each in (known, new) if each[1].what == answers.GONE]
@@ -192,7 +192,7 @@ def _remarks(trips: Mapping[str, Trip], forgetful: Sequence[str]) -> Iterator[st
 
 
 def described(who: Who) -> str:
-    """For people."""
+    """Describes a client for people."""
     if not who.id:
         return "the node itself, or a request over HTTP,"
     kind = "page" if who.is_page else "client"

@@ -11,7 +11,7 @@ from riverbus.messages import MessageId
 
 
 def in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, int] | None:
-    """Its index and term: those of the first entry of that time which publishes to the channel.
+    """The index and term of the first entry of the id's time that publishes to the channel.
 
     Several may have the same millisecond. Then the message is in one of them.
     """
@@ -29,7 +29,7 @@ def in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, i
 
 
 def _time_ms(log: Log, shard: int, index: int) -> int:
-    """Of an entry. Those that Raft itself makes have none: then it is that of the next one."""
+    """The time of an entry. An entry that Raft itself makes has none, so the time of the next entry is taken."""
     last = log.commit_index(shard)
     while index <= last:
         _, kind, data = log.entry(shard, index)

@@ -30,10 +30,10 @@ SPACES: dict[int, tuple[str, ...]] = {
 }
 
 
-_ORDER = {"channel": 0, "shard": 0, "pattern": 1, "bus": 2}  # in which one client is handed a message several times
+_ORDER = {"channel": 0, "shard": 0, "pattern": 1, "bus": 2}  # the order of one client's copies of a message
 _WORDS = {"channel": b"", "shard": b"s", "pattern": b"p", "bus": b"bus."}
 _STEPS_OF_SEARCH = 64
-_NEVER = 1 << 100  # the moment at which something ends that goes on
+_NEVER = 1 << 100  # the end of something that has not ended
 
 
 class Standing(NamedTuple):
@@ -45,7 +45,7 @@ class Standing(NamedTuple):
 
 
 class Subscription(NamedTuple):
-    """To a channel, or a pattern that matches it. `session` is None once the connection has ended."""
+    """A subscription to a channel, or to a pattern that matches it. `session` is None once the connection has ended."""
 
     party: Party
     key: Key
@@ -55,7 +55,7 @@ class Subscription(NamedTuple):
 
 
 class Subscriptions:
-    """All to one channel that this node knows, with the notes about them."""
+    """All subscriptions to one channel that this node knows, with the notes about them."""
 
     def __init__(self, registry: Registry, channel: bytes) -> None:
         self._registry = registry
@@ -66,11 +66,11 @@ class Subscriptions:
         self._given_up: defaultdict[tuple[int, Key], list[tuple[MessageId, int]]] = defaultdict(list)
         # By subscription: up to here everything arrived, and from there on nothing did.
         self._bounds: dict[tuple[int, Key, int], tuple[MessageId, MessageId]] = {}
-        self.steps = 0  # of work, since whoever asks has set it to 0
+        self.steps = 0  # counts the steps of work since the caller set it to 0
         self._names: defaultdict[int, list[WasSubscribed]] = defaultdict(list)  # by party: what it had subscribed to
 
     def gather(self) -> Generator[None, None, None]:
-        """In steps. Who leaves between two of them is in the notes, which are read at the end."""
+        """Gathers the subscriptions in steps. One that ends between two steps is in the notes, which are read last."""
         for key, outboxes in self._registry.fanout.receiving([self._channel]):
             for at, outbox in enumerate(outboxes, 1):
                 if not at % EXPLAIN_SUBSCRIBERS:
@@ -104,11 +104,11 @@ class Subscriptions:
                     self.all.append(Subscription(note.party, key, note.since, note.until, living))
 
     def keep(self, is_wanted: Callable[[Party], bool]) -> None:
-        """Only those of some connections."""
+        """Keeps only the subscriptions of some connections."""
         self.all = [each for each in self.all if is_wanted(each.party)]
 
     def narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Generator[None, None, None]:
-        """Before all messages of the channel are judged: find for each connection where it was cut off."""
+        """Finds where each connection was cut off. Call it before all messages of the channel are judged."""
         for subscription in self.all:
             low, high = 0, len(runs) if _unconfirmed(subscription) else 0
             while low < high:
@@ -122,11 +122,11 @@ class Subscriptions:
                 yield
 
     def outcomes(self, run: RunOf, moment: int) -> Iterator[tuple[MessageId, MessageId, str]]:
-        """Of the messages of a run for whoever is the best off: from one id to another, what became of them."""
+        """Splits a run into ranges of ids, each with the best outcome that any subscription had for it."""
         first, end = run.first, run.last
         while first <= end:
             last, what = end, self._best(first, run, moment)
-            while self._best(last, run, moment) != what:  # half of it, until all of it had the same outcome
+            while self._best(last, run, moment) != what:  # halve the range until all of it had the same outcome
                 last = first.plus((last.seq - first.seq) // 2)
             yield first, last, what
             first = last.plus(1)
@@ -167,7 +167,7 @@ class Subscriptions:
     # --- what never arrived -------------------------------------------------------------------------------------------
 
     def _if_arrived(self, outcome: str, subscription: Subscription, place: Standing, handed: int) -> str:
-        """It was handed to the socket at that moment. Are there less unconfirmed bytes than were handed after it?"""
+        """The message went to the socket at the moment `handed`. Are fewer bytes unconfirmed than came after it?"""
         left = _unconfirmed(subscription)
         if not left:
             return outcome
@@ -186,10 +186,10 @@ class Subscriptions:
         return answers.CUT_OFF if subscription.session is None else answers.UNDER_WAY
 
     def _handed_after(self, subscription: Subscription, place: Standing, handed: int) -> Iterator[int]:
-        """Sizes of what it was handed after a message, as far as they can be known.
+        """The sizes of the output that followed a message, as far as they can be known.
 
-        That is messages of its channels, and the answers to SUBSCRIBE and UNSUBSCRIBE. Of patterns it is only what came
-        by this channel.
+        That output is the messages of the client's channels, and the answers to SUBSCRIBE and UNSUBSCRIBE. For a
+        pattern, only the messages of this channel count.
         """
         party, own, since, _, session = subscription
         encoder = party.encoder if session is None else session.outbox.encoder
@@ -209,7 +209,8 @@ class Subscriptions:
             key = (name.space, self._channel if pattern is not None else name.name, pattern)
             is_own = key == own and name.since == since
             begin = place.moment if is_own else max(handed, name.since)
-            is_behind = begin == handed and _ORDER[name.space] > _ORDER[own[0]]  # of the same entry, it gets it later
+            # Within one entry, this copy comes later.
+            is_behind = begin == handed and _ORDER[name.space] > _ORDER[own[0]]
             upto = self._place_in(party, session, name, key)
             for run, entry in self._journal.runs(self._registry.backend.shard_of(key[1]), key[1], begin):
                 is_later = run.first > place.id if is_own else entry.moment > begin or is_behind
@@ -217,7 +218,7 @@ class Subscriptions:
                     yield _size(encoder, key, run, run.length)
 
     def _place_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
-        """Up to which message it was handed them, if it lagged at the end of this subscription, or does now."""
+        """The last message that the client was handed, if it lagged at the end of this subscription, or lags now."""
         for after, ended in self._given_up.get((id(party), key), ()):
             if ended == name.until:
                 return after
@@ -246,6 +247,6 @@ def _subscribed(session: Subscriber) -> list[WasSubscribed]:
 
 
 def _size(encoder: ReplyEncoder, key: Key, run: RunOf, count: int) -> int:
-    """What so many messages of a run take on the wire, if all are of one length."""
+    """The bytes that so many messages of a run take on the wire, if all have the same length."""
     size = run.bytes // run.length
     return count * (len(encoder.deliver(*key, run.first, [b""])) + len(str(size)) - 1 + size)
