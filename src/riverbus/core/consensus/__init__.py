@@ -1,1 +1,1 @@
-"""What drives a shard's Raft group on this node: proposals, barriers, snapshots, who leads."""
+"""Drives a shard's Raft group on this node: proposals, barriers, snapshots and leadership."""

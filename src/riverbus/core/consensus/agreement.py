@@ -1,4 +1,4 @@
-"""What the nodes tell each other of themselves, and which channel rules are in force when their configurations differ.
+"""The nodes tell each other their configurations. If these differ, this file decides which channel rules hold.
 
 Each node tells the others what its configuration says, and they answer with theirs. The rules that more than half of
 the voters ask for are in force. While there are none, the earlier ones stay. So one file that differs changes nothing,
@@ -23,11 +23,11 @@ from riverbus.core.state.rules import Rules, rules_from_bytes, rules_to_bytes
 AskNodes = Callable[
     [Sequence[int], bytes, Callable[[list[bytes]], None]], None
 ]  # these nodes, a question; their answers
-_DIFFERENCES_SHOWN = 5  # of a node's configuration, in one warning
+_DIFFERENCES_SHOWN = 5  # one warning shows so many differences of a node's configuration
 
 
 class Statement(msgspec.Struct, tag=True, frozen=True):
-    """What one node's configuration says. `settings`: what should be equal on all nodes, as an operator reads it."""
+    """One node's configuration. `settings` are those that should be equal on all nodes, as an operator reads them."""
 
     rules: bytes
     settings: dict[str, str]
@@ -40,7 +40,7 @@ _decoder = msgspec.msgpack.Decoder(Statement)
 
 
 class Agreement:
-    """One a node. `rules` are those that more than half of the nodes ask for, or None."""
+    """Each node has one. `rules` are those that more than half of the nodes ask for, or None."""
 
     def __init__(self, settings: Settings, ask: AskNodes, on_change: Callable[[], None]) -> None:
         """`on_change` is called when another node has stated something new."""
@@ -70,14 +70,14 @@ class Agreement:
             self.tell(peer)
 
     def on_members(self) -> None:
-        """Other nodes belong to the cluster: whoever has left has no say."""
+        """The members have changed. A node that has left has no say."""
         peers = self._settings.members.peers
         self._heard = {peer: statement for peer, statement in self._heard.items() if peer in peers}
         self._present.intersection_update(peers)
         self._count()
 
     def on_peer_up(self, peer: int) -> None:
-        """It may have been started again, with another release."""
+        """The peer may have been started again, with another release."""
         self._present.discard(peer)
         self.tell(peer)
 
@@ -86,7 +86,7 @@ class Agreement:
 
     @property
     def facts(self) -> dict[int, NodeFacts]:
-        """By peer, of the members in reach and this node: what they say of themselves."""
+        """What this node and the members in reach say about themselves, by peer."""
         found = {self._settings.node: self._settings.facts}
         for peer in self._present.intersection(self._settings.members.peers):
             statement = self._heard[peer]
@@ -94,7 +94,7 @@ class Agreement:
         return found
 
     def started_ms(self, peer: int) -> int:
-        """When a member has started. All nodes know it by the clock of that node."""
+        """When a member has started, by its own clock. So all nodes know the same time."""
         statement = self._mine if peer == self._settings.node else self._heard.get(peer)
         return 0 if statement is None else statement.started_ms
 
@@ -102,7 +102,7 @@ class Agreement:
         self._ask((peer,), _encode(self._mine), partial(self._on_answers, peer))
 
     def tell_silent(self) -> None:
-        """Tell those who have not answered yet: what was said while a node started is lost."""
+        """Tell the peers that have not answered yet: a statement that was sent while a node started is lost."""
         for peer in self._settings.members.peers:
             if peer not in self._present:
                 self.tell(peer)
@@ -116,7 +116,7 @@ class Agreement:
         return _encode(self._mine)
 
     def warnings(self) -> dict[str, str]:
-        """By subject: how the nodes' configurations differ."""
+        """Warnings, by subject, about how the nodes' configurations differ."""
         found = {}
         for peer, statement in sorted(self._heard.items()):
             if statement is not None and (differences := self._differences(statement.settings)):
@@ -168,13 +168,13 @@ class Agreement:
 
     @property
     def _voters_statements(self) -> list[Statement | None]:
-        """As far as they are known. A learner has no say: nobody waits for one that is lost."""
+        """The known statements of the voters. A learner has no say, so nobody waits for one that is lost."""
         heard = {**self._heard, self._settings.node: self._mine}
         return [heard[voter] for voter in self._settings.members.voters if voter in heard]
 
 
 def _read(data: bytes) -> Statement | None:
-    """None for anything else, and for rules of a newer version."""
+    """Reads a statement. None for anything else, and for rules of a newer version."""
     try:
         statement = _decoder.decode(data)
         rules_from_bytes(statement.rules)

@@ -17,7 +17,7 @@ _RETRY_S = 0.25
 
 
 def last_of(count: int, done: Done) -> Done:
-    """To be told of `count` barriers. It tells `done` once: None when all have passed, or the first error."""
+    """Returns a callback for `count` barriers. It calls `done` once: when all have passed, or with the first error."""
     waiting, is_told = count, False
 
     def one_done(error: BusError | None) -> None:
@@ -38,7 +38,7 @@ class _Barrier:
     def __init__(self, deadline: float) -> None:
         self.reads: list[Done] = []
         self.deadline = deadline
-        self.asked_at = -1.0  # not yet
+        self.asked_at = -1.0  # not asked yet
         self.requests = 0
         self.index: int | None = None  # the reads may go on once this entry is applied; None: not known yet
 
@@ -55,7 +55,7 @@ class Barriers:
         self._applied_index = applied_index
         self._gathering: _Barrier | None = None
         self.is_gathering = False
-        self._asked: dict[int, _Barrier] = {}  # by request, of which a barrier may have several
+        self._asked: dict[int, _Barrier] = {}  # by request; a barrier may have several
         self.known: list[_Barrier] = []
         self._contexts = origin >> 1  # 64 bits hold it and all that follow
 

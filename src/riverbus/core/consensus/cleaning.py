@@ -15,23 +15,23 @@ from riverbus import limits
 from riverbus.core.consensus.shard import Shard
 
 _META_KEY = b"cleaned"
-_REWRITTEN_BYTES_MAX = limits.DISK_RESERVE_BYTES // 4  # into the last free room of a disk
+_REWRITTEN_BYTES_MAX = limits.DISK_RESERVE_BYTES // 4  # at most so much is written into the last free room of a disk
 
 
 class Cleaning:
-    """Of one node."""
+    """Removes erased messages from the disk of one node."""
 
     def __init__(self, shards: Sequence[Shard]) -> None:
         self._shards = shards
         log = self._log = shards[0].keeper.log
         self._cleaned = {shard.number: int(log.get_meta(shard.number, _META_KEY) or 0) for shard in shards}
         self._under_way: dict[int, int] = {}  # erasures by shard, while the files are written anew
-        self._cleans = 0  # of the log, before that
-        self._has_garbage = True  # perhaps: the log's files may have entries that were cut
+        self._cleans = 0  # the log's count of cleanings before that
+        self._has_garbage = True  # the log's files may have entries that were cut
 
     @property
     def waiting(self) -> dict[int, int]:
-        """By shard: the last erasure, if what it erased may still be on this disk."""
+        """The last erasure of each shard, if the erased data may still be on this disk."""
         return {
             shard.number: shard.replica.machine.erased
             for shard in self._shards

@@ -28,10 +28,10 @@ from riverbus.peer_messages import Ask
 CLOCK_ASK = 0  # the numbers of all other questions begin at 1
 DRAW = 0.1  # how much faster or slower a shard's time may pass, as a share; messages live shorter or longer by that
 _DRAW_MS = 10_000  # a smaller difference from the clocks is corrected more gently, so that time doesn't follow jitter
-_DRAW_S = 0.5  # in which a time gets a twentieth nearer to the clocks, at most
+_DRAW_S = 0.5  # in so long a time gets at most a twentieth nearer to the clocks
 _PERIOD_S = 1.0
 _TRIP_MS_MAX = 2000  # an answer that took longer is ignored: it says too little
-_RESTORED_MS = TEAR_AHEAD_MS + CLOCK_APART_MS  # a time that is further ahead is so for another reason, too
+_RESTORED_MS = TEAR_AHEAD_MS + CLOCK_APART_MS  # a time that is further ahead has another cause, too
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 
 
@@ -176,7 +176,7 @@ class Clocks:
         time.draw(now, low + now * 1000, high + now * 1000)
 
     def on_members(self) -> None:
-        """Other nodes belong to the cluster: the clock of one that has left counts no more."""
+        """The members have changed. The clock of a node that has left no longer counts."""
         peers = self._members.peers
         self._offsets = {peer: offset for peer, offset in self._offsets.items() if peer in peers}
 
@@ -222,7 +222,7 @@ class Clocks:
         return (offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]) if offsets else None
 
     def _known_offsets(self) -> list[float]:
-        """Of the voters, in rising order. Empty until a majority of them has answered: no other node is waited for."""
+        """The voters' offsets, in rising order. Empty until a majority of them has answered; no other node counts."""
         answered = {**self._offsets, self._members.node: self._own_offset()}
         offsets = [answered[voter] for voter in self._members.voters if voter in answered]
         has_majority = 2 * len(offsets) > len(self._members.voters)
@@ -264,7 +264,7 @@ class Clocks:
         return False
 
     def warnings(self) -> dict[str, str]:
-        """By subject."""
+        """Warnings, by subject, about clocks that are wrong."""
         ahead_ms = {name_of(peer): self.ahead_ms(peer) for peer in (self._members.node, *self._members.peers)}
         found = {
             f"clock of node {node}": f"the clock of node {node} is {_ahead(ms)} the others' clocks: does it run NTP?"
@@ -277,6 +277,6 @@ class Clocks:
 
 
 def _ahead(ms: int) -> str:
-    """In whole units, so that the words stay the same for a while."""
+    """Describes a difference in whole units, so that the words stay the same for a while."""
     size_ms, unit = next((each for each in _UNITS if abs(ms) >= each[0]), _UNITS[-1])
     return f"{abs(ms) / size_ms:.0f} {unit} {'ahead of' if ms > 0 else 'behind'}"

@@ -32,7 +32,7 @@ class DiskWatch:
         self.is_hanging = completed < self._batch and now - self._since >= DISK_HANGS_S
 
     def on_look(self, shortage: str) -> None:
-        """Once a second: what the file system lacks, or nothing."""
+        """Call it once a second. `shortage` says what the file system lacks, or is empty."""
         self._shortage = shortage
         self._judge()
 
@@ -41,7 +41,7 @@ class DiskWatch:
         self.is_full = bool(self.why_full)
 
     def warnings(self) -> dict[str, str]:
-        """By subject."""
+        """A warning, by subject, if identity.json can't be written."""
         if self.identity_failure is None:
             return {}
         text = "identity.json can't be written, so a restart finds the members of before"

@@ -1,4 +1,4 @@
-"""Who belongs to the cluster now, as far as this node knows, and who votes in a shard.
+"""The present members of the cluster, as far as this node knows them, and the voters of a shard.
 
 The two differ while a shard's Raft group is on its way to what the roster says (core/state/roster.py). All parts of a
 node ask the one `Members`; none keeps a copy, which would grow old.
@@ -14,7 +14,7 @@ from riverbus.core.state.roster import Roster, founded
 
 
 class Members:
-    """`node` is this one, `peers` are all others, and `voters` those that are to vote."""
+    """`node` is this one, `peers` are all others, and `voters` are those that are meant to vote."""
 
     def __init__(self, node: int, roster: Roster) -> None:
         self.node = node
@@ -22,11 +22,11 @@ class Members:
 
     @classmethod
     def founding(cls, node: int, voters: Iterable[int]) -> Members:
-        """Of a cluster whose nodes have no disks that could be exchanged."""
+        """The members of a cluster whose nodes have no disks that could be exchanged."""
         return cls(node, founded({voter: f"{voter:032x}" for voter in voters}, {}, LEVEL))
 
     def follow(self, roster: Roster) -> bool:
-        """True if it is news. Who starts may know more than its log, and a peer may know more than both."""
+        """Takes a roster if it is newer, and says so. A starting node may know more than its log; a peer, even more."""
         is_news = roster.version > self.roster.version
         if is_news:
             self._take(roster)
@@ -47,7 +47,7 @@ class Members:
 
 
 class Electorate(NamedTuple):
-    """Who votes in a shard now. While its members change there may be two halves, and each needs its majority."""
+    """The voters of a shard now. While its members change there may be two halves, and each needs its majority."""
 
     halves: tuple[tuple[int, ...], ...]
     learners: tuple[int, ...] = ()  # they have the log, and no vote
@@ -58,9 +58,12 @@ class Electorate(NamedTuple):
         return {peer for half in self.halves for peer in half}.union(self.learners)
 
     def held(self, places: Mapping[int, int]) -> int:
-        """Up to where a majority has the log. `places` says it for each node; who is not in it has nothing."""
+        """Up to where a majority has the log.
+
+        `places` says it for each node; a node that is missing there has nothing.
+        """
         return min(sorted((places.get(peer, 0) for peer in half), reverse=True)[len(half) // 2] for half in self.halves)
 
     def is_blocked_by(self, peers: Collection[int]) -> bool:
-        """Would nobody be elected without the votes of these?"""
+        """Would nobody be elected without the votes of these peers?"""
         return any(2 * sum(peer in peers for peer in half) > len(half) for half in self.halves)

@@ -19,7 +19,7 @@ import msgspec
 from riverbus._native import Raft
 
 _CAUGHT_UP_ENTRIES = 100
-_LOOKS = 3  # that find a peer caught up, one after another, before it counts as ripe
+_LOOKS = 3  # a peer is ripe when so many looks in a row have found it caught up
 
 Want = Literal["voter", "learner"]
 
@@ -29,7 +29,7 @@ class Progress(msgspec.Struct, frozen=True):
 
     matched: int  # it has the log up to here
     state: str  # "probe", "replicate" or "snapshot"
-    pending_snapshot: int = 0  # that it was sent, and has not confirmed
+    pending_snapshot: int = 0  # a snapshot that it was sent, and has not confirmed
 
 
 class RaftGroup(msgspec.Struct, frozen=True):
@@ -40,7 +40,7 @@ class RaftGroup(msgspec.Struct, frozen=True):
     last: int
     voters: frozenset[int]
     learners: frozenset[int]
-    voters_outgoing: frozenset[int]  # of a change that is halfway: until its end these decide, too
+    voters_outgoing: frozenset[int]  # during a change, the old voters: they decide too, until it ends
     has_committed_in_term: bool
     has_pending_conf: bool
     transferee: int | None
@@ -52,13 +52,13 @@ def read_group(raft: Raft) -> RaftGroup:
 
 
 class ConfChange(NamedTuple):
-    """To be proposed by `Raft.propose_conf`."""
+    """A change of members, for `Raft.propose_conf`."""
 
     changes: list[tuple[str, int]]
 
 
 class Transfer(NamedTuple):
-    """Leadership is to be handed to a peer."""
+    """The step that hands leadership to a peer."""
 
     peer: int
 
@@ -71,7 +71,7 @@ class Ripeness:
         self._looks: dict[int, int] = {}
 
     def look(self, group: RaftGroup, fit: Set[int]) -> frozenset[int]:
-        """The ripe peers. To be called once a second. `fit` are those that are linked, and that lack nothing else."""
+        """Returns the ripe peers. Call it once a second. `fit` are the peers that are linked and lack nothing else."""
         before = self._looks if group.term == self._term else {}
         self._term = group.term
         self._looks = {
@@ -89,7 +89,7 @@ def _keeps_up(progress: Progress, last: int) -> bool:
 
 
 def next_step(group: RaftGroup, wants: Mapping[int, Want], ripe: Set[int]) -> ConfChange | Transfer | None:
-    """`wants`: what each Raft id is to be. One that is not named is to go."""
+    """The next step, if there is one. `wants` has the role of each Raft id; an id that is not in it must leave."""
     wanted = {peer for peer, want in wants.items() if want == "voter"}
     is_busy = group.has_pending_conf or group.transferee is not None
     if is_busy or not group.has_committed_in_term or not wanted:

@@ -18,11 +18,11 @@ from riverbus.core.consensus.route import Route
 from riverbus.core.ports import Links
 from riverbus.peer_messages import Held, Received
 
-MARK_KEY = b"memory"  # of the mark in the log's meta data of the shard
+MARK_KEY = b"memory"  # the key of the mark in the log's meta data of the shard
 
 
 class MemoryAcks:
-    """Of one shard. `is_on`: a rule in force here has durability `memory`."""
+    """The early acknowledgements of one shard. `is_on`: a rule in force here has durability `memory`."""
 
     def __init__(
         self,

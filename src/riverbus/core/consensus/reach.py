@@ -14,7 +14,7 @@ from riverbus.messages import BusError, NotAccepted
 def missing_majority(replicas: Iterable[Replica], members: Members, links: Links) -> list[int]:
     """The voters out of reach, if a shard has no majority without them; else an empty list.
 
-    Nobody misses a node that is to vote and has not got the data yet. Who has no data itself goes by the roster.
+    A future voter that has not got the data yet is not missed. A node that has no data itself goes by the roster.
     """
     missing: set[int] = set()
     for replica in replicas:

@@ -23,7 +23,7 @@ _FRESH_TICKS = 3  # a recovering peer says so on every tick, and is counted for 
 
 
 class Recovery:
-    """Of one shard. `is_needed`: this node may have been counted before it restarted."""
+    """The recovery of one shard. `is_needed`: this node may have been counted before it restarted."""
 
     def __init__(self, replica: Replica, log: Log, links: Links, is_needed: bool) -> None:
         self.is_under_way = is_needed and replica.electorate.peers != {replica.node}

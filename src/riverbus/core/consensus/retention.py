@@ -36,7 +36,7 @@ def fair_level(shards: Sequence[tuple[int, int]], room: int) -> int:
 
 
 class Retention:
-    """One a node. `cut`: messages dropped since the start, by reason."""
+    """Each node has one. `cut` counts the messages dropped since the start, by reason."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Retention:
         seen = self._seen.get(shard.number)
         self._seen[shard.number] = machine, counts
         if seen is None or seen[0] is not machine or not replica.has_committed_in_term:
-            return  # what a start replays was counted in an earlier life
+            return  # entries that a start replays were counted in an earlier life
         *dropped, refused = (now - before for now, before in zip(counts, seen[1], strict=True))
         for reason, count in zip(REASONS, dropped, strict=True):
             self.cut[reason] += count

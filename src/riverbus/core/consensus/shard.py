@@ -1,4 +1,4 @@
-"""What a node has of one shard: its replica, and the parts that work for it.
+"""One shard on one node: its replica, and the parts that work for it.
 
 `open_shard` brings them up from the data on disk: the newest snapshot, then the log behind it. Raft replays that log as
 it learns what is committed. Damaged data raises an error that says what is damaged.
@@ -36,18 +36,18 @@ BOOTSTRAP_INDEX = 5  # the pretended snapshot that all first replicas start from
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What an engine is told of its cluster and its limits."""
+    """The settings that tell an engine about its cluster and its limits."""
 
     members: Members
     shards: int
     rules: Rules
     origin: int  # 64 random bits, drawn anew at each start: names this life of the node in the log
-    seed: int  # of election timeouts
+    seed: int  # for the random election timeouts
     snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES
     snapshot_log_s: float = limits.LOG_TRAILING_S
     is_joining: bool = False  # some shards' states have to come from their leaders first
     stated: Mapping[str, str] = field(default_factory=dict)  # see Statement.settings in agreement.py
-    facts: NodeFacts = field(default_factory=NodeFacts)  # of this node
+    facts: NodeFacts = field(default_factory=NodeFacts)  # this node's own facts
     started_ms: int = 0
     journal_bytes: int = limits.JOURNAL_BYTES_DEFAULT
 
@@ -68,7 +68,7 @@ class Shard:
     recovery: Recovery
 
     def submit_write(self, noun: Command, waiter: Written, deadline: float) -> bool:
-        """As `Route.submit_write`, unless nodes of the release before would stop at it."""
+        """Like `Route.submit_write`, but refuses a noun that would stop nodes of the release before."""
         refusal = refusal_at(self.replica.machine.level, noun)
         if refusal is None:
             return self.route.submit_write(noun, waiter, deadline)
@@ -83,7 +83,7 @@ class Shard:
             self.replica.on_tick()
 
     def on_tick(self, now: float, fault: BusError | None, flushed: int, completed: int, may_begin: bool) -> None:
-        """`fault` as of `Route.on_tick`, the others as of `SnapshotKeeper.on_tick`."""
+        """See `Route.on_tick` for `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
         self.route.on_tick(now, fault)
         self.barriers.on_tick(now, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)
@@ -100,7 +100,7 @@ class Shard:
         return bool(self.route.pending_bytes) or self.barriers.is_waiting or self.keeper.is_wanted
 
     def end_turn_in_memory(self) -> bool:
-        """For durability `memory`, before the log is flushed. True if the next turn has something to do, too."""
+        """Ends a turn for durability `memory`, before the log is flushed. True if the next turn has work, too."""
         if self.recovery.is_under_way:
             self.recovery.on_turn()
         else:
@@ -109,7 +109,7 @@ class Shard:
 
     @property
     def section(self) -> Section:
-        """What a backup says of the newest snapshot."""
+        """The section that describes the newest snapshot in a backup."""
         last = self.keeper.last
         assert last is not None, "a snapshot was taken"
         return Section(self.number, last.index, last.term, self.replica.machine.level)

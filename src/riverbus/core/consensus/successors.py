@@ -1,4 +1,4 @@
-"""Which other nodes can take over a shard that this node leads.
+"""Finds the other nodes that can take over a shard that this node leads.
 
 A node says once a second how it is (`Health`). It is settled when it has been well for some seconds and is to stay. It
 is fit for a shard when it also votes there and has nearly all of the log: then the shard changes its leader without a
@@ -22,10 +22,10 @@ from riverbus.peer_messages import Health, Stage
 
 SETTLED_S = 3.0
 _SILENT_S = 2.5  # a node that hangs keeps its links for longer
-_MISSED_S = 5.0  # whoever is dead is silent to the others as well, and by then they have said so
-_LATE_S = 1.8  # since the last `Health`: one did not come
+_MISSED_S = 5.0  # a dead node is silent to the others as well, and by then they have said so
+_LATE_S = 1.8  # if the last `Health` is so old, one did not come
 _PROBATION_S_MAX = 300.0
-_FORGIVEN_S = 900.0  # after its last trouble
+_FORGIVEN_S = 900.0  # so long after its last trouble, a node is forgiven
 CAUGHT_UP_ENTRIES = 100
 _CLOSE_ENTRIES = 16  # under way at any time while clients publish
 
@@ -66,11 +66,11 @@ class Successors:
             self._lost[peer] = (self._timers.now, min(2 * self._probation_s(peer), _PROBATION_S_MAX) or SETTLED_S)
 
     def is_trusted(self, peer: int) -> bool:
-        """It is not on probation now."""
+        """The peer is not on probation now."""
         return peer not in self._lost or self._timers.now - self._lost[peer][0] >= self._probation_s(peer)
 
     def _probation_s(self, peer: int) -> float:
-        """How long the last one lasts or has lasted. 0 if there was none, or it is forgiven."""
+        """The length of the peer's last probation. 0 if there was none, or the peer is forgiven."""
         trouble_at, probation_s = self._lost.get(peer, (0.0, 0.0))
         return probation_s if self._timers.now - trouble_at < _FORGIVEN_S else 0.0
 
@@ -85,7 +85,10 @@ class Successors:
 
     @property
     def linked(self) -> tuple[int, ...]:
-        """For some seconds. The others may link up later with a node that has just started."""
+        """The peers that have been linked for some seconds.
+
+        Others may link up later with a node that has just started.
+        """
         return tuple(peer for peer in self._members.peers if self._is_linked(peer))
 
     def reach(self, shard: Shard, peer: int) -> int:
@@ -94,7 +97,7 @@ class Successors:
         return len(shard.replica.electorate.peers & ({peer, *said} if said else {self._members.node, *self.linked}))
 
     def reach_lately(self, shard: Shard) -> int:
-        """How many of them this node has heard in the last seconds."""
+        """How many of the shard's members this node has heard in the last seconds."""
         heard = {peer for peer, at in self._heard_at.items() if self._timers.now - at < _MISSED_S}
         return len(shard.replica.electorate.peers & {self._members.node, *heard})
 
@@ -103,7 +106,7 @@ class Successors:
         return self._heard_at.get(peer, -1.0) >= max(since, self._timers.now - _SILENT_S)
 
     def is_ready_for(self, peer: int, seconds: float) -> bool:
-        """It serves, and has done so for as long, though it may have been told to stop."""
+        """The peer serves, and has done so for `seconds`, though it may have been told to stop."""
         since = self._well_since.get(peer)
         return since is not None and self._timers.now - since >= seconds and self.has_heard(peer, since)
 
@@ -111,11 +114,11 @@ class Successors:
         return self.is_ready_for(peer, SETTLED_S) and self._health[peer].stage == Stage.SERVES
 
     def serves(self, peer: int) -> bool:
-        """It is in reach, and has not said that it leaves."""
+        """The peer is in reach, and has not said that it leaves."""
         return peer in self._health and self._health[peer].stage == Stage.SERVES and self.has_heard(peer, 0.0)
 
     def can_vote(self, peer: int) -> bool:
-        """It has been in reach for some seconds, and its disk has room. It may still wait for some of its shards."""
+        """The peer has been in reach for some seconds, and its disk has room. It may still wait for some shards."""
         return self._is_linked(peer) and self._health[peer].is_writable
 
     def _is_linked(self, peer: int) -> bool:
