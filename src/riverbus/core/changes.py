@@ -28,7 +28,10 @@ Changed: TypeAlias = Callable[[Roster | Refusal | BusError], None]  # the roster
 
 
 class Change:
-    """`begin` it. `changed` is called once, after CHANGE_DEADLINE_S at the latest (`Written`)."""
+    """A change of the members.
+
+    Call `begin` to start it. `changed` is called once, after CHANGE_DEADLINE_S at the latest (`Written`).
+    """
 
     def __init__(self, backend: Backend, members: Members, edit: Edit, changed: Changed) -> None:
         self._backend = backend

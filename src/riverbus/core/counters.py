@@ -1,4 +1,4 @@
-"""What the sessions of a node count, for /metrics, INFO and `riverbus status`. Plain numbers: whoever reads, reads.
+"""The counters of a node's sessions, for /metrics, INFO and `riverbus status`. They are plain numbers.
 
 Every way in which a message or a connection is given up is in `dropped`, by reason (promise 8).
 """
@@ -25,14 +25,14 @@ API_CROWDED = "api_crowded"  # a backend's connection, the oldest of those that 
 EVENTS_UNREAD = "events_unread"  # a keyspace event for a subscriber whose socket was full: it is in no log
 RELAY_DROPPED = "relay_dropped"  # a message of durability none for a node without a link, or that does not keep up
 FLEETING_UNREAD = "fleeting_unread"  # a message of durability none for a subscriber whose socket was full
-CURSORS_UNSAVED = "cursors_unsaved"  # last words of durable subscribers that no leader took: a longer overlap
+CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, which no leader took: more comes twice
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
 PAGE_SILENT = "page_silent"  # a browser did not answer a ping: disconnected
 PAGE_REFUSED = "page_refused"  # its app does not take this page, or the node has no majority: disconnected
 PAGE_UNSIGNED = "page_unsigned"  # a page subscribed or signed in with a wrong signature: refused
 PAGES_FULL = "pages_full"  # its app or this node has as many pages as it may: disconnected, to try elsewhere
-PAGES_FAST = "pages_fast"  # too many pages of one address came in a second: the same
+PAGES_FAST = "pages_fast"  # too many pages of one address came in a second: disconnected, to try elsewhere
 MEMBERS_FULL = "members_full"  # a presence channel has as many members as it may, or a page as many channels: refused
 CLIENT_EVENTS_FAST = "client_events_fast"  # a page sent too many events in a second: refused
 EVENTS_FAST = "events_fast"  # an app's backends published too many events in a second: refused
@@ -80,7 +80,7 @@ class LostHistory(msgspec.Struct, frozen=True):
 class Latency:
     """How long commands of one name took until they were answered, waiting for disks included.
 
-    `counts[n]` is of those that took less than 2**n microseconds, and not less than half of that. The clock is read
+    `counts[n]` counts those that took less than 2**n microseconds, and not less than half of that. The clock is read
     once a turn, so a command that is answered in its own turn took no time.
     """
 
@@ -99,7 +99,7 @@ class Latency:
         self.counts = [one + more for one, more in zip(self.counts, other.counts, strict=True)]
 
     def percentile(self, percent: float) -> int:
-        """So many microseconds were enough for this part of them, about."""
+        """About how many microseconds were enough for this percentage of the commands."""
         wanted = sum(self.counts) * percent / 100
         bits = next((bits for bits, count in enumerate(accumulate(self.counts)) if count >= wanted), 0)
         return (1 << bits) - 1
@@ -139,23 +139,24 @@ class Counters:
         self.gaps: deque[LostHistory] = deque(maxlen=GAPS_KEPT)
         self.commands: defaultdict[str, int] = defaultdict(int)
         self.commands_per_second = 0.0
-        self._measured = 0.0, 0  # when that was, and how many commands there were
+        self._measured = 0.0, 0  # when the rate was measured, and how many commands there were then
         self.published_messages = 0
         self.delivered_messages = 0
         self.errors: defaultdict[str, int] = defaultdict(int)  # replies by their code: the first word, as in `ERR ...`
         self.early_answers = 0  # publishes of durability memory, before they were committed
-        self.api_answers: defaultdict[str, int] = defaultdict(int)  # of the HTTP API, by status
+        self.api_answers: defaultdict[str, int] = defaultdict(int)  # the answers of the HTTP API, by status
         self.connections_opened = 0
         self.expired_keys = 0
-        self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # of commands, since the reset
-        self.deliveries = Latency()  # one a turn: of the first message that subscribers here were given in it
-        self.failed: defaultdict[str, int] = defaultdict(int)  # commands that were carried out, since the reset
-        self.rejected: defaultdict[str, int] = defaultdict(int)  # ... and those that were not
+        self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # by command, since the reset
+        self.deliveries = Latency()  # a sample each turn: the first message that subscribers here got in it
+        self.failed: defaultdict[str, int] = defaultdict(int)  # failed commands that were carried out, since the reset
+        # Commands that were refused before they ran, since the reset.
+        self.rejected: defaultdict[str, int] = defaultdict(int)
         self.before_reset = (0, 0, dict[str, int](), dict[str, int]())  # connections, keys, errors, commands
         self._publishes_before_reset = Latency()
 
     def measure_rate(self, now: float) -> None:
-        """Of the time since it was measured last, which is a second at least."""
+        """Measures the commands per second since the last measurement, if that was at least a second ago."""
         at, before = self._measured
         if now - at >= 1.0:
             total = sum(self.commands.values())
@@ -185,7 +186,7 @@ class Counters:
 
     @property
     def acknowledgements(self) -> Latency:
-        """Of all publishes since the start: from their arrival at this node until they were answered."""
+        """The latency of all publishes since the start: from their arrival at this node until they were answered."""
         found = Latency()
         for latency in (self._publishes_before_reset, *(self.latencies.get(name) for name in PUBLISHES)):
             if latency is not None:

@@ -35,7 +35,10 @@ _ANY_BYTE = OneOf(bytes(range(256)))
 
 
 class Glob:
-    """One pattern. `matches(name)` is the only question; `segments` are for who keeps many (glob_index.py)."""
+    """One pattern.
+
+    `matches(name)` is the only question; `segments` are for an index of many patterns (glob_index.py).
+    """
 
     def __init__(self, pattern: bytes) -> None:
         self.pattern = pattern
@@ -79,7 +82,7 @@ class Glob:
 
 
 def _stands(segment: Segment, name: bytes, at: int) -> bool:
-    """Does it match the name's bytes from `at` on? There are enough of them."""
+    """Does the segment match the name's bytes from `at` on? The name is long enough."""
     for part in segment:
         if isinstance(part, bytes):
             if not name.startswith(part, at):
@@ -93,7 +96,7 @@ def _stands(segment: Segment, name: bytes, at: int) -> bool:
 
 
 def _size(segment: Segment) -> int:
-    """How many bytes it matches."""
+    """How many bytes the segment matches."""
     return sum([len(part) if type(part) is bytes else 1 for part in segment])
 
 

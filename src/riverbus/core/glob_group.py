@@ -11,17 +11,17 @@ from __future__ import annotations
 from riverbus.core.glob import Glob
 
 ONE_BY_ONE_MAX = 32
-BLOCK_GLOBS = 256  # of one automaton: adding one builds some of its masks anew
+BLOCK_GLOBS = 256  # the patterns of one automaton: adding one builds some of its masks anew
 
 
 class _Block:
-    """One automaton. `globs`: by the bit behind their last byte."""
+    """One automaton. The key of a pattern in `globs` is the bit after its last byte."""
 
     __slots__ = ("_ends", "_loops", "_masks", "_size", "_starts", "_takes", "added", "globs")
 
     def __init__(self) -> None:
         self.globs: dict[int, Glob] = {}
-        self.added = 0  # those that were removed count: their places stay
+        self.added = 0  # it counts removed patterns too, because their places stay
         self._size = 0
         self._starts = self._loops = self._ends = 0
         self._takes: dict[bytes, int] = {}  # by the bytes that may stand there: places
@@ -84,7 +84,7 @@ class _Block:
 
 
 class GlobGroup:
-    """`matching` says with each pattern the number that it was added with."""
+    """`matching` gives each pattern with the number that it was added with."""
 
     __slots__ = ("_blocks", "_places", "numbers")
 

@@ -1,9 +1,9 @@
-"""Which of many patterns match a name, without asking each of them.
+"""Finds which of many patterns match a name, without trying each of them.
 
-Every pattern stands under one text that all its matches have: at their start, at their end, or anywhere in them. Of
-these texts it is the one under which the fewest stand already. So of 10,000 patterns `user:N:*:done`, `*:N` or
-`job:*:N:*` a name finds the few that it may match by as many lookups as these texts have lengths. Patterns without any
-text (`*`, `??`) are asked for every name, all at once if they are many (glob_group.py).
+Every pattern stands under one text that all its matches have: at their start, at their end, or anywhere in them. It
+takes the text that has the fewest patterns so far. So among 10,000 patterns `user:N:*:done`, `*:N` or `job:*:N:*` a
+name finds the few that it may match by as many lookups as these texts have lengths. Patterns without any text (`*`,
+`??`) are asked for every name, all at once if they are many (glob_group.py).
 
 Rejected: one regular expression of all patterns. It is compiled for seconds, and tries one alternative after the other.
 """
@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator
 from riverbus.core.glob import Glob
 from riverbus.core.glob_group import GlobGroup
 
-_WITHIN_BYTES_MAX = 8  # of a text that may stand anywhere: a name has one of each length at each of its places
-_WINDOWS_MAX = 64  # of a longer text that are looked at for the best one
+_WITHIN_BYTES_MAX = 8  # the length of a text that may stand anywhere: a name has one of each length at each place
+_WINDOWS_MAX = 64  # so many parts of a longer text are looked at to find the best one
 
 
 class _Texts:
@@ -26,7 +26,7 @@ class _Texts:
     __slots__ = ("lengths", "members")
 
     def __init__(self) -> None:
-        self.members: dict[bytes, GlobGroup] = {}  # who stands under a text, and as which of all that were added
+        self.members: dict[bytes, GlobGroup] = {}  # by text: the patterns that stand under it, with their numbers
         self.lengths: Counter[int] = Counter()
 
     def add(self, text: bytes, glob: Glob, number: int) -> None:
@@ -53,7 +53,7 @@ class GlobIndex:
         self._starts, self._ends, self._within = _Texts(), _Texts(), _Texts()
         self._places: dict[Glob, tuple[_Texts, bytes]] = {}
         self._last_number = 0
-        self.asked = 0  # patterns, for all names so far
+        self.asked = 0  # how many patterns were tried, for all names so far
         for glob in globs:
             self.add(glob)
 
@@ -90,7 +90,7 @@ class GlobIndex:
         return best
 
     def _places_of(self, glob: Glob) -> Iterator[tuple[_Texts, bytes]]:
-        """Where a pattern may stand; those first that cost a name least."""
+        """The texts under which a pattern may stand. Those that are cheapest to look up come first."""
         first, last = glob.segments[0], glob.segments[-1]
         if first and isinstance(first[0], bytes):
             yield self._starts, first[0]

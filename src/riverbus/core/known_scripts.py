@@ -23,7 +23,7 @@ class KnownScripts:
         return script
 
     def learn(self, script: bytes) -> bytes:
-        """Returns its digest. What has not been used for longest may be forgotten for it."""
+        """Stores a script and returns its digest. The longest unused scripts may be forgotten to make room."""
         digest = sha1(script, usedforsecurity=False).hexdigest().encode()
         if self.get(digest) is None:
             self._scripts[digest] = script

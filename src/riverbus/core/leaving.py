@@ -33,7 +33,7 @@ class Leaving:
         shards: Sequence[Shard],
         upkeep: Upkeep,
         change_members: Callable[[Edit, Changed], None],
-        unready: Callable[[], list[str]],  # of the node
+        unready: Callable[[], list[str]],  # gives the reasons why the node is not ready
     ) -> None:
         self._members = members
         self._shards = shards
@@ -101,7 +101,7 @@ class Leaving:
             self._obstacle = f"this node stops later, as there is no majority without it: it waits for {missing}"
 
     def _is_useless_to_wait(self) -> bool:
-        """All others are stopping, too, or are out of reach. Or they are one, which is no majority of two."""
+        """All other nodes are stopping, too, or are out of reach. Or there is only one, which is no majority of two."""
         return len(self._members.voters) <= 2 or not (self.staying or self._successors.at(Stage.STARTS))
 
     def _change(self, edit: Edit) -> None:
@@ -116,7 +116,7 @@ class Leaving:
             self.has_begun = True
 
     def on_turn(self) -> None:
-        """At each turn's end once this node `has_begun`."""
+        """Call it at the end of each turn, once this node `has_begun`."""
         is_over = self._has_handed_over() or self._is_useless_to_wait()  # but a shard may come back, if its leader dies
         if is_over and self._on_done is not None:
             on_done, self._on_done = self._on_done, None

@@ -1,7 +1,7 @@
 """Where clients reach the nodes that serve now, as every node tells them by SENTINEL, CLUSTER and MOVING.
 
-A node that stops or dies is left out at once. The order is the same on all nodes: who has been up for longest is first.
-So clients of Sentinel, which all use the first one, need not move when a node comes back.
+A node that stops or dies is left out at once. The order is the same on all nodes: the longest running node is first. So
+clients of Sentinel, which all use the first one, need not move when a node comes back.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Places:
         self._leaving = leaving
 
     def now(self) -> Topology:
-        """This node is one of them, unless it stops and another one is there."""
+        """The nodes that serve now. This node is one of them, unless it stops and another one is there."""
         facts, heard = self._agreement.facts, self._successors.has_heard
         others = [peer for peer in self._successors.at(Stage.SERVES) if peer in facts and heard(peer, 0.0)]
         found = [place for peer in others if (place := _place_of(peer, facts[peer])).port]

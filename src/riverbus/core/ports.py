@@ -38,7 +38,7 @@ class ReplyEncoder(Protocol):
         ...
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
-        """Bytes that tell a subscriber: of the messages in (after, until] some are gone for ever."""
+        """The bytes that tell a subscriber that some messages in (after, until] are gone for ever."""
         ...
 
 
@@ -58,11 +58,11 @@ class Output(Protocol):
         ...
 
     def unsent_bytes(self) -> int:
-        """The second part of them: what the client has not read."""
+        """The bytes that were written here and that the client has not read."""
         ...
 
     def acknowledged_bytes(self) -> int:
-        """Of all that was ever written here, how many bytes the client's machine has confirmed: so many at least.
+        """How many of all bytes written here the client's machine has confirmed, at least.
 
         What was written and never sent is not among them, however the connection ended.
         """
@@ -77,7 +77,7 @@ class Published(Protocol):
     """A waiting publish: told once how it ended."""
 
     def published(self, run: MessageId, offset: int, receivers: int) -> None:
-        """Its first message stands `offset` places behind `run`, the first of the run that it is part of."""
+        """The publish's first message stands `offset` places after `run`, the first id of the run that has it."""
         ...
 
     def failed(self, error: BusError) -> None: ...
@@ -122,7 +122,7 @@ class Links(Protocol):
         ...
 
     def backlog_bytes(self, peer: int) -> int:
-        """What was sent and not taken by the network yet; 0 where there is no link."""
+        """The bytes that were sent, but that the network has not taken yet. 0 if there is no link."""
         ...
 
 
@@ -149,7 +149,7 @@ class Snapshots(Protocol):
     def create(self, shard: int, index: int) -> SnapshotFile: ...
 
     def indexes(self, shard: int) -> list[int]:
-        """Those committed, rising."""
+        """The indexes of the shard's committed snapshots, in rising order."""
         ...
 
     def read(self, shard: int, index: int) -> Iterator[bytes]:
@@ -164,7 +164,7 @@ class Snapshots(Protocol):
 
 
 class Caller(Protocol):
-    """Who has a script run, and carries out the commands that it calls."""
+    """The caller of a script. It carries out the commands that the script calls."""
 
     def call(self, command: Command, answer: Callable[[Reply], None]) -> None: ...
 
@@ -181,11 +181,11 @@ class Interpreter(Protocol):
     """Runs scripts where they can do no harm, one at a time, and ends those that take too long."""
 
     def run(self, command: Eval | ScriptLoad, digest: bytes, script: bytes, protocol: int, caller: Caller) -> None:
-        """With SCRIPT LOAD, only look whether it can be run. `protocol` is that of the client's connection."""
+        """Runs a script; for SCRIPT LOAD it only checks that it can run. `protocol` is the client's."""
         ...
 
     def stop(self) -> None:
-        """End the present script, which is told as any other end."""
+        """End the present script. Its caller is told, as at any other end."""
         ...
 
 
@@ -201,7 +201,7 @@ class NodeAddress(NamedTuple):
 
     @classmethod
     def of(cls, node: int, address: str) -> NodeAddress:
-        """Of `host:port` or `[host]:port`. The port is 0 if there is none."""
+        """Reads `host:port` or `[host]:port`. The port is 0 if there is none."""
         host, _, port = address.rpartition(":")
         return cls(node, host.strip("[]"), int(port) if port.isdecimal() else 0)
 
@@ -215,7 +215,7 @@ class Topology(NamedTuple):
     node: int  # the peer number of this one
     nodes: list[NodeAddress]
     leaders: list[int]  # by shard: the node that leads it, as far as this one knows, or 0
-    is_majority: bool  # of the voters
+    is_majority: bool  # `nodes` has a majority of the voters
 
     @property
     def is_led(self) -> bool:
@@ -238,7 +238,7 @@ class Backend(Protocol):
     def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Published) -> None: ...
 
     def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
-        """As `publish`, in order with it, in a channel of durability memory."""
+        """Like `publish`, and in order with it, but for a channel of durability memory."""
         ...
 
     @property
@@ -259,7 +259,7 @@ class Backend(Protocol):
         ...
 
     def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        """To whoever listens now, on any node: in a channel of durability none. Never fails, and nobody is told."""
+        """Delivers to all present subscribers of a channel of durability none. It never fails, and has no answer."""
         ...
 
     def write(self, key: bytes, noun: Command, waiter: Written) -> None:
@@ -273,7 +273,7 @@ class Backend(Protocol):
         ...
 
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
-        """As `fresh`, of whole shards."""
+        """Like `fresh`, for whole shards."""
         ...
 
     def machine(self, channel: bytes) -> StateMachine:
@@ -302,7 +302,7 @@ class Backend(Protocol):
         ...
 
     def wall_ms(self) -> int:
-        """This machine's clock, which may be wrong: for what is shown or has to differ, not for a time that counts."""
+        """This machine's clock, which may be wrong. Use it for display, or for values that must differ, and no more."""
         ...
 
     def time_ms(self, shard: int) -> int:
@@ -314,7 +314,7 @@ class Backend(Protocol):
         ...
 
     def status(self) -> dict[str, object]:
-        """For INFO's own section, which shows what is plain: numbers, booleans, text."""
+        """The node's status, for INFO's own section. That shows only plain values: numbers, booleans and text."""
         ...
 
     def access(self) -> Access: ...

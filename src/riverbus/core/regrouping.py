@@ -49,7 +49,7 @@ class Regrouping:
         self.refused = ""  # why Raft did not take the last step that it was given
 
     def is_as_wanted(self, shard: Shard) -> bool:
-        """As far as this node's replica knows."""
+        """Is the shard's group what the roster wants, as far as this node's replica knows?"""
         wishes = self._members.roster.wishes
         voters, learners = (tuple(sorted(p for p, wish in wishes.items() if wish == it)) for it in ("voter", "learner"))
         return shard.replica.electorate == Electorate((voters,), learners)
@@ -91,7 +91,7 @@ class Regrouping:
                     self._fresh_shards((ROSTER_SHARD,), partial(self._take_step, shard))
 
     def _have_removed_clients(self, now: float) -> bool:
-        """No longer than FAREWELL_S: they may not want to go, and a node of an older release doesn't say it."""
+        """Do removed nodes have clients? Only for FAREWELL_S: clients may stay, and an older release doesn't say it."""
         serving = [peer for peer in self.departing if self._successors.serves(peer)]
         self._serving_since = {peer: self._serving_since.get(peer, now) for peer in serving}
         return any(now - since < FAREWELL_S for since in self._serving_since.values())

@@ -93,7 +93,7 @@ def shard_status(shard: Shard) -> dict[str, object]:
 
 
 def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
-    """By subject: that this node can't write snapshots."""
+    """A warning, by subject, if this node can't write snapshots."""
     failures = [shard.keeper.last_failure for shard in shards if shard.keeper.last_failure]
     if not failures:
         return {}

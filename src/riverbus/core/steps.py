@@ -1,4 +1,4 @@
-"""What would take long is made in steps, one a turn, so that the node goes on serving everybody else meanwhile."""
+"""Long work is done in steps, one a turn, so that the node goes on serving everybody else meanwhile."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class Timers:
         """Run all that is due. What a callback schedules for now runs at the next call."""
         heap, now = self._heap, self.now
         if not heap or (heap[0].at > now and heap[0].callback is not None):
-            return  # as in most turns
+            return  # most turns end here
         due: list[Timer] = []
         while heap and (heap[0].callback is None or heap[0].at <= now):
             due.append(heapq.heappop(heap))

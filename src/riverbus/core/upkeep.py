@@ -97,7 +97,8 @@ class Upkeep:
     def _say(self, health: Health) -> None:
         self._health = health
         told = self._told_health
-        voting = {peer for shard in self._shards for peer in shard.replica.electorate.peers}  # also some that are to go
+        # Also some that must leave.
+        voting = {peer for shard in self._shards for peer in shard.replica.electorate.peers}
         for peer in sorted({*self._settings.members.peers, *voting} - {self._settings.node}):
             if self._links.is_up(peer):
                 self._links.send(peer, told)
@@ -107,7 +108,7 @@ class Upkeep:
         self.on_agreement()
 
     def on_leader(self, shard: Shard) -> None:
-        """Before anything else is proposed: the tear of a restored shard, and the rules that are agreed on."""
+        """A new leader first proposes the tear of a restored shard, and the rules that are agreed on."""
         replica = shard.replica
         if replica.leader:
             self._look_who_led(shard)
