@@ -1,4 +1,4 @@
-"""What nodes tell each other, except for the messages of peer_messages.py.
+"""The frames between nodes, except for the messages of peer_messages.py.
 
 There are three groups: the handshake (who is it?), the link (is it alive?) and the transfer of snapshots. frames.py
 turns these nouns into bytes. Incarnations and ids of clusters are 32 hex digits.
@@ -41,11 +41,11 @@ class Refusal(IntEnum):
 
 
 class Hello(NamedTuple):
-    """Who a node says it is. Node ids are unsigned 32 bits."""
+    """A node introduces itself. Node ids are unsigned 32 bits."""
 
     role: int
     node_id: int
-    to: int  # whom the dialer means to reach; whom the acceptor answers
+    to: int  # the node that the dialer means to reach, or that the acceptor answers
     shards: int
     incarnation: str
     process: str  # 16 hex digits, drawn at each start: tells a reconnect from a second process of the same identity
@@ -53,11 +53,11 @@ class Hello(NamedTuple):
     cluster_id: str  # empty until bootstrapped
     members: tuple[int, ...]  # of its configuration, rising, itself included; only itself if it knocks to join
     known: tuple[tuple[int, str], ...]  # incarnations of the founders, rising; empty until bootstrapped
-    oldest: int = 1  # levels that the node can work at (core/state/levels.py), from ...
-    newest: int = 1  # ... to
+    oldest: int = 1  # the lowest level that the node can work at (core/state/levels.py)
+    newest: int = 1  # the highest level that it can work at
     life: int = 0  # of the node id: see core/state/roster.py
-    roster: int = 0  # its version: how new the node's knowledge of the members is
-    rest: bytes = b""  # what a later version says more
+    roster: int = 0  # the version of the roster that the node knows
+    rest: bytes = b""  # the fields that a later version adds
 
     @property
     def peer(self) -> int:
@@ -114,7 +114,7 @@ class Knock(NamedTuple):
 
 
 class Known(NamedTuple):
-    """The members as the sender knows them. It tells whoever knows less, and whoever has knocked and is one."""
+    """The members as the sender knows them. It goes to a node that knows less, and to a member that has knocked."""
 
     table: bytes
 

@@ -55,7 +55,7 @@ from riverbus.wire.peers.frame_nouns import (
     Waits,
 )
 
-PROTOCOL_VERSION: Final = 1  # of HELLO itself: later versions only add to its end
+PROTOCOL_VERSION: Final = 1  # the version of HELLO itself: later versions only add to its end
 MAGIC: Final = b"RBUS"
 REASON_BYTES_MAX: Final = 1024
 
@@ -144,7 +144,7 @@ def _rejected_bytes(rejected: Rejected) -> tuple[bytes, bytes]:
 
 
 def _health_bytes(health: Health) -> tuple[bytes, bytes]:
-    """What says nothing is left out, as it was before there were stages, origins and links."""
+    """Empty fields at the end are left out. The frame is then as it was before there were stages, origins and links."""
     linked = b"".join(map(_U64.pack, health.linked))
     end = _U64.pack(health.origin) + linked if health.origin or linked else b""
     return _U8.pack(health.is_writable), (_U8.pack(health.stage) if health.stage or end else b"") + end

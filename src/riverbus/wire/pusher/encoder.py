@@ -42,7 +42,7 @@ class PusherEncoder:
         return text_frame(_encode(message))
 
     def fail(self, failure: Failure) -> bytes:
-        """With the end of the connection, unless the code is one that lets it go on."""
+        """The error, and the frame that closes the connection, unless the code lets it go on."""
         message: dict[str, object] = {"event": "pusher:error"}
         if failure.channel is not None:
             message["channel"] = failure.channel

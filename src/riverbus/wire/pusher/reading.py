@@ -1,4 +1,4 @@
-"""What pages send, as nouns (edge_messages.py). A row for each event."""
+"""Reads the messages of pages into nouns (edge_messages.py). Each event has a row."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from riverbus.edge_messages import ClientEvent, Join, Malformed, Ping, Pong, Qui
 from riverbus.messages import MessageId
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
-HISTORY_EVENTS_MAX = 1000  # of a subscription that begins with the newest events
+HISTORY_EVENTS_MAX = 1000  # a subscription may begin with so many of the newest events
 _ANY = msgspec.Raw(b"{}")
 Noun = TypeVar("Noun")
 

@@ -37,7 +37,7 @@ from riverbus.messages import (
 )
 from riverbus.wire.redis.parsing import GAP_CHANNEL, INT64_MAX
 
-_HEADERS = [b"%d\r\n" % length for length in range(4 * KIB)]  # of payloads, after their `$`
+_HEADERS = [b"%d\r\n" % length for length in range(4 * KIB)]  # the headers of payloads, after their `$`
 _INTEGERS = [b":%d\r\n" % value for value in range(KIB)]  # the replies of PUBLISH
 _MESSAGE = b"message"  # the field of an entry that was published
 _ENTRY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
@@ -48,7 +48,7 @@ Write = Callable[[bytes], None]
 
 
 def _is_plain_entry(item: Sequence[Reply]) -> bool:
-    """Is it `[id, [name, value]]`, as of a published message?"""
+    """Is it `[id, [name, value]]`, the entry of a published message?"""
     if len(item) != 2 or type(item[1]) is not list or len(item[1]) != 2:
         return False
     return type(item[0]) is type(item[1][0]) is type(item[1][1]) is bytes
@@ -69,7 +69,7 @@ class Resp2Encoder:
     key = "resp2"
     _push_mark = b"*"
     _map_mark = b"*"
-    _map_items = 2  # what the count of a map counts, a pair
+    _map_items = 2  # how much a pair adds to the count of a map
     _set_mark = b"*"
     _null = b"$-1\r\n"
     _null_array = b"*-1\r\n"
@@ -216,7 +216,7 @@ class Resp2Encoder:
 
     def _bus_messages(self, channel: bytes, first: MessageId, payloads: Sequence[bytes]) -> list[bytes]:
         digits = len(b"%d" % first.seq)
-        of_equal_digits = 10**digits - first.seq  # so many ids are of one size
+        of_equal_digits = 10**digits - first.seq  # so many ids have the same length
         head = b"%b4\r\n$11\r\nbus.message\r\n%b$%d\r\n" % (
             self._push_mark, _bulk(channel), len(b"%d-" % first.ms) + digits
         )  # fmt: skip
@@ -261,7 +261,7 @@ class Resp3Encoder(Resp2Encoder):
 
 
 def _of_equal_digits(first: MessageId, count: int) -> int:
-    """So many of `count` ids from `first` on are of one size."""
+    """How many of `count` ids from `first` on have the same length."""
     above: int = 10 ** len(b"%d" % first.seq)
     return min(count, above - first.seq)
 
@@ -333,7 +333,7 @@ def _unlike_entries(first: MessageId, is_xadd: bool, bodies: list[bytes], write:
 
 
 def _double_text(value: float) -> bytes:
-    """As Redis writes them: the shortest digits that read back the same; whole numbers without a point."""
+    """A number as Redis writes it: the shortest digits that read back the same; a whole number without a point."""
     if value.is_integer() and abs(value) < 2**53:
         return b"%d" % value
     return repr(value).encode()  # inf, -inf and nan are spelled as RESP3 wants

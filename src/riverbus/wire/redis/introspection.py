@@ -14,8 +14,8 @@ from riverbus.messages import Constant, Members, Reply, Status
 from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError
 from riverbus.wire.redis.row import CommandRow
 
-NAMES_MAX = 64  # of one COMMAND INFO or DOCS
-PATTERN_CHARACTERS_MAX = 64  # of COMMAND LIST: no name is longer, and compiled patterns stay cached
+NAMES_MAX = 64  # the names in one COMMAND INFO or DOCS
+PATTERN_CHARACTERS_MAX = 64  # the pattern of COMMAND LIST: no name is longer, and compiled patterns stay cached
 
 Rows = Mapping[bytes, CommandRow]
 
@@ -63,7 +63,7 @@ def parse_info(rows: Rows, args: list[bytes]) -> Command:
 
 
 def infos(rows: Rows, *names: bytes) -> Reply:
-    """Of the commands with these names, or of all; null for an unknown name."""
+    """Describes the commands with these names, or all. An unknown name gives null."""
     if not names:
         return constant("info", "", lambda: [info_of(row) for row in rows.values()])
     return [None if row is None else info_of(row) for row in (find(rows, name) for name in names)]
@@ -75,7 +75,7 @@ def parse_docs(rows: Rows, args: list[bytes]) -> Command:
 
 
 def docs(rows: Rows, *names: bytes) -> Reply:
-    """As `infos`, but unknown names are left out."""
+    """Like `infos`, but unknown names are left out."""
     if not names:
         return constant("docs", "", lambda: {row.name: docs_of(row) for row in rows.values()})
     return {row.name: docs_of(row) for name in names if (row := find(rows, name)) is not None}

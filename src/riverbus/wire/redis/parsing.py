@@ -21,7 +21,7 @@ SYNTAX_ERROR = "ERR syntax error"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
-BLOCK_MS_MAX = INT64_MAX - 2**42  # in Redis, what does not fit 63 bits when the time is added
+BLOCK_MS_MAX = INT64_MAX - 2**42  # Redis refuses a timeout that does not fit 63 bits when the time is added
 RESERVED_PREFIX = b"__riverbus__:"  # the bus itself uses these channels; nobody else may publish there
 GAP_CHANNEL = RESERVED_PREFIX + b"gap"
 

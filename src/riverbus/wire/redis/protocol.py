@@ -36,7 +36,7 @@ _new = tuple.__new__  # makes a noun in half the time
 
 
 def _run_tables() -> tuple[list[bytes], list[int]]:
-    """By the size of `100\\r\\n<payload>`: its header, and the header's size. Impossible sizes never match."""
+    """Tables by the size of `100\\r\\n<payload>`: its header, and the header's size. Impossible sizes never match."""
     size_max = SIMPLE_BULK_BYTES_MAX + 8
     headers = [b"x" * (size + 1) for size in range(size_max)]
     header_sizes = [0] * size_max
@@ -81,10 +81,10 @@ class RedisProtocol:
         self._is_broken = False
         self._is_idle = True  # True: the reader holds no part of a command
         self._alone: tuple[bytes, bytes, int, str] | None = None  # a publish up to "$"; its channel, kind, style
-        self._alone_before = b""  # ... of the channel of the one before
+        self._alone_before = b""  # the channel of the previous lone publish
         self._run: Publish | None = None  # while receive_data runs: the last noun, if it may grow; else None
-        self._run_bytes = 0  # of its payloads
-        self._unread = b""  # behind the commands that were handed over
+        self._run_bytes = 0  # the bytes of its payloads
+        self._unread = b""  # the input after the commands that were handed over
 
     @property
     def held_bytes(self) -> int:
@@ -185,7 +185,7 @@ class RedisProtocol:
                     at = self._maybe_read_run(data, at, batch, nouns)
                     window_bytes = min(4 * window_bytes, _WINDOW_BYTES_MAX)
                     continue
-            # What gear 2 can't read seldom comes alone. Doubling keeps the cost of its attempts linear.
+            # A command that gear 2 can't read seldom comes alone. Doubling keeps the cost of the attempts linear.
             is_simple = True
             for _ in range(min(exact, NOUNS_PER_TURN - len(nouns))):
                 args_or_none, at = reader.read_one(data, at)

@@ -27,7 +27,7 @@ from riverbus.limits import (
 CRLF = b"\r\n"
 UNAUTHENTICATED_ARGS_MAX = 10  # as in Redis: strangers get no memory
 UNAUTHENTICATED_BULK_BYTES_MAX = 16 * KIB
-UNAUTHENTICATED_INLINE_BYTES_MAX = 8 * KIB  # of many words in quotes, each costs a microsecond
+UNAUTHENTICATED_INLINE_BYTES_MAX = 8 * KIB  # with many words in quotes, each word costs a microsecond
 ARG_BYTES = 40  # what an argument takes in memory beside its bytes: with short ones it is most of it
 HEADER_BYTES_MAX = 64  # a `*` or `$` line without an end; Redis waits for 64 KiB of digits
 SIMPLE_ARGS_MAX = UNAUTHENTICATED_ARGS_MAX  # what read_simple takes is within everybody's limits
@@ -35,7 +35,7 @@ SIMPLE_BULK_BYTES_MAX = 4 * KIB  # size of its table; above, parsing costs less 
 
 _TOO_LONG = f"command of more than {COMMAND_BYTES_MAX} bytes, which is the limit"
 
-_MANY_ARGS = 16  # that are still to come: worth reading by splitting
+_MANY_ARGS = 16  # if so many arguments are still to come, it is worth reading them by splitting
 _MANY_WINDOW_BYTES = 64 * KIB
 
 _COUNTS = {b"*%d" % count: count for count in range(1, SIMPLE_ARGS_MAX + 1)}
@@ -73,14 +73,14 @@ class RequestReader:
     def __init__(self) -> None:
         self.is_trusted = False
         self._held = bytearray()  # bytes of the incomplete command that aren't in _args yet
-        self._wanted_bytes = 0  # nothing can be read before so many are held ...
-        self._wants_line = False  # ... or, if True, before a newline is
-        self._args: list[bytes] = []  # of the command that is being read
+        self._wanted_bytes = 0  # nothing can be read before so many bytes are held
+        self._wants_line = False  # if True, nothing can be read before a newline is held
+        self._args: list[bytes] = []  # the arguments of the command that is being read
         self._args_total = 0  # how many it has; 0: between two commands
-        self._command_bytes = 0  # of what of it is in _args, as framed
+        self._command_bytes = 0  # the size of the arguments in _args, with their framing
         self.refusal = ""  # why the command that is read, or the last one, is thrown away
-        self._args_left = 0  # ... and how many of its arguments have not begun
-        self._skipped_bytes = 0  # ... and what is still to come of the one that has
+        self._args_left = 0  # how many arguments of that command have not begun
+        self._skipped_bytes = 0  # the bytes still to come of the argument that has begun
 
     @property
     def held_bytes(self) -> int:
@@ -89,7 +89,7 @@ class RequestReader:
         return len(self._held) + (self._command_bytes + ARG_BYTES * len(args) if args else 0)
 
     def receive(self, chunk: bytes) -> bytes:
-        """What can be read now: held bytes and the chunk. Empty if reading would give nothing. Raises ProtocolError."""
+        """Returns the held bytes and the chunk, or nothing if they can't be read yet. Raises ProtocolError."""
         held = self._held
         if not self.is_trusted and self._args_total:
             self._check_stranger()

@@ -22,11 +22,11 @@ class CommandRow:
     flags: tuple[str, ...]
     parse: Parse
     group: str
-    since: str  # the version of Redis that brought it; of Riverbus for its own
+    since: str  # the version of Redis that brought it, or of Riverbus for its own commands
     complexity: str
     summary: str
     usage: str = ""  # the arguments, for HELP
-    categories: tuple[str, ...] = ()  # of ACLs, besides those that follow from the flags
+    categories: tuple[str, ...] = ()  # its ACL categories, besides those that follow from the flags
     keys: tuple[int, int, int] = (0, 0, 0)
     key_flags: tuple[str, ...] = ()  # how the keys are used; "not_key": they only choose the shard, as channels do
     key_keyword: str = ""  # keys are the first half of what follows this argument (XREAD's STREAMS)

@@ -30,7 +30,7 @@ from riverbus.wire.redis.users import acl_rows
 
 ROWS: dict[bytes, CommandRow] = {}  # by lower-case name, in the order of COMMAND LIST; filled below
 _ANY_CASE: dict[bytes, CommandRow] = {}  # lower and upper case, as nearly every client writes them
-_UNKNOWN_ARGS_BYTES_MAX = 128  # of an unknown command, repeated in its error
+_UNKNOWN_ARGS_BYTES_MAX = 128  # so much of an unknown command is repeated in its error
 _NO_AUTH = ErrorReply("NOAUTH Authentication required.")
 _ARITY_IN_SCRIPT = ErrorReply("ERR Wrong number of args calling Redis command from script")
 _NOT_IN_SCRIPT = ErrorReply("ERR This Redis command is not allowed from script")
@@ -40,7 +40,7 @@ _WRITE_IN_SCRIPT = ErrorReply("ERR Write commands are not allowed from read-only
 def noun_of(args: list[bytes], *, is_stranger: bool = False) -> Command:
     """The noun of one command, which has at least a name. It never raises: an error becomes `Answered`.
 
-    Of a client that has not logged in, only the commands that it may use are parsed further than name and arity.
+    If the client has not logged in and may not use the command, only its name and arity are checked.
     """
     row = _ANY_CASE.get(args[0])
     if row is None:
@@ -81,7 +81,7 @@ def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:
 
 
 def may_be_shown(args: list[bytes], noun: Command) -> bool:
-    """By MONITOR. It hides commands that cannot run, those of admins, and those with a password."""
+    """May MONITOR show it? It hides commands that cannot run, those of admins, and those with a password."""
     row = introspection.find_for(ROWS, args)
     if row is None or (isinstance(noun, Answered) and not noun.command):
         return False
@@ -89,7 +89,7 @@ def may_be_shown(args: list[bytes], noun: Command) -> bool:
 
 
 def _beginning_of(args: list[bytes]) -> str:
-    """Of an unknown command, as Redis shows it."""
+    """The beginning of an unknown command, as Redis shows it."""
     beginning = ""
     for arg in args[1:]:
         if len(beginning) >= _UNKNOWN_ARGS_BYTES_MAX:
