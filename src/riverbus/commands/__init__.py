@@ -1,4 +1,4 @@
-"""What a client may ask of a node: one noun a command, made by a protocol in `wire/`, carried out by `core/handlers/`.
+"""The commands of clients, one noun for each. A protocol in `wire/` makes a noun, and `core/handlers/` carries it out.
 
 A noun holds what was asked, checked for form (arity, numbers, ids, sizes) but not for sense. Times are
 milliseconds, absolute ones Unix time; what is relative counts from the entry's time.

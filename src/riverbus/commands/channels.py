@@ -1,4 +1,4 @@
-"""For who looks after channels: which there are, and what must not stay in their history."""
+"""Commands for people who look after channels: they list channels, and erase messages from their history."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class BusChannels(NamedTuple):
 
 @command("bus.erase", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=114)
 class Erase(NamedTuple):
-    """Messages with these ids, or all messages, of channels and streams. Reply: how many there were."""
+    """Erases the messages with these ids, or all messages, from channels and streams. Reply: how many there were."""
 
     channels: tuple[bytes, ...]
     ids: tuple[MessageId, ...] = ()
@@ -29,4 +29,4 @@ class Erase(NamedTuple):
 
 @command("bus.erased", Order.READ)
 class BusErased(NamedTuple):
-    """Reply: on the disks of how many nodes there may still be erased messages."""
+    """Reply: the number of nodes whose disks may still have erased messages."""

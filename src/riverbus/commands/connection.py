@@ -45,7 +45,7 @@ class Malformed(NamedTuple):
 
 
 class Traced(NamedTuple):
-    """A command as it came and its noun, made while some connection monitors. Not for the log of anything."""
+    """A command as it came, and its noun. It is made while some connection monitors, and never goes into a log."""
 
     arguments: list[bytes]
     command: Command
@@ -148,7 +148,7 @@ class ClientTracking(NamedTuple):
 
 @command("client|caching")
 class ClientCaching(NamedTuple):
-    """`on` None: neither YES nor NO, which Redis says only to a client that is tracking."""
+    """`on` is None if the client said neither YES nor NO. Redis reports that only to a client that is tracking."""
 
     on: bool | None
 

@@ -1,9 +1,9 @@
-"""What nodes write to the log for subscribers with a durable name (docs/durable.md): their cursors, which outlive them.
+"""The operations that save the cursors of subscribers with a durable name (docs/durable.md).
 
-Writing nouns as those of `commands/`, but no client can ask for them: the node that a subscriber is connected
-to writes them into the shard of the channel, or for a pattern into all shards. A cursor belongs to (user, name,
-target). How long a cursor is kept, `keep_ms`, counts from the entry's time and is in the noun, so that replicas agree
-whatever their configurations say. Fields are only ever added at a noun's end, with a default.
+They are writing nouns like the others in `commands/`, but no client can ask for them: the node that a subscriber is
+connected to writes them into the shard of the channel, or for a pattern into all shards. A cursor belongs to (user,
+name, target). How long a cursor is kept, `keep_ms`, counts from the entry's time and is in the noun, so that replicas
+agree whatever their configurations say. Fields are only ever added at a noun's end, with a default.
 
 `token` is a number of the connection that writes. It matters only below level AT_HOME (core/state/cursors.py).
 """
@@ -18,24 +18,24 @@ from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 
 
 class DurableTarget(NamedTuple):
-    """What is subscribed to."""
+    """The channel, pattern or shard channel of a subscription."""
 
     space: Annotated[str, ("channel", "pattern", "shard")]
     name: bytes
 
 
 class DurablePlace(NamedTuple):
-    """How far a subscriber has come. Of a channel: `id` is the last message that it has.
+    """How far a subscriber has come. For a channel, `id` is the last message that it has.
 
-    Of a pattern, in one shard: all up to `id`, whose sequence part is the greatest there is (so: all of that
-    millisecond and before), and of the channels in `exact`, all up to the id given there. It may have more.
+    For a pattern, in one shard: it has all messages up to `id`, whose sequence part is the greatest possible. So it has
+    that whole millisecond. For the channels in `exact` it has all up to the id given there. It may have more.
     """
 
     id: MessageId
     exact: tuple[tuple[bytes, MessageId], ...] = ()
 
     def of(self, channel: bytes) -> MessageId:
-        """After which message of a channel that matches the pattern to go on."""
+        """The id after which to go on in a channel that matches the pattern."""
         for name, id_ in self.exact:
             if name == channel:
                 return max(id_, self.id)
@@ -69,7 +69,7 @@ class DurableCursor(NamedTuple):
 
 @command("", log=48)
 class DurableSave(NamedTuple):
-    """Many in one. Reply: how many cursors there are."""
+    """Saves many cursors at once. Reply: how many cursors there are."""
 
     cursors: tuple[DurableCursor, ...]
 
@@ -80,7 +80,7 @@ def whole_ms(ms: int) -> MessageId:
 
 
 def earlier(one: DurablePlace, other: DurablePlace) -> DurablePlace:
-    """What both have."""
+    """The place that covers only the messages that both places have."""
     id_ = min(one.id, other.id)
     if not one.exact and not other.exact:
         return DurablePlace(id_)
@@ -90,7 +90,7 @@ def earlier(one: DurablePlace, other: DurablePlace) -> DurablePlace:
 
 
 def further(one: DurablePlace, other: DurablePlace) -> DurablePlace:
-    """What one or the other has; of a pattern's exact places, the newest DURABLE_EXACT_MAX."""
+    """The place that covers the messages of both. It keeps the newest DURABLE_EXACT_MAX exact places of a pattern."""
     if other.id > one.id:
         one, other = other, one
     exact = dict(one.exact)

@@ -40,13 +40,13 @@ class Attend(NamedTuple):
 
 @command("", log=98)
 class Dismiss(NamedTuple):
-    """All pages of a user must go, on whatever node. `user` is the channel of his own. Reply: 1."""
+    """All pages of a user must go, on whatever node. `user` is the user's own channel. Reply: 1."""
 
     user: bytes
 
 
 class Hook(NamedTuple):
-    """What a webhook is to be told. `more` is a JSON object: its fields beside `name` and `channel`."""
+    """An event for webhooks. `more` is a JSON object with its fields other than `name` and `channel`."""
 
     name: str
     channel: bytes
@@ -55,21 +55,21 @@ class Hook(NamedTuple):
 
 @command("", log=99)
 class QueueHooks(NamedTuple):
-    """Webhooks are to be told what a node has seen. Reply: how many wait."""
+    """Queues hooks for events that a node has seen. Reply: how many wait."""
 
     hooks: tuple[Hook, ...]
 
 
 @command("", log=100)
 class HooksSent(NamedTuple):
-    """These need not be posted any more. Reply: how many of them were waiting."""
+    """These hooks need not be posted any more. Reply: how many of them were waiting."""
 
     numbers: tuple[int, ...]
 
 
 @command("", log=120)
 class HooksSeen(NamedTuple):
-    """As `QueueHooks`, and it may be written again: each life of a node numbers these, and each number counts once.
+    """Like `QueueHooks`, but it may be written again: each life of a node numbers these, and each number counts once.
 
     Reply: how many were queued, or 0.
     """
@@ -81,7 +81,7 @@ class HooksSeen(NamedTuple):
 
 @command("", log=121)
 class CountSubscribers(NamedTuple):
-    """So many subscribers do channels have whose app wants to know it. Reply: how many of the numbers are new."""
+    """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
     counts: tuple[tuple[bytes, int], ...]
 
@@ -101,7 +101,7 @@ class PageOpen(NamedTuple):
 
 @command("", log=123)
 class PageLeft(NamedTuple):
-    """Its connection is gone. Without `mark` all stays as `PageOpen` found it. Reply: 1 if it has no newer one."""
+    """A page's connection is gone. Without `mark` all stays as `PageOpen` found it. Reply: 1 if it has no newer one."""
 
     page: bytes
     socket: bytes
@@ -111,7 +111,7 @@ class PageLeft(NamedTuple):
 
 @command("", log=124)
 class PagesAt(NamedTuple):
-    """All pages that a life of a node has, of those opened up to `number`, have come so far. Reply: 1."""
+    """All pages of a node's life that were opened up to `number` have come as far as `mark`. Reply: 1."""
 
     origin: int
     number: int

@@ -1,10 +1,10 @@
-"""What is true of a command, stated once: beside its noun.
+"""The facts of each command are stated once, beside its noun.
 
     @command("xack", Order.WRITE, keys=WRITE, log=14)
     class XAck(NamedTuple): ...
 
-`FACTS` has them by noun. What else asks about commands follows from them: names in errors and counters (`name_of`), the
-keys of a transaction (`keys_of`), what an ACL judges (`subjects_of`), codes in the log (core/state/operations.py).
+`FACTS` has them by noun. Much else follows from them: names in errors and counters (`name_of`), the keys of a
+transaction (`keys_of`), what an ACL judges (`subjects_of`), codes in the log (core/state/operations.py).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specification
 
 
 class Order(IntEnum):
-    """What of its own connection a command has to wait for before it may start."""
+    """Which earlier commands of its connection a command has to wait for before it may start."""
 
     FREE = 0  # nothing: it reads and changes nothing that is in flight
     WRITE = 1  # earlier reads, which must not see it
@@ -41,15 +41,15 @@ class Subjects(NamedTuple):
 class Facts(NamedTuple):
     name: str | Callable[[Any], str]  # in full and lower case, as in `client|list`
     order: Order
-    order_of: Callable[[Any, ShardOf], Order] | None  # where it depends on the noun: instead of `order`
+    order_of: Callable[[Any, ShardOf], Order] | None  # replaces `order` where the order depends on the noun
     keys_of: Callable[[Any], tuple[bytes, ...]]
     subjects_of: Callable[[Any], Subjects]
     log: int | None  # its code in the log, for ever
     needs_no_auth: bool
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
-    is_long: bool  # some 0.1 ms of work or more, whatever is asked: one of a connection in a turn
-    steps: int  # of STEPS_PER_TURN, for one that is not long
+    is_long: bool  # it always takes some 0.1 ms or more, so a connection gets one in a turn
+    steps: int  # its part of STEPS_PER_TURN, if it is not long
 
 
 FACTS: dict[type, Facts] = {}

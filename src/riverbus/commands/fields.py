@@ -36,7 +36,7 @@ def encode_many(fields: Sequence[bytes], values: Sequence[bytes]) -> list[bytes]
 
 
 def field_lengths(body: bytes) -> tuple[int, ...]:
-    """Of the names and values, which are the body's end. Raises DamagedFields, after work bounded by len(body)."""
+    """The lengths of the names and values, which end the body. Raises DamagedFields; len(body) bounds the work."""
     if len(body) < _COUNT.size:
         raise DamagedFields(f"{len(body)} bytes hold no count")
     (count,) = _COUNT.unpack_from(body)

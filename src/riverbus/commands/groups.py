@@ -51,7 +51,7 @@ class XGroupDelConsumer(NamedTuple):
 
 
 def _order_of_read(noun: XReadGroup, shard_of: ShardOf) -> Order:
-    """Over several shards it looks before it asks, and must see its connection's earlier writes."""
+    """A read of several shards checks its groups first, so it must see its connection's earlier writes."""
     return Order.WRITE if len(set(map(shard_of, noun.keys))) == 1 else Order.READ
 
 
@@ -82,7 +82,7 @@ class XAck(NamedTuple):
 
 @command("bus.ack", Order.WRITE, keys=WRITE, log=131)
 class BusAck(NamedTuple):
-    """As XACK. Then old messages go that all groups are done with, and that the channel's rule no longer keeps."""
+    """Like XACK. Then it drops old messages that all groups are done with, and that the rule no longer keeps."""
 
     key: bytes
     group: bytes
@@ -91,7 +91,7 @@ class BusAck(NamedTuple):
 
 @command("xackdel", Order.WRITE, keys=WRITE, log=5)
 class XAckDel(NamedTuple):
-    """Redis 8.2. Reply as XDELEX's; -1 for what is not pending in this group."""
+    """Redis 8.2. The reply is like XDELEX's, with -1 for an id that is not pending in this group."""
 
     key: bytes
     group: bytes
@@ -141,7 +141,7 @@ class XAutoClaim(NamedTuple):
 
 @command("xpending", Order.READ, keys=READ, log=64)
 class XPending(NamedTuple):
-    """`limit` None: the summary, and all that follows means nothing. Both ends inclusive. A read."""
+    """A read. If `limit` is None, the reply is the summary, and the other options are ignored. Ends are inclusive."""
 
     key: bytes
     group: bytes

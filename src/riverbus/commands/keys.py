@@ -34,7 +34,7 @@ class Type(NamedTuple):
 
 @command("keys", Order.READ, log=72)
 class Keys(NamedTuple):
-    """A read, of the whole shard."""
+    """A read of the whole shard."""
 
     pattern: bytes
     database: int = 0
@@ -42,7 +42,7 @@ class Keys(NamedTuple):
 
 @command("scan", Order.READ, log=73)
 class Scan(NamedTuple):
-    """A read, of one shard. `cursor` 0 begins; reply: [next cursor as an int, 0 at the end; keys].
+    """A read of one shard. `cursor` 0 begins; reply: [next cursor as an int, 0 at the end; keys].
 
     Every key that is there all the time is returned at least once, whichever node answers which step. `limit` is a
     hint. `type` (lower case) None: any.
@@ -57,7 +57,7 @@ class Scan(NamedTuple):
 
 @command("randomkey", Order.READ, log=74)
 class RandomKey(NamedTuple):
-    """A read, of one shard: any number chooses (modulo what there is). Reply: a key or null."""
+    """A read of one shard. `choice` picks the key, modulo the number of keys. Reply: a key or null."""
 
     choice: int
     database: int = 0
@@ -65,7 +65,7 @@ class RandomKey(NamedTuple):
 
 @command("dbsize", Order.READ, log=75)
 class DbSize(NamedTuple):
-    """A read, of one shard."""
+    """A read of one shard."""
 
     database: int = 0
 
@@ -82,7 +82,7 @@ class FlushAll(NamedTuple):
 
 @command("flushdb", Order.WRITE, log=101)
 class FlushDatabase(NamedTuple):
-    """FLUSHDB of one shard, in steps as SCAN takes them. Reply: the next cursor, 0 at the end.
+    """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
 
     In a transaction it `is_whole`: one step, answered by OK.
     """
@@ -107,7 +107,7 @@ class Rename(NamedTuple):
 
 @command("move", Order.WRITE, keys=READ | WRITE, log=130)
 class Move(NamedTuple):
-    """To the database `to`. Reply: 1, or 0 if the key is not here, or is there."""
+    """Moves a key to the database `to`. Reply: 1, or 0 if the key is not here, or exists there already."""
 
     key: bytes
     to: int
@@ -189,7 +189,7 @@ class StrLen(NamedTuple):
 
 @command("getrange", Order.READ, keys=READ, log=132)
 class GetRange(NamedTuple):
-    """A read. Both ends belong to it; below 0 they count from the string's end."""
+    """A read. Both ends are inclusive; below 0 they count from the string's end."""
 
     key: bytes
     start: int
@@ -198,7 +198,7 @@ class GetRange(NamedTuple):
 
 @command("mget", Order.READ, keys=READ, log=110)
 class MGet(NamedTuple):
-    """A read. Null for what is no string. With `is_part` the reply is Pairs of keys and values."""
+    """A read. A key that is not a string gives null. With `is_part` the reply is Pairs of keys and values."""
 
     keys: tuple[bytes, ...]
     is_part: bool = False

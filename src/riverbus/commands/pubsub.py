@@ -71,7 +71,7 @@ class PublishRun(NamedTuple):
 
     channel: bytes
     producer: bytes
-    sequence: int  # of the first; the others follow
+    sequence: int  # the number of the first payload; the others follow
     payloads: tuple[bytes, ...]
 
 

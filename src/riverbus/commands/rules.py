@@ -42,14 +42,14 @@ class RuleSet(NamedTuple):
 
 @command("bus.rule|del", Order.WRITE, log=91)
 class RuleDel(NamedTuple):
-    """BUS.RULE DEL, on shard 0. Reply: 1, or 0 if there was none of this pattern."""
+    """BUS.RULE DEL, on shard 0. Reply: 1, or 0 if there was no rule with this pattern."""
 
     pattern: bytes
 
 
 @command("", log=92)
 class RulesCopy(NamedTuple):
-    """What shard 0 has (rules.py `commanded_to_bytes`), for another shard; ignored if that has a newer version."""
+    """Copies shard 0's commanded rules (rules.py `commanded_to_bytes`) to a shard, unless that has a newer version."""
 
     version: int
     commanded: bytes

@@ -28,7 +28,7 @@ class ConfigSet(NamedTuple):
 
 @command("", log=102)
 class SettingsChange(NamedTuple):
-    """CONFIG SET, for all nodes, on shard 0. What a node does not know there is nothing to it. Reply: Status OK."""
+    """CONFIG SET, for all nodes, on shard 0. A node ignores a setting that it does not know. Reply: Status OK."""
 
     settings: tuple[tuple[bytes, bytes], ...]
 
@@ -54,7 +54,7 @@ class SlowlogReset(NamedTuple): ...
 
 @command("latency|histogram")
 class LatencyHistogram(NamedTuple):
-    """Of the commands with these names, or of all."""
+    """Asks for the latencies of the commands with these names, or of all."""
 
     names: tuple[bytes, ...]
 

@@ -20,7 +20,7 @@ class Trim(NamedTuple):
     minid: MessageId | None = None
     is_approximate: bool = False
     limit: int | None = None
-    references: References = "keepref"  # what becomes of pending entries of what is trimmed
+    references: References = "keepref"  # what becomes of the pending entries of trimmed messages
     node_entries: int = 100
 
 
@@ -61,7 +61,7 @@ class XTrim(NamedTuple):
 
 @command("xdel", Order.WRITE, keys=WRITE, log=3)
 class XDel(NamedTuple):
-    """Reply: how many of them there were."""
+    """Reply: how many of the entries existed."""
 
     key: bytes
     ids: tuple[MessageId, ...]

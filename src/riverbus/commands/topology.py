@@ -44,4 +44,4 @@ class Sentinel(NamedTuple):
     """`subcommand`: ckquorum, get-master-addr-by-name, master, masters, myid, replicas, sentinels, slaves."""
 
     subcommand: str
-    name: bytes = b""  # of the master
+    name: bytes = b""  # the master's name

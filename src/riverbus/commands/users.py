@@ -85,6 +85,6 @@ class AclSetUser(NamedTuple):
 
 @command("acl|deluser", Order.WRITE, log=46)
 class AclDelUser(NamedTuple):
-    """ACL DELUSER, on shard 0. Reply: how many of them there were."""
+    """ACL DELUSER, on shard 0. Reply: how many of the users existed."""
 
     names: tuple[bytes, ...]
