@@ -73,9 +73,9 @@ def restore(saved: Saved, node: SimNode) -> Iterator[tuple[Section, StateMachine
 
 
 def inherited(history: Iterable[Event], saved: Saved) -> list[Event]:
-    """The new cluster's history until now. Of later publishes it may have some, and of later names' places none.
+    """The new cluster's history until now. It may have some later publishes, but no places of later names.
 
-    Twins share a name, and its place. So what a later connection of a known name got is not to come again.
+    Twins share a name, and its place. So the messages that a later connection of a known name got must not come again.
     """
     known = {_name(event) for event in history if event.operation == "deliver" and event.done < saved.begun}
     is_session = {"subscribe", "deliver", "gap"}

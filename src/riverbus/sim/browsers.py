@@ -120,7 +120,7 @@ class Backend:
 
 
 class Pages:
-    """All of them, and who judges them."""
+    """All pages, and their checker."""
 
     def __init__(self, clock: Clock, random: Random, network: Network, nodes: Sequence[SimNode], count: int) -> None:
         self.clock = clock
@@ -219,7 +219,7 @@ class PusherJs:
     # --- what pusher-js does ------------------------------------------------------------------------------------------
 
     def _connect(self) -> None:
-        """To any node that takes clients, as a load balancer would."""
+        """Connects to any node that takes clients, as a load balancer would."""
         if self.has_left or self.socket is not None:
             return
         serving = [node for node in self.pages.nodes if node.takes_clients]
@@ -276,7 +276,7 @@ class PusherJs:
         self.on_message(socket, message, data)
 
     def subscribe(self, socket: PageSocket, channel: str, signed: str = "", **more: object) -> None:
-        """`signed` is what is signed besides."""
+        """`signed` is further text that the signature covers."""
         if self.socket is socket:
             auth = f"{self.app.key}:{sign(self.app.secret, f'{socket.session.socket_id}:{channel}{signed}')}"
             socket.say("pusher:subscribe", {"channel": channel, "auth": auth, **more})
@@ -295,7 +295,7 @@ class Browser(PusherJs):
         super().__init__(pages, name, random)
         self.user = user
         self.members: set[str] | None = None  # as the page shows them; None while it is not subscribed
-        self.subscribed_at = 0  # the node
+        self.subscribed_at = 0  # the node at which it is subscribed
         self.left_at = -1e9  # the page was last subscribed then, as far as it knows
         self.checker = pages.checker
 

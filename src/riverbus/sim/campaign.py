@@ -120,7 +120,7 @@ def run_seed(options: Options) -> Outcome:
     """
     is_enabled = gc.isenabled()
     gc.disable()
-    gc.freeze()  # what was there before need not be looked through at the end
+    gc.freeze()  # older objects need not be searched at the end
     began = time.process_time()
     world = World(options)
     try:

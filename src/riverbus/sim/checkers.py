@@ -32,7 +32,7 @@ Operation = Literal[
 ]
 Result = Literal["ok", "fail", "info"]  # fail: surely without effect; info: not known
 
-_CERTAINTY = {"fail": 0, "info": 1, "ok": 2}  # of an effect
+_CERTAINTY = {"fail": 0, "info": 1, "ok": 2}  # how certain it is that an operation had an effect
 TWIN = " of twin "  # in the name of a session: behind the name that it shares with others
 REPORTED_MAX = 10  # violations of one rule that are spelled out; the rest is counted
 
@@ -47,7 +47,7 @@ class Event(NamedTuple):
     result: Result = "ok"
     id: MessageId | None = None
     node: int = 0
-    after: MessageId | None = None  # of a gap; of a read_all: history up to here was trimmed by rule
+    after: MessageId | None = None  # a gap begins after it; for a read_all, a rule trimmed the history up to here
     key: str | None = None  # idempotency key of a publish
     is_early: bool = False  # acknowledged under durability memory, maybe before it was committed
 
@@ -78,9 +78,9 @@ class ChannelHistory:
     ids: dict[Hashable, list[MessageId]] = field(default_factory=lambda: defaultdict(list))  # distinct ones
     attempts: dict[Hashable, int] = field(default_factory=lambda: defaultdict(int))  # publishes that may have an effect
     order: list[MessageId] = field(default_factory=list)
-    keyed: dict[str, int] = field(default_factory=dict)  # where in `publishes` what has a key is
-    retried: set[Hashable] = field(default_factory=set)  # under their key
-    skips: list[Skip] = field(default_factory=list)  # of sessions
+    keyed: dict[str, int] = field(default_factory=dict)  # by key: the place of its publish in `publishes`
+    retried: set[Hashable] = field(default_factory=set)  # the values that were retried under their key
+    skips: list[Skip] = field(default_factory=list)  # the skips of sessions
 
     def add(self, event: Event) -> None:
         _, _, client, operation, _, value, result, id_, _, _, key, _ = event
@@ -120,7 +120,7 @@ class ChannelHistory:
         return ids[0] if ids else None
 
     def sure_id_of(self, event: Event) -> MessageId | None:
-        """As `id_of`, but None if the value may have been published twice: then no id is surely this event's."""
+        """Like `id_of`, but None if the value may have been published twice: then no id is surely this event's."""
         if (id_ := event.id) is not None:
             return id_
         return None if self.attempts[event.value] > 1 else self.id_of(event)
@@ -250,7 +250,7 @@ def resume(history: ChannelHistory) -> Iterator[str]:
 
 
 def together(history: ChannelHistory) -> Iterator[str]:
-    """C22: of all messages since the first one that they got, the sessions of one name together miss none.
+    """C22: the sessions of one name together miss no message after the first one that they got.
 
     A marker of a gap counts as the messages that it names.
     """
@@ -314,7 +314,7 @@ def freshness(history: ChannelHistory) -> Iterator[str]:
         if read.result != "ok":
             continue
         seen = history.read_values(read)
-        acked = bisect_left(done, read.invoked)  # so many of them before it began
+        acked = bisect_left(done, read.invoked)  # so many were acknowledged before the read began
         for event in [by_done[at] for at in range(acked) if values[at] not in seen]:
             if not _is_trimmed(history.id_of(event), read):
                 yield f"{read.client} on node {read.node} did not see {_publish(event)}, acknowledged before it began"

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
     from riverbus.sim.node import SimNode
 
-SOCKET_BYTES = 16 * 1024  # of a client that does not read: then the session is blocked
+SOCKET_BYTES = 16 * 1024  # the buffer of a client that does not read: when it is full, the session is blocked
 DELAY_S = (0.0001, 0.001)
 _DELAY_LOW_S, _DELAY_SPREAD_S = DELAY_S[0], DELAY_S[1] - DELAY_S[0]
-FLUSH_S = 0.05  # that a connection may need to send what was written before it closes
+FLUSH_S = 0.05  # a connection may need so long to send what was written before it closes
 GIVE_UP_S = 10.0  # a kernel's patience with a peer that vanished
 
 RESP2, RESP3 = Resp2Encoder(), Resp3Encoder()
@@ -39,7 +39,7 @@ def command(*args: bytes) -> bytes:
 class SimSocket:
     """One connection of a client to a node, whatever it speaks. `on_closed` is told its end."""
 
-    session: Subscriber  # of the node
+    session: Subscriber  # the node's end of the connection
 
     def __init__(self, clock: Clock, random: Random, node: SimNode, on_closed: Callable[[], None]) -> None:
         self._clock = clock
@@ -47,7 +47,7 @@ class SimSocket:
         self.node = node
         self._life = node.life
         self._on_closed = on_closed
-        self._arrival = [0.0, 0.0]  # of the last bytes, to the node and from it: a stream keeps its order
+        self._arrival = [0.0, 0.0]  # when the last bytes arrive, to the node and from it: a stream keeps its order
         self._unread: list[bytes] = []
         self._unread_bytes = 0
         self._is_blocked = False
@@ -186,7 +186,7 @@ class SimSocket:
 
 
 class SimConnection(SimSocket):
-    """Of a Redis client. `on_reply` gets each reply and push."""
+    """The connection of a Redis client. `on_reply` gets each reply and push."""
 
     session: Session
 

@@ -39,7 +39,7 @@ class Clock:
         heapq.heappush(self._heap, (self.now + delay, self._order, action))
 
     def forget(self) -> None:
-        """Nothing that was to happen does."""
+        """Cancels all events that were scheduled."""
         self._order -= len(self._heap)
         self._heap.clear()
 

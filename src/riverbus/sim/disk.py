@@ -1,9 +1,9 @@
 """The disk of a simulated node: its identity, its log (the native crate's log in memory) and its snapshots.
 
-It outlives a crash of the node. At a power loss, the log keeps what was synced. Of the rest it keeps what torn sectors
-of 512 bytes leave whole (native/src/log/torn.rs). A snapshot file becomes visible when it is committed, as with a
-rename. `rot` damages the log or a snapshot: it flips a durable bit or loses a sector. It may also put back an old log,
-as it was at the last power loss.
+It outlives a crash of the node. At a power loss, the log keeps what was synced. The rest survives only where torn
+sectors of 512 bytes leave it whole (native/src/log/torn.rs). A snapshot file becomes visible when it is committed, as
+with a rename. `rot` damages the log or a snapshot: it flips a durable bit or loses a sector. It may also put back an
+old log, as it was at the last power loss.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _FETCH_S = (0.01, 0.5)
 class Disk:
     def __init__(self, node: int, random: Random) -> None:
         self.identity = SimIdentity(node, random)
-        self.is_seated = True  # as Identity.is_seated of runtime/disk/identity.py
+        self.is_seated = True  # like Identity.is_seated in runtime/disk/identity.py
         self.roster: Roster | None = None  # as the node knew it last; None while nobody has changed the founders
         self.log = Log.in_memory(random.getrandbits(64))
         self.snapshots: dict[tuple[int, int], list[bytes]] = {}

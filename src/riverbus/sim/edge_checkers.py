@@ -1,6 +1,6 @@
 """Judges what pages are told of the members of their channel (browsers.py).
 
-E1: of each member a page is told in turns: he is there, he is gone. E2: in peace each page soon shows exactly those who
+E1: a page is told in turns that a member is there and gone. E2: in peace each page soon shows exactly the users who
 have a page subscribed. E3: nobody is told that a member is gone who was away for less than the grace, though nodes die.
 
 E4: a webhook gets each change, in the order of the log, and what pages heard of each other; what comes again has the
@@ -31,10 +31,10 @@ _TOLERANCE_S = 0.2
 
 
 class _Line:
-    """What webhooks were told of a channel."""
+    """The hooks that webhooks got for one channel."""
 
     def __init__(self) -> None:
-        self.last = 0  # number
+        self.last = 0  # the number of the last hook
         self.is_occupied = False
 
 
@@ -47,8 +47,8 @@ class HookChecker:
         self._clock = clock
         self._events: dict[str, object] = {}  # by name
         self._lines: dict[str, _Line] = {}  # by channel
-        self._said: set[str] = set()  # by pages to each other
-        self._heard: set[str] = set()  # ... and this by others
+        self._said: set[str] = set()  # the texts that pages said to each other
+        self._heard: set[str] = set()  # the texts that other pages have heard
         self._posted: set[str] = set()
 
     def on_said(self, text: str) -> None:
@@ -61,7 +61,7 @@ class HookChecker:
 
     @property
     def unposted(self) -> set[str]:
-        """What pages have heard of each other, and the backend has not."""
+        """The texts that pages have heard from each other, but the backend has not."""
         return self._heard - self._posted
 
     def on_request(self, names: str, body: dict[str, Any]) -> None:

@@ -58,12 +58,12 @@ class _Log:
 
 
 class Heard:
-    """Of one channel, by one page. Places are those in the channel's log."""
+    """The events that one page got in one channel. Places are those in the channel's log."""
 
     def __init__(self) -> None:
         self.due: int | None = None  # from here on the page must have everything
-        self.last = -1  # in this connection
-        self.newest = -1  # in any of them
+        self.last = -1  # the last place in this connection
+        self.newest = -1  # the newest place in any connection
 
 
 class EventChecker:
@@ -99,7 +99,7 @@ class EventChecker:
     def on_subscribed(self, page: EventPage, channel: str) -> None:
         heard = page.heard[channel]
         heard.last = -1
-        if heard.due is None:  # what nobody has applied yet comes later than this answer
+        if heard.due is None:  # an event that nobody has applied yet comes later than this answer
             heard.due = len(self._log(page, channel).events())
 
     def on_event(self, page: EventPage, channel: str, text: str) -> None:

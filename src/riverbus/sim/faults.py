@@ -39,7 +39,7 @@ class Faults:
         self._drawn = 0
         self.casualties: set[int] = set()  # wiped or damaged; the node may not have noticed yet
         self._wrong_until: dict[int, float] = {}  # by peer: when the others know that its clock is right again
-        self._whole_from = 0.0  # then all nodes have had the time to recover what a restart made them forget
+        self._whole_from = 0.0  # by then all nodes have had time to recover what a restart made them forget
         self.backup: Saved | None = None  # the last one that was taken
         self.log: list[str] = []
         self.struck: list[int] = []  # their positions, for `only_faults`
@@ -88,7 +88,7 @@ class Faults:
         return random.choice(self._world.nodes)
 
     def _pick_way(self, random: Random) -> Way:
-        """From one node to another, if there are two nodes."""
+        """Picks the way from one node to another, if there are two nodes."""
         source = self._pick(random)
         others = [node for node in self._world.nodes if node is not source]
         return (source.id, random.choice(others or [source]).id)
@@ -137,7 +137,7 @@ class Faults:
         return f"node {node.id} stopped at once for {away_s:.2f} s"
 
     def _leave(self, random: Random) -> str:
-        """Tell some nodes to stop, but for one: if all are told to, none waits for another."""
+        """Tell some nodes to stop, but never all: if all are told to, none waits for another."""
         linked_from = self._world.clock.now - _LINKED_S
         nodes = [each for each in self._world.nodes if each.takes_clients and not each.is_leaving]
         nodes = [each for each in nodes if each.resumed_at < linked_from]
@@ -146,7 +146,7 @@ class Faults:
         return "; ".join(said) or "no node is told to stop"
 
     def restart(self, node: SimNode, at_once: bool) -> None:
-        """No fault: an operator does it."""
+        """This is no fault: an operator does it."""
         (self._end if at_once else self._tell_to_leave)(node, 0.01, 0.3)
 
     def _tell_to_leave(self, node: SimNode, closes_s: float, away_s: float) -> str:
@@ -175,12 +175,12 @@ class Faults:
         random.shuffle(others)
         few = (len(nodes) - 1) // 2
         victims = [leader, *others[: random.randint(1, few) - 1]]
-        # What they say last reaches nobody; or, of those who go on, some are deaf to it, and hear again too late.
+        # The victims' last messages reach nobody. Or some of the other nodes miss them, and hear again too late.
         cut_off = victims if random.random() < 0.5 else others[-random.randint(1, few) :]
         return self._crash_forgetful(random, victims, cut_off)
 
     def _crash_everyone(self, random: Random) -> str:
-        """As `_crash_minority`, with all nodes."""
+        """Like `_crash_minority`, but with all nodes."""
         if not self.is_whole():
             return "no node crashes: not all are whole"
         return self._crash_forgetful(random, self._world.nodes, [])
@@ -337,7 +337,7 @@ class Faults:
         return f"wall clocks off by {[other.wall_offset_ms for other in nodes]} ms"
 
     def _backup(self, random: Random) -> str:
-        """No fault, but it has to bear all others."""
+        """A backup is no fault, but it has to bear all the faults."""
         node = self._pick(random)
         if not node.takes_clients:
             return f"no backup: node {node.id} does not serve"

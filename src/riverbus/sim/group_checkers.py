@@ -26,7 +26,7 @@ GroupOperation = Literal[
     "claim",  # XCLAIM, XAUTOCLAIM: entries that were idle for `idle_ms`
     "ack",  # XACK, BUS.ACK: `entries` are those named
 ]
-Entries = tuple[tuple[MessageId, Hashable], ...]  # with their values; of an ack without
+Entries = tuple[tuple[MessageId, Hashable], ...]  # ids with their values; an ack has no values
 
 
 class GroupEvent(NamedTuple):
@@ -44,7 +44,7 @@ class GroupEvent(NamedTuple):
     began_ms: int = 0
     ended_ms: int = 0
     idle_ms: int = 0
-    counted: int = 0  # of an ack: how many the reply says
+    counted: int = 0  # for an ack: the count in the reply
 
 
 @dataclass
@@ -52,7 +52,7 @@ class GroupHistory:
     """What one group did with one stream. `given` and `acks` are by id, in the order in which they ended."""
 
     name: str
-    values: Mapping[MessageId, Hashable]  # of the stream
+    values: Mapping[MessageId, Hashable]  # the values of the stream, by id
     is_drained: bool
     given: dict[MessageId, list[GroupEvent]] = field(default_factory=lambda: defaultdict(list))
     acks: dict[MessageId, list[GroupEvent]] = field(default_factory=lambda: defaultdict(list))

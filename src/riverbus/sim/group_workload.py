@@ -133,7 +133,7 @@ class Member(Asking):
         self._has_group = False
         self._dead_until = 0.0
         self._is_looking_back = True
-        self._seen = ID_MIN  # of its own pending ones
+        self._seen = ID_MIN  # how far it has read its own pending entries
         self.held: dict[MessageId, None] = {}
         super().__init__(world, name, stream)
         world.clock.after(self.random.uniform(3.0, 20.0), self._die)
@@ -226,7 +226,7 @@ class Member(Asking):
         self.ask_group("ack", then, *words, entries=tuple((id_, None) for id_ in ids))
 
     def _on_acknowledged(self, event: GroupEvent) -> None:
-        if event.result == "ok":  # else it asks again: once more is as good
+        if event.result == "ok":  # else it asks again, which does no harm
             self.world.group_acked += event.counted
             for id_, _ in event.entries:
                 self.held.pop(id_, None)

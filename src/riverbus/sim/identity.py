@@ -40,7 +40,7 @@ def founders(identity: SimIdentity) -> Roster:
 
 
 def are_members(one: SimIdentity, other: SimIdentity, peers: tuple[int, int], roster: Roster) -> bool:
-    """As `may_link`, once the members have changed: the newer of the rosters that they know has both directories.
+    """Like `may_link`, once the members have changed: the newer of the rosters that they know has both directories.
 
     One that was removed still votes until all shards can do without it. Then the simulated operator ends it.
     """

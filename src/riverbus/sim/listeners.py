@@ -24,7 +24,7 @@ CHANNELS = ("news", "private-news")
 USER = f"{USER_CHANNEL}ann"
 _APPS = (APP, OTHER_APP)
 _KINDS = ("resume.js", "name", "plain")
-_PACE_S = 0.25  # between two events of an app
+_PACE_S = 0.25  # the time between two events of an app
 
 
 class EventPage(PusherJs):
@@ -38,7 +38,7 @@ class EventPage(PusherJs):
         self.heard = {channel: Heard() for channel in CHANNELS}
         self.sockets: list[str] = []
         self.all_sockets: set[str] = set()
-        self.seen_at = 0.0  # it was last connected, as far as it knows
+        self.seen_at = 0.0  # when it was last connected, as far as it knows
         self._is_greeted = False
         self._last: dict[str, str] = {}  # by channel: the id of its newest event, for resume.js
         self._said = 0
@@ -113,7 +113,7 @@ class Stranger(PusherJs):
             self._checker.on_trespass(self, message)
 
     def _try(self, socket: PageSocket, own: str) -> None:
-        """Without a signature, with one of another app or connection, as a user that it is not; and to speak."""
+        """Tries forbidden things: no signature, that of another app or connection, another user's channel, an event."""
         for channel in ("private-news", "presence-room", USER):
             for app, id_ in ((OTHER_APP, own), (APP, "1.1"), (None, own)):
                 signature = "" if app is None else sign(app.secret, f"{id_}:{channel}")
@@ -123,7 +123,7 @@ class Stranger(PusherJs):
 
 
 class Listeners:
-    """All of them, and who judges them."""
+    """All listening pages, and their checker."""
 
     def __init__(
         self,
@@ -143,7 +143,7 @@ class Listeners:
         self._published = 0
 
     def begin(self) -> None:
-        """Once a new cluster is at its level: before that, a page with a name is as any other."""
+        """Begins once a new cluster is at its level. Before that, a page with a name is like any other."""
         if not self._count:
             return
         machines = [machine for node in self.pages.nodes if node.engine is not None for machine in node.engine.machines]
@@ -156,7 +156,7 @@ class Listeners:
         self._publish()
 
     def _publish(self) -> None:
-        """At any node, as a backend does. Some events spare the page that caused them."""
+        """Publishes at any node, as a backend does. Some events spare the page that caused them."""
         if self.pages.is_stopped:
             return
         self.pages.clock.after(self._random.uniform(0.0, 2 * _PACE_S / len(_APPS)), self._publish)

@@ -26,7 +26,7 @@ class MemberChecker:
         self._violations = violations
         self._disks: dict[int, int] = {}  # by peer: the incarnation
         self._groups: dict[tuple[int, int], Electorate] = {}  # by shard, and the entry that made it
-        self._wanted: dict[tuple[int, int], list[set[int]]] = {}  # the same: voters that were wanted at its proposal
+        self._wanted: dict[tuple[int, int], list[set[int]]] = {}  # by the same key: the voters wanted at its proposal
         self._logged: dict[tuple[int, int], int] = {}  # by peer and shard: the highest entry that its log ever had
 
     def _say(self, rule: str, shard: int, text: str) -> None:

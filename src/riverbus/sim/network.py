@@ -31,7 +31,7 @@ _CONNECTS_PER_WATCH = 0.33
 _REORDERED_BY_S = 0.2
 _PIECES_MAX = 5
 _PIECE_S = 0.05
-_TRICKLE_BEHIND_S = 2.0  # more than that no link holds back: peers stop sending, and C15 would wait for it for ever
+_TRICKLE_BEHIND_S = 2.0  # no link holds back more: peers stop sending, and C15 would wait for ever
 
 Way = tuple[int, int]  # from, to
 
@@ -46,7 +46,7 @@ class _Pair:
         self.second = second
         self.is_up = False
         self.life = 0
-        self.lives: Way = (0, 0)  # of the two processes that it connects
+        self.lives: Way = (0, 0)  # the lives of the two processes that it connects
         self.met: Way | None = None  # the lives in which two fresh nodes greeted each other
         self.silent_since: float | None = None
 
@@ -71,7 +71,7 @@ class Network:
         self._streams: dict[Way, tuple[int, FrameDecoder]] = {}  # with the life of the connection that it reads
         self._held: dict[Way, list[tuple[int, bytes, bool]]] = {}
         self._last_arrival: dict[Way, float] = {}
-        self.is_dropped: Callable[[Way, PeerMessage], bool] | None = None  # what a scenario lets fall
+        self.is_dropped: Callable[[Way, PeerMessage], bool] | None = None  # a scenario drops messages by this
         self.sent = 0
         self.lost = 0
 
@@ -263,7 +263,7 @@ class Network:
             identities = first.disk.identity, second.disk.identity
             if not are_able or not are_members(*identities, (first.id, second.id), newest):
                 return
-            for node in (first, second):  # whoever knows more tells the other (runtime/peers/links.py)
+            for node in (first, second):  # the node that knows more tells the other (runtime/peers/links.py)
                 if node.engine is not None:
                     node.input().follow(newest)
         elif not may_link(first.disk.identity, second.disk.identity):

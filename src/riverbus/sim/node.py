@@ -32,7 +32,7 @@ from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.swarm import Swarm
 
-_TURNS_PER_CHECK = 32  # of the engine's invariants: each turn would be a tenth of all work
+_TURNS_PER_CHECK = 32  # the engine's invariants are checked so seldom: each turn would be a tenth of all work
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
 _UP_S = (0.0, 7.0)  # powers of ten: a machine was started seconds to months before its node
 
@@ -40,7 +40,7 @@ _UP_S = (0.0, 7.0)  # powers of ten: a machine was started seconds to months bef
 def _nothing() -> None: ...
 
 
-REMOVED, REPLACED = "removed", "replaced"  # by an operator (operator.py)
+REMOVED, REPLACED = "removed", "replaced"  # an operator does this (operator.py)
 
 
 class SimNode:
@@ -65,10 +65,10 @@ class SimNode:
         self.is_stopping = False
         self.resumed_at = 0.0  # the end of its last pause, or its start
         self.lost_because: str | None = None  # for good: damaged or wiped
-        self.levels = self.runs = OURS  # of the release that is installed, and of the one that runs
+        self.levels = self.runs = OURS  # the levels of the installed release, and of the one that runs
         self.wall_offset_ms = 0
         self._boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
-        self._booted_at = 0.0  # of the world's clock, mostly before it began
+        self._booted_at = 0.0  # by the world's clock; mostly before the world began
         self.engine: ObservedEngine | None = None
         self.others: dict[int, SimNode] = {}
         self.connections: list[SimSocket] = []
@@ -84,11 +84,11 @@ class SimNode:
         self._timer_at: float | None = None
         self._is_syncing = False
         self._missed: list[Callable[[], None]] = []  # events that came while paused
-        self._turn_event = self._timer_event = _nothing  # of this life, for the heap of events
+        self._turn_event = self._timer_event = _nothing  # the events of this life, for the heap of events
 
     @property
     def is_former(self) -> bool:
-        """It was a member of the cluster, and never will be again."""
+        """The node was a member of the cluster, and never will be again."""
         return self.lost_because in (REMOVED, REPLACED)
 
     @property
@@ -105,12 +105,12 @@ class SimNode:
 
     @property
     def is_removed(self) -> bool:
-        """It knows that it is no member any more, and sends its clients away."""
+        """The node knows that it is no member any more, and sends its clients away."""
         return self.engine is not None and self.engine.regrouping.is_removed
 
     @property
     def is_leaving(self) -> bool:
-        """It was told to stop, and may still serve."""
+        """The node was told to stop, and may still serve."""
         return self.engine is not None and self.engine.leaving.is_asked
 
     def configure(self, rules: Rules) -> None:

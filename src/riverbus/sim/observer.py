@@ -132,7 +132,7 @@ class Observer:
             self._runs[name] = [(message.id, 1) for message in machine.range(name, ID_MIN, ID_MAX)]
 
     def hash_at(self, shard: int, index: int) -> bytes | None:
-        """Of the state after an entry, if anyone has applied it."""
+        """The hash of the state after an entry, if any node has applied it."""
         known = self._entries.get((shard, index))
         return None if known is None else known[0]
 
@@ -216,7 +216,7 @@ class ObservedEngine(Engine):
     ) -> None:
         self._observer = observer
         self._is_old = settings.facts.levels.high < ROSTER
-        self._groups: dict[int, Electorate] = {}  # by shard: as of the last applied entry
+        self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
         self._held: dict[int, int] = {}  # by shard: see MemoryAcks
         super().__init__(settings, log, links, snapshots, access, touch)
         observer.members.watch(self)

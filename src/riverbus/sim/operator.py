@@ -84,7 +84,7 @@ class Operator:
             self._change(lambda r: r.drain(node, is_drained))
 
     def grow(self, size: int) -> None:
-        """Make one voter so many, and change nothing else."""
+        """Grow the cluster from one voter to `size` voters, and change nothing else."""
         self.stop()
         for node in range(2, size + 1):
             self._add(node, "voter")
@@ -140,7 +140,7 @@ class Operator:
         if any(node.engine is None for node in self._nodes if node.lost_because is None):
             return False  # nobody knows what its groups are
         if any(until > self._clock.now for until in self._unanswered.values()):
-            return False  # ... or what they will be
+            return False  # nobody knows what the groups will be
         groups = [self._newest.voters, *(half for each in self._electorates() for half in each.halves)]
         return all(_is_outlived(group, lost) for group in groups)
 
@@ -159,7 +159,7 @@ class Operator:
     # --- what nodes do by themselves ----------------------------------------------------------------------------------
 
     def _look(self) -> None:
-        """A lost disk is replaced, newcomers knock again, and whoever was removed learns it."""
+        """A lost disk is replaced, newcomers knock again, and removed nodes learn that they are removed."""
         self._clock.after(_LOOK_S, self._look)
         for number, newcomer in list(self._knocking.items()):
             self._knock(number, newcomer)
@@ -202,7 +202,7 @@ class Operator:
         newcomer.start()
 
     def _is_out(self, node: SimNode) -> bool:
-        """No member needs it, as far as those know that have all groups. Who was removed may not have heard the end."""
+        """Does no member need the node, as far as the nodes with all groups know? A removed node may not have heard."""
         members = {row.peer for row in self._newest.members}
         engines = [each.engine for each in self._nodes if each.id in members and each.engine is not None]
         seated = [engine for engine in engines if engine.regrouping.is_seated]
@@ -226,7 +226,7 @@ class Operator:
         return f"wanted: {[(row.peer, row.wish, bool(row.incarnation)) for row in self._newest.rows]}"
 
     def is_settled(self) -> bool:
-        """M5: who was invited has come, each shard's group is what the roster says, and so are the nodes that run."""
+        """M5: all invited nodes have come, and each shard's group and the running nodes are what the roster says."""
         if any(
             row.wish != "gone" and not row.incarnation and node_of(row.peer) in self._knocking
             for row in self._newest.rows

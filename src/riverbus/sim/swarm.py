@@ -36,7 +36,8 @@ FAULT_KINDS = (
 ORDERLY_KINDS = ("stop",)  # drawn last, so that a seed's other draws stay what they were
 BACKUP = "backup"  # drawn after all the rest
 LEAVING_KINDS = ("leave",)  # half of what `stop` does: for worlds in which nothing else may happen; never drawn
-LASTING = ("bit_rot", "wipe")  # they cost a node for the rest of the run: seldom, or few runs had all their nodes
+# They cost a node for the rest of the run, so they are rare: else few runs would keep all nodes.
+LASTING = ("bit_rot", "wipe")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +71,7 @@ class Weather:
     loss: float = 0.0
     duplication: float = 0.0
     reorder: float = 0.0
-    bytes_per_s: float = math.inf  # of each way between two nodes: what is beyond it queues
+    bytes_per_s: float = math.inf  # the speed of each way between two nodes: the excess queues
 
     @property
     def is_rain(self) -> bool:
@@ -82,7 +83,7 @@ class Swarm:
     nodes: int
     shards: int
     turn_s: float  # inputs of one turn arrive within it: what makes batches
-    publishes_per_s: float  # of all publishers together
+    publishes_per_s: float  # the rate of all publishers together
     publishers: int
     in_flight: int
     burst: int
@@ -93,19 +94,19 @@ class Swarm:
     snapshot_log_bytes: int
     snapshot_log_s: float
     weather: Weather
-    drift: float  # of ticks and wall clocks, as a share
+    drift: float  # the drift of ticks and wall clocks, as a share
     retries: bool
     has_plain_subscribers: bool
     fault_pace_s: float
     fault_kinds: tuple[str, ...]
     heals_all_at_once: bool  # or a majority first
     has_keys: bool  # where publishers retry: each under a key of its own
-    members: int  # of a consumer group on the first stream
+    members: int  # the members of a consumer group on the first stream
     claim_ms: int  # for so long a member's entries are its own
     strays: int = 0  # nodes, a minority, whose configuration says that a channel keeps one message
     durable_subscribers: int = 0  # Redis clients with a durable name
     has_twin: bool = False  # another client has the name of the last one
-    has_operator: bool = False  # who changes the cluster's members
+    has_operator: bool = False  # an operator changes the cluster's members
     has_upgrade: bool = False  # its nodes begin with an old release
     browsers: int = 0  # pages in a presence channel, and as many that listen to events
     behind_ms: int = 0  # all wall clocks are so much behind the world's

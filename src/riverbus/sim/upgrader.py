@@ -75,7 +75,7 @@ class Upgrader:
             self._install(node, FIRST)
 
     def _install(self, node: SimNode, levels: Levels) -> None:
-        """It counts from the node's next start on."""
+        """Installs a release. It counts from the node's next start on."""
         node.levels = levels
         if node.takes_clients and (self._is_in_haste or not node.is_leaving):
             self._restart(node, self._is_in_haste)
@@ -83,7 +83,7 @@ class Upgrader:
     def _ask_to_finish(self) -> None:
         able = [node for node in self._nodes if node.takes_clients and node.runs == OURS]
         if not able or any(node.is_alive and node.runs != node.levels for node in self._fit()):
-            return  # who has just installed the old release on a node does not finish
+            return  # an operator who has just installed the old release on a node does not finish
         self._asked_at = self._clock.now
         asked = self._random.choice(able)
         lost = [node_of(node.id) for node in self._nodes if node.lost_because is not None]

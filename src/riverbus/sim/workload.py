@@ -115,7 +115,8 @@ class Publisher(Client):
         self._has_keys = swarm.retries and swarm.has_keys and stream is None
         # Where windows are small, an id that only the acknowledgement tells decides whether a message may be gone.
         self._wants_all_ids = not swarm.window.is_unlimited or swarm.retries
-        # Of durability memory: replies keep their order, so one that waits for the log would hold back the early ones.
+        # With durability memory, replies keep their order. So one that waits for the log would hold back the early
+        # ones.
         self._is_early = swarm.is_memory and name.endswith("0")
         self._count = 0
         self._waiting: deque[tuple[float, str, str]] = deque()
@@ -204,7 +205,8 @@ class Publisher(Client):
                     self._again.append((channel, value))
             case _:
                 raise AssertionError(f"a publish was answered with {reply!r}")
-        # What is held back for want of room is answered in its turn, and some of a connection always is in time.
+        # A publish that is held back for lack of room is answered in its turn. Some publishes of a connection are
+        # always in time.
         self.world.on_answered(self.connection, max(invoked, self._answered_at))
         self._answered_at = self.world.clock.now
 

@@ -48,22 +48,22 @@ SAVED_S = 1.0  # then a node has saved how far a durable subscriber has come, an
 ANSWER_S = 1.3  # promise 4 says a second; some for the way to and fro, and for clocks that drift
 LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
 HANDOVER_S_MAX = 0.1
-RESTORED_S = 5.0  # of faults, in a cluster that was made of a backup
+RESTORED_S = 5.0  # the time of faults in a cluster that was restored from a backup
 BEHIND_MS_MAX = limits.TEAR_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
-CALM_ANSWER_S, CALM_ANSWER_TURNS = 0.03, 10  # ... and where nothing is wrong: a wait that only a tick ends is longer
+CALM_ANSWER_S, CALM_ANSWER_TURNS = 0.03, 10  # the bound when nothing is wrong: a wait that only a tick ends is longer
 
 
 @dataclass
 class Options:
-    """What a run is made of. The seed draws whatever is not given."""
+    """The options of a run. The seed draws whatever is not given."""
 
     seed: int
     nodes: int | None = None
     chaos_s: float = 60.0
     has_faults: bool = True
     only_faults: tuple[int, ...] | None = None  # positions in the list of faults: what shrinking keeps
-    publishes_per_s: float | None = None  # that clients want to make, all together; faults let them make fewer
-    changes: Mapping[str, object] = field(default_factory=dict)  # of the swarm's fields
+    publishes_per_s: float | None = None  # the rate that all clients together want; faults let them make fewer
+    changes: Mapping[str, object] = field(default_factory=dict)  # new values for the swarm's fields
 
 
 @dataclass
@@ -86,7 +86,7 @@ class Report:
     longest_wait_s: float
     handed_out: int
     group_acked: int
-    early_acked: int  # of durability memory, and of these those that are lost with a majority's memory
+    early_acked: int  # early acknowledgements (durability memory); `early_lost` were lost with a majority's memory
     early_lost: int
     violations: list[Violation] = field(default_factory=list)
     fault_log: list[str] = field(default_factory=list)
@@ -114,7 +114,7 @@ class World:
         self.era = ""  # what the names of clients begin with
         self.seen: dict[str, MessageId] = {}  # by channel: subscribers know of messages up to here
         self.network = Network(self.clock, Random(self.random.getrandbits(64)), self.swarm.weather)
-        # Of one clock or two none is known to be wrong: a start of all nodes believes them.
+        # With one clock or two, none is known to be wrong: a start of all nodes believes them.
         is_timed = self.swarm.nodes >= 3
         self.time_checker = TimeChecker(lambda: self.clock.now, self.swarm.drift) if is_timed else None
         self.observer = Observer(self.time_checker)
@@ -157,7 +157,8 @@ class World:
         self._map = ShardMap(self.swarm.shards)
         streams = max(self.swarm.streams, self.swarm.members > 0)
         self.streams = [f"stream-{number}" for number in range(streams)]
-        self.has_acknowledged = self.swarm.members > 0  # by BUS.ACK, which takes entries out of streams
+        # They acknowledge by BUS.ACK, which takes entries out of streams.
+        self.has_acknowledged = self.swarm.members > 0
         self.clients: list[Client] = []
         random = Random(options.seed * 2)  # apart, as the operator's
         self.pages = Pages(self.clock, random, self.network, self.nodes, self.swarm.browsers)
@@ -484,7 +485,8 @@ class World:
             for channel in (*self.channels, *self.streams):
                 reader = Reader(self, f"final-{node.id}-{channel}", [channel], 10**6)
                 reader.connect_to(node)
-                if not self._read_until_it_works(reader, channel) and not node.is_removed:  # by a late change
+                # A late change may have removed it.
+                if not self._read_until_it_works(reader, channel) and not node.is_removed:
                     text = f"no read at node {node.id} worked within {UNBLOCKED_S} s"
                     self.violations.append(Violation("C15", channel, text))
                 reader.stop()
