@@ -13,11 +13,11 @@ import time
 from riverbus import limits
 
 RESERVED = 256  # or half of all, where there are few
-_OWN = 40  # about as many a node has open itself
+_OWN = 40  # about so many files a node has open itself
 NEWCOMERS_RESERVED = 8  # connections without a login that each port may have then
 SESSIONS_USUAL = 1000
 _STRANGERS = limits.LINGERING_MAX + limits.EDGE_REQUESTS_MAX + limits.TLS_HANDSHAKES_MAX
-_COUNT_S = 0.02  # between two counts while there is no room: older kernels take milliseconds for one
+_COUNT_S = 0.02  # the time between two counts while there is no room: older kernels take milliseconds
 _COUNT_AGAIN_S = 1.0
 
 
@@ -47,7 +47,7 @@ def shortage(sessions_wanted: int, is_stated: bool) -> dict[str, str]:
 
 
 def open_files() -> int:
-    """Newer kernels say it as the size of the directory."""
+    """The number of open files. Newer kernels give it as the size of the directory."""
     return os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd"))
 
 
@@ -72,7 +72,7 @@ _room = _Room()  # files belong to the process, whatever runs in it
 
 
 def are_short() -> bool:
-    """Ask this for each new connection: is there no file for it but those that are reserved?"""
+    """Call it for each new connection. True if only reserved files are left for it."""
     return not _room.take()
 
 

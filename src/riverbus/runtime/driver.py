@@ -280,7 +280,7 @@ class Driver:
 
 
 def shortage_of(room: os.statvfs_result, reserve_bytes: int) -> str:
-    """What a disk has too little of to take publishes; empty if there is enough."""
+    """Says what a disk lacks to take publishes. Empty if it has enough."""
     if room.f_bavail * room.f_frsize < reserve_bytes:
         return "the log's disk is full (less than limits.disk_reserve is free)"
     # A file system without a limit says that it has 0 of 0.

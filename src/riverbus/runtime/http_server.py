@@ -74,7 +74,7 @@ class HttpServer:
             listening.close()
 
     def close_idle(self) -> None:
-        """Connections that wait for their next request."""
+        """Close the connections that wait for their next request."""
         for connection in list(self._server.server_state.connections):
             if isinstance(connection, Impatient) and connection.is_idle:
                 connection.transport.close()
@@ -111,8 +111,8 @@ class Impatient(HttpToolsProtocol):
 
     If there are `connections_max` already, the oldest of the address with the most makes room.
 
-    uvicorn bounds no head, and neither the chunks of a body nor the requests that wait for an answer. Whoever sends too
-    much of these is told 400.
+    uvicorn bounds no head, and neither the chunks of a body nor the requests that wait for an answer. A client that
+    sends too much of these gets a 400.
     """
 
     def __init__(self, newcomers: Newcomers[asyncio.Transport], connections_max: int, **known: Any) -> None:
@@ -123,7 +123,8 @@ class Impatient(HttpToolsProtocol):
         self._head_bytes = 0
         self._chunks = 0
         self._unfinished_bytes = 0  # received since a piece of a body, or the end of a request
-        self._awaited_since = self.loop.time()  # a request: from the connection's begin, or from its first byte
+        # Since when a request is awaited: the connection's start, or the request's first byte.
+        self._awaited_since = self.loop.time()
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)

@@ -203,7 +203,7 @@ class Node(Driver):
         return descriptor_budget(self.config.limits.sessions)
 
     async def run(self) -> None:
-        """Until `stop`, or raises NodeFailure."""
+        """Runs until `stop` is called. Raises NodeFailure if the node fails."""
         self.stalls.begin()
         await self._stopped
 
@@ -429,7 +429,7 @@ class Node(Driver):
         add_topics(registry)
 
     def _seen(self) -> Seen:
-        """What the other nodes can't know."""
+        """The facts about this node that the other nodes can't know."""
         engine = self._ready_engine()
         failures = [shard.install.last_failure for shard in engine.shards if shard.install.last_failure]
         trouble = "its disk is full" if engine.disk.is_full else ""

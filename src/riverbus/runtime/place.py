@@ -113,7 +113,7 @@ class Place:
 
     @property
     def roster(self) -> Roster:
-        """What the node knows when its engine starts."""
+        """The roster that the node knows when its engine starts."""
         roster = self._identity.roster
         assert roster is not None, "it belongs to a cluster"
         if roster.version:
@@ -121,7 +121,7 @@ class Place:
         return founded(self._identity.incarnations, {node: str(each) for node, each in self._config.members.items()})
 
     def look(self, engine: Engine) -> None:
-        """Once a second."""
+        """Call it once a second."""
         roster = engine.members.roster
         departing = self._must_stay(engine)
         is_news = roster is not self._identity.roster or self._identity.is_behind
@@ -141,7 +141,7 @@ class Place:
             self._task = self._loop.create_task(self._be_found(), name="knocking")
 
     def _take_seat(self, engine: Engine) -> None:
-        """Once that is on the disk, the node may vote."""
+        """Writes down that the node has all shards. Once that is on the disk, the node may vote."""
         self._identity.seat()
         if self._identity.is_seated:
             engine.regrouping.is_seated = True
@@ -155,7 +155,7 @@ class Place:
         return {peer for peer in engine.regrouping.departing if engine.members.roster.row_of(node_of(peer)) is None}
 
     async def _be_found(self) -> None:
-        """Tell the others where this node is now. Who was removed learns it here."""
+        """Tell the others where this node is now. If it was removed, it learns that here."""
         try:
             self._links.follow(await self._knock())
         except Removed as removed:
@@ -205,7 +205,8 @@ class Place:
     def _admits(self, roster: Roster, theirs: Hello) -> bool:
         """Whether a new node needs no invitation, because it knows the secret.
 
-        One that waits for a founding needs it: with a wrong address it asks another cluster, of the same secret.
+        A node that waits for a founding needs one: with a wrong address it may ask another cluster with the same
+        secret.
         """
         founds = len(theirs.members) > 1
         is_unknown = all(node_of(row.peer) != theirs.node_id for row in roster.rows)

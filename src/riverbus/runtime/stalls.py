@@ -70,7 +70,7 @@ def was_held(late_s: float, ran_s: float, waited_s: float, asleep_s: float) -> b
 
 
 class StallWatch:
-    """Made in the loop's thread. `lags` are for /metrics, `recent` has the last stalls, `count` is of all."""
+    """Made in the loop's thread. `lags` are for /metrics, `recent` has the last stalls, `count` counts all."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.lags = Histogram()
@@ -85,7 +85,7 @@ class StallWatch:
         self._said: dict[str, float] = {}  # when, by function
         self._due = monotonic() + PROBE_S
         self._timer = loop.call_later(PROBE_S, self._note)
-        self._lives = threading.Lock()  # until it is released. To wait for an Event takes several times as long
+        self._lives = threading.Lock()  # held until the end. To wait for an Event takes several times as long
         self._lives.acquire()
         self._thread = threading.Thread(
             target=self._watch, args=(threading.get_ident(),), name="stall watch", daemon=True
@@ -93,7 +93,7 @@ class StallWatch:
         self._thread.start()
 
     def begin(self) -> None:
-        """From now on clients are served. What held the loop before held up nobody."""
+        """From now on clients are served. An earlier stall of the loop held up nobody."""
         self._has_begun = True
         self._timer.cancel()
         self._due = monotonic() + PROBE_S

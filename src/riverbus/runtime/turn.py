@@ -66,7 +66,7 @@ class Turn:
         told: asyncio.Future[object] = self._loop.create_future()
 
         def tell(outcome: object) -> None:
-            if not told.done():  # else who asked has gone
+            if not told.done():  # else the caller has gone
                 told.set_result(outcome)
 
         self.enter()

@@ -1,1 +1,1 @@
-"""What operators see: health, status, metrics, the log."""
+"""The node as operators see it: health, status, metrics and the log."""

@@ -15,7 +15,7 @@ from riverbus.core.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURS
 class Alert(NamedTuple):
     name: str
     query: str  # PromQL
-    minutes: int  # for so long, before anybody is called
+    minutes: int  # the condition must hold for so long before anybody is called
     severity: str
     summary: str
     cure: str

@@ -22,14 +22,14 @@ class _Clients(msgspec.Struct):
 
 
 class _Told(NamedTuple):
-    """Answers by node; and who has given none, with the reason."""
+    """The answers by node, and the nodes that gave none, with the reason."""
 
     answers: dict[str, Any]
     silent: dict[str, str]
 
 
 class Examined(msgspec.Struct, frozen=True):
-    """What is wrong, the worst first; who answered, and who did not."""
+    """The findings, the worst first; the nodes that answered, and those that did not."""
 
     findings: list[Finding]
     nodes: list[str]

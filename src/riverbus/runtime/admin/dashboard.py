@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.metrics import Labelled, Row
 
-_SCHEMA = 39  # of Grafana 11
+_SCHEMA = 39  # the schema version of Grafana 11
 _WIDTH, _HEIGHT = 8, 7  # three in a line
 _LINE = 24
 _SOURCE = {"type": "prometheus", "uid": "${source}"}
@@ -36,7 +36,7 @@ def quantile(share: float, name: str, by: str = "le") -> str:
 
 
 def _of_nodes(name: str) -> str:
-    """A metric that all processes have, of the nodes only."""
+    """Restricts a metric that all processes have to the nodes."""
     return f"{name} and on (job, instance) riverbus_node_ready{{{_ALL}}}"
 
 
@@ -99,7 +99,7 @@ _HISTOGRAMS = frozenset(row.name for row in (*metrics.HISTOGRAMS, *metrics.LATEN
 
 
 def panel_of(row: Row | Labelled) -> Panel:
-    """For any metric: its rate if it is a total, the slowest of a hundred if it is a histogram."""
+    """A panel for any metric: its rate if it is a total, the slowest of a hundred if it is a histogram."""
     name = row.name
     labels = "{{instance}}" + (f" {{{{{row.label}}}}}" if isinstance(row, Labelled) else "")
     if row in metrics.SHARDS:

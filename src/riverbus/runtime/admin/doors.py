@@ -1,4 +1,4 @@
-"""Who may ask a node's admin endpoints for what.
+"""Decides which requests a node's admin endpoints answer.
 
 The admin port answers whoever has a token: `admin.token` to read, `admin.operator_token` to change something. Without
 `admin.token` everybody who reaches the port may read. Without `admin.operator_token` nobody may change anything there,

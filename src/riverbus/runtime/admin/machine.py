@@ -33,10 +33,10 @@ from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.stalls import StallWatch
 
 _NOW_S, _MINUTE_S = 5, 60
-_TICKS_EVERY = 10  # samples: the kernel takes a millisecond for it on a machine with many processors
+_TICKS_EVERY = 10  # they are read every so many samples: with many processors, the kernel takes a millisecond
 _DISK_EVERY_S, _DISK_SAMPLES = 60.0, 360
 _DISK_SAMPLES_MIN = 10
-_FORESIGHT = 6.0  # the time that was seen says something of a time that is so many times as long
+_FORESIGHT = 6.0  # a forecast reaches so many times as far as the time that was seen
 _SLOW_EVERY_S = 10.0
 _HELD_S = 600.0
 
@@ -47,7 +47,7 @@ class _Sample(NamedTuple):
     at: float
     process_s: float
     loop_s: float
-    ticks: int  # of all processors of the machine
+    ticks: int  # the ticks of all processors of the machine
     idle: int
     stolen: int
     published: int
@@ -178,7 +178,7 @@ class MachineWatch:
         return 0.0 if since is None else round(time.monotonic() - since, 1)
 
     def _behind_s(self, engine: Engine) -> dict[str, float]:
-        """Who gets a snapshot is not behind, but new."""
+        """How many seconds each follower is behind. A follower that gets a snapshot is not behind, but new."""
         found: dict[str, float] = {}
         for shard in engine.shards:
             if not shard.replica.is_leader:
@@ -237,7 +237,7 @@ def is_optimised(arguments: str, version: str) -> bool:
 
 
 def _processor_ticks() -> tuple[int, int, int]:
-    """Of all processors: all, idle, and stolen. Zeros where the kernel does not tell."""
+    """The ticks of all processors: total, idle and stolen. Zeros where the kernel does not tell."""
     with suppress(OSError, ValueError):
         with open("/proc/stat", "rb") as file:
             ticks = [int(field) for field in file.readline().split()[1:9]]

@@ -1,4 +1,4 @@
-"""What an operator is told of the cluster's members, and which changes of them there are.
+"""Shows an operator the cluster's members, and has the operations that change them.
 
 Any node carries a change out (core/changes.py), and answers when it has happened. The shards follow it by themselves.
 """
@@ -20,7 +20,7 @@ Given = Mapping[str, Any]
 
 
 def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> dict[str, object]:
-    """Who belongs to the cluster, as this node knows it. `shards_done`: groups that are as the roster wants them.
+    """The cluster's members, as this node knows them. `shards_done`: groups that are as the roster wants them.
 
     `trouble_with` says why a peer has no link. A node that was removed misses nobody: the others leave it.
     """
@@ -68,10 +68,10 @@ def _row_of(engine: Engine, row: Row) -> dict[str, object]:
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """What a node tells about `members`, for the others. Those of another release may know more fields, or fewer."""
+    """What a node tells about `members`, for the others. A node of another release may know more fields, or fewer."""
 
-    visitors: list[dict[str, Any]] = []  # that it did not let in: runtime/peers/visitors.py
-    trouble: str = ""  # with itself
+    visitors: list[dict[str, Any]] = []  # the nodes that it did not let in: runtime/peers/visitors.py
+    trouble: str = ""  # its own trouble
 
 
 def with_seen(members: Mapping[str, Any], told: Mapping[str, Any]) -> dict[str, object]:

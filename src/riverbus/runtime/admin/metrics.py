@@ -118,7 +118,7 @@ LATENCIES = (
 class Labelled(NamedTuple):
     """A metric for a dictionary of the status: a label has its keys."""
 
-    part: str  # of the status that has the field; "" for the status itself
+    part: str  # the part of the status that has the field; "" for the status itself
     field: str
     label: str
     name: str

@@ -66,11 +66,11 @@ class Operated(Protocol):
     def upgrade(self) -> dict[str, object]: ...
 
     def facts(self) -> Mapping[int, NodeFacts]:
-        """By peer: what the members in reach say of themselves."""
+        """What the members in reach say about themselves, by peer."""
         ...
 
     async def about(self, topic: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
-        """What all nodes tell about it, or this one alone: see core/delivery/topics.py. Raises ValueError, BusError."""
+        """Asks all nodes about a topic, or only this one: see core/delivery/topics.py. Raises ValueError, BusError."""
         ...
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
@@ -90,7 +90,7 @@ class Operation(NamedTuple):
     path: str
     carry_out: Callable[[Operated, Given], Awaitable[object]]  # a Response is answered as it is
     needs_operator: bool = True  # False: it only reads, so admin.token is enough
-    logged: Sequence[str] = ()  # what of the request stands in its line of the log
+    logged: Sequence[str] = ()  # the fields of the request that its line in the log shows
     takes: Sequence[str] = ()  # the fields of a request that changes something. Any other is refused: a typing error
 
 
@@ -142,7 +142,7 @@ async def _finalize(node: Operated, given: Given) -> object:
 
 
 async def _backup(node: Operated, given: Given) -> object:
-    """Who has a backup has every message and the digests of all passwords."""
+    """Streams a backup. It has every message, and the digests of all passwords."""
     return StreamingResponse(await node.backup(), media_type="application/octet-stream")
 
 
@@ -156,9 +156,10 @@ def told(
     logged: Sequence[str] = (),
     takes: Sequence[str] = (),
 ) -> Operation:
-    """All nodes' answers about a topic; the query says more. Who sees messages, or who reads them, is an operator.
+    """An operation that asks all nodes about a topic. The query says more.
 
-    `join` makes one answer of them. `is_alone`: only this node is asked, for the others know the same.
+    Only an operator may see messages, or who reads them. `join` makes one answer of the nodes' answers. `is_alone`:
+    only this node is asked, because the others know the same.
     """
 
     async def carry_out(node: Operated, given: Given) -> object:

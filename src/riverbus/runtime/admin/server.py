@@ -38,7 +38,7 @@ from riverbus.runtime.security.tls import Certificates, Gate
 
 CONNECTIONS_MAX = 64
 CHECKS = ("/livez", "/readyz")
-FOR_ALL = (*CHECKS, "/api/rights")  # without a token
+FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
 
 
 class StatusSource(Operated, Protocol):

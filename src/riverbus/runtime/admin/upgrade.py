@@ -1,4 +1,4 @@
-"""What an operator is told of a rolling upgrade: who runs what, which level is in force, and what to do next."""
+"""Tells an operator about a rolling upgrade: each node's release, the level in force, and what to do next."""
 
 from __future__ import annotations
 

@@ -17,12 +17,12 @@ from riverbus.runtime.clients.server import LAST_READ_S, ClientConnection, Clien
 from riverbus.runtime.config.units import Address
 
 NOTICE_S = 2.0  # for clients that change over by themselves, and for load balancers, which see that /readyz says so
-TELL_S = 0.5  # for those who come meanwhile, perhaps again and again, as a load balancer sends them here
+TELL_S = 0.5  # for clients that come meanwhile, perhaps again and again, as a load balancer sends them here
 MOVED_S = 15  # for so long such a client prefers the other node's address
 SLICES = 10  # one each LAST_READ_S
 SLICE_MIN = 16
 IDLE_S = 1.0
-LEAVE_S = 5.0  # for those who are never idle, or whose MULTI has no EXEC: the end of the node ends them
+LEAVE_S = 5.0  # for clients that are never idle, or whose MULTI has no EXEC: they end with the node
 
 
 async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address]]) -> None:
@@ -53,7 +53,7 @@ async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address
 
 
 def _tell(connection: ClientConnection, places: Sequence[Address]) -> None:
-    """Tell a client that wants to know it where to go. All of one machine go to the same node."""
+    """Tell a client that wants to know it where to go. All clients of one machine go to the same node."""
     session = connection.session
     if session is None or session.moving_endpoint is None:
         return
@@ -66,7 +66,7 @@ def _tell(connection: ClientConnection, places: Sequence[Address]) -> None:
 
 
 def endpoint_type(host: str) -> str:
-    """As CLIENT MAINT_NOTIFICATIONS names the kinds of addresses. A name is taken for one of a private network."""
+    """The kind of an address, as CLIENT MAINT_NOTIFICATIONS names it. A host name counts as a private one."""
     try:
         address = ip_address(host)
     except ValueError:

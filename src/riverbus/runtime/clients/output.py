@@ -38,7 +38,7 @@ class ClientSocket(asyncio.Protocol):
         self.transport: asyncio.Transport
 
     def take_socket(self, transport: asyncio.BaseTransport) -> None:
-        """Before the first `write`."""
+        """Call it before the first `write`."""
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(limits.OUTBOX_HIGH_BYTES, limits.OUTBOX_LOW_BYTES)
         client_socket: socket.socket | None = transport.get_extra_info("socket")
@@ -101,7 +101,7 @@ class ClientSocket(asyncio.Protocol):
 
 
 def write_each(outputs: Sequence[ClientSocket], pieces: Sequence[bytes]) -> None:
-    """As `write` of each."""
+    """Does the same as calling `write` of each output with its piece."""
     if len(outputs) < _MANY:
         for output, piece in zip(outputs, pieces, strict=True):
             output.write(piece)

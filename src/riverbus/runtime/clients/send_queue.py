@@ -15,7 +15,7 @@ import struct
 import termios
 
 _ACKNOWLEDGED = struct.Struct("=Q")
-_ACKNOWLEDGED_AT = 120  # of struct tcp_info (linux/tcp.h): tcpi_bytes_acked
+_ACKNOWLEDGED_AT = 120  # the offset of tcpi_bytes_acked in struct tcp_info (linux/tcp.h)
 _INFO_BYTES = _ACKNOWLEDGED_AT + _ACKNOWLEDGED.size
 _QUEUED = struct.Struct("i")
 

@@ -42,7 +42,7 @@ REASONS = (SESSIONS_FULL, NOT_AUTHENTICATED, ADDRESS_FULL, TLS_FAILED)
 
 ACCEPT_BACKLOG = 4096
 CLOSE_DEADLINE_S = 1.0
-_LAST_PIECES = 64  # of a lost connection's input: more than its buffers hold
+_LAST_PIECES = 64  # so many pieces of a lost connection's input are read: more than its buffers hold
 LAST_READ_S = 0.1  # durable subscribers read their last messages: redis-py stops reading when TLS ends
 
 _FULL_REPLY = b"-ERR max number of clients reached\r\n"
@@ -194,7 +194,7 @@ class ClientConnection(ClientSocket):
         return False
 
     def _take_rest(self, session: Session) -> None:
-        """Input that was to wait for a later turn, of a client that has no other one."""
+        """Carries out the input that waited for a later turn, because this client gets no more turns."""
         pieces = _LAST_PIECES if session.is_authenticated else 1
         while pieces and self._protocol.has_more and not session.is_closed:
             pieces -= 1
@@ -371,7 +371,7 @@ class ClientServer:
         await asyncio.sleep(0)
 
     async def wait_empty(self, timeout_s: float) -> bool:
-        """Until there are no clients, and the places of durable subscribers are saved. False if time is over first."""
+        """Waits until there are no clients, and the places of durable subscribers are saved. False on a timeout."""
         if not self._is_empty:
             self._emptied = self.loop.create_future()
             await asyncio.wait([self._emptied], timeout=timeout_s)

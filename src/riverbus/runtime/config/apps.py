@@ -34,14 +34,14 @@ def _event_pattern(pattern: str) -> str:
 
 
 def _origin(pattern: str) -> str:
-    """As browsers send it."""
+    """Checks that an origin has the form in which browsers send it."""
     if _ORIGIN.fullmatch(pattern) is None:
         raise ValueError(f"{pattern!r} matches no page: write a scheme and a host alone, such as https://example.com")
     return pattern
 
 
 def _askable(url: HttpUrl) -> HttpUrl:
-    import httpx  # a tenth of a second, and 5 MiB
+    import httpx  # the import takes a tenth of a second, and 5 MiB
 
     try:
         _ = httpx.URL(str(url)).host
@@ -59,7 +59,7 @@ Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * KIB)]
 
 
 class WebhookSection(Section):
-    """Where an app wants to be told what happens in its channels."""
+    """A URL that an app wants its channels' events posted to."""
 
     url: Annotated[HttpUrl, AfterValidator(_askable)]
     events: tuple[HookPattern, ...] = Field(default=("*",), description='patterns, such as "member_*"')
@@ -145,7 +145,7 @@ def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
 
 
 def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
-    """What is wrong if `listen` can be reached from a network."""
+    """The dangers if `listen` can be reached from a network."""
     reached = f"http.listen: {listen} can be reached from a network"
     found = [] if sections else [f"{reached}: add an [[app]] with a key and a secret"]
     for app in [section.app() for section in sections]:

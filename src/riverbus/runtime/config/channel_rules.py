@@ -58,7 +58,7 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
 
 
 def _app_text(app: AppSection, secret: bytes) -> str:
-    """As `_user_text`."""
+    """Like `_user_text`, for an app."""
     secrets = hmac.digest(secret, "\n".join(app.app().secrets).encode(), "sha256")[:4].hex()
     rest = app.model_dump_json(exclude={"id", "secret", "old_secret"}, exclude_defaults=True)
     return f"{rest} secrets #{secrets}"

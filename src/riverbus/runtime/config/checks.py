@@ -1,4 +1,4 @@
-"""What is wrong with a configuration as a whole: values that contradict each other, and doors that stand open."""
+"""Checks a configuration as a whole: for values that contradict each other, and for doors that stand open."""
 
 from __future__ import annotations
 

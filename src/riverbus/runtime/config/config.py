@@ -318,13 +318,13 @@ class Config(BaseSettings):
 
     @cached_property
     def members(self) -> dict[int, Address]:
-        """The peer address of each founder of the cluster, also of this one. Who joins later has only its own."""
+        """The peer address of each founder, this one included. A node that joins later has only its own."""
         founders = self.node.cluster if self.node.id in self.node.cluster else {self.node.id: self.peer_listen}
         return dict(sorted(founders.items()))
 
     @property
     def tls_sections(self) -> dict[str, Tls]:
-        """By the names that they have in the file."""
+        """The TLS sections, by the names that they have in the file."""
         return {"tls": self.tls, "peer.tls": self.peer.tls, "admin.tls": self.admin.tls, "http.tls": self.http.tls}
 
 

@@ -54,7 +54,7 @@ class Address(NamedTuple):
 
 
 def ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """None if it is no address. An IPv4 address is one also where a socket for IPv6 shows it."""
+    """Reads an IP address, or returns None. An IPv4 address that an IPv6 socket shows is returned as IPv4."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -68,7 +68,7 @@ def cannot_listen(address: Address, error: OSError) -> OSError:
 
 
 def words_of(error: OSError) -> str:
-    """Without the address. uvloop's text may be empty; a name that isn't found has a negative number of its own."""
+    """An error's text, without the address. uvloop's text may be empty; an unknown name has a negative number."""
     if error.errno is None or error.errno < 0:
         return error.strerror or str(error)
     return os.strerror(error.errno) if error.errno else str(error)
@@ -116,7 +116,7 @@ def parse_bytes(text: object) -> int:
 
 
 def format_duration(ms: int) -> str:
-    """In the largest unit that divides it."""
+    """Writes a duration in the largest unit that divides it."""
     for unit in ("d", "h", "m", "s"):
         if ms and ms % _DURATION_MS[unit] == 0:
             return f"{ms // _DURATION_MS[unit]}{unit}"
@@ -124,7 +124,7 @@ def format_duration(ms: int) -> str:
 
 
 def format_bytes(size: int) -> str:
-    """In the largest binary unit that divides it."""
+    """Writes a size in the largest binary unit that divides it."""
     for unit in ("TiB", "GiB", "MiB", "KiB"):
         if size and size % _BYTES[unit] == 0:
             return f"{size // _BYTES[unit]}{unit}"

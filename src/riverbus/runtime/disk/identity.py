@@ -108,7 +108,7 @@ class Identity:
         self.is_seated = True
         self.is_behind = False  # see `adopt`
         self._has_all_shards = False  # see `seat`
-        self.failure: str | None = None  # of the last write by the thread
+        self.failure: str | None = None  # why the thread's last write failed
         self._thread: FileThread | None = None
         self._lock = lock
 
@@ -154,8 +154,8 @@ class Identity:
     def adopt(self, roster: Roster) -> None:
         """The members are these from now on; the file follows. After a crash, the log of shard 0 knows what it lacks.
 
-        Who is away changes with each restart, and is not written down. If the disk refuses the file, `is_behind` says
-        so until this is called again.
+        The list of nodes that are away changes with each restart, and is not written down. If the disk refuses the
+        file, `is_behind` says so until this is called again.
         """
         known, self.roster = self.roster, roster
         if self.is_behind or known is None or _lasting(known) != _lasting(roster):
@@ -421,7 +421,7 @@ def _roster_of(record: _File) -> Roster:
 
 
 def _lasting(roster: Roster) -> tuple[object, ...]:
-    """What a stopped node has to know of it."""
+    """The parts of a roster that a stopped node has to know."""
     return roster.rows, roster.founders, roster.level
 
 

@@ -32,10 +32,10 @@ _HARMLESS = frozenset(("lost+found",))  # the root of a file system has this fol
 
 
 class Row(NamedTuple):
-    """What a backup has of a shard."""
+    """The contents of one shard in a backup."""
 
     shard: int
-    entry: int  # of the shard's log: the last one in it
+    entry: int  # the last entry of the shard's log that the backup has
     channels: int
     messages: int
     keys: int

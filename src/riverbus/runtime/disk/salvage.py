@@ -1,7 +1,7 @@
 """Makes a backup of what is left, when a majority of a cluster's nodes is gone for ever.
 
-Of each shard, the source with the latest entry says what the log is, committed or not: nobody can say any more which of
-the last entries were committed. The newest snapshot that can be read begins the state, and the log is applied to it,
+For each shard, the source with the latest entry says what the log is, committed or not: nobody can say any more which
+of the last entries were committed. The newest snapshot that can be read begins the state, and the log is applied to it,
 whichever source has the entries.
 
 An entry that none can read is left out, and what follows is taken. A reader is told of the gap, as it is where a backup
@@ -34,7 +34,7 @@ class Rebuilt(NamedTuple):
     """The state of a shard, and what it lacks."""
 
     machine: StateMachine
-    source: Source | None  # which has the last entry; None: nothing is left of the shard, and it begins anew
+    source: Source | None  # the source with the last entry; None: nothing is left of the shard, and it begins anew
     missing: int = 0  # entries before the last one
     faults: tuple[str, ...] = ()
 
@@ -99,7 +99,7 @@ class _Log:
 
 
 def _go_on(machine: StateMachine, log: _Log, last: int) -> Iterator[tuple[int, str]]:
-    """Apply all entries that can be read. Tells of each gap how many entries it lacks, and what that means."""
+    """Apply all entries that can be read. For each gap, yield how many entries it lacks, and what that means."""
     first_lost: int | None = None
     sure_ms: int | None = None  # from then on ids are what they were
     index = machine.applied_index
@@ -138,10 +138,10 @@ def _gap(first: int, last: int, after_ms: int, until_ms: int | None) -> str:
 
 
 class Found(NamedTuple):
-    """What was written of a shard."""
+    """The shard as it was written into the backup."""
 
-    path: Path | None  # of its source; None: nothing is left of the shard, and it begins anew
-    time_ms: int  # of its last entry
+    path: Path | None  # the path of its source; None: nothing is left of the shard, and it begins anew
+    time_ms: int  # the time of its last entry
 
 
 class Salvage:
@@ -166,7 +166,7 @@ class Salvage:
 
     @property
     def faults(self) -> list[str]:
-        """What can't be read of each source, and what is lost because no other one has it."""
+        """The parts of each source that can't be read, and the data that is lost because no other source has it."""
         of_sources = [f"{source.path}: {fault}" for source in self._sources for fault in source.faults]
         return list(dict.fromkeys((*of_sources, *self._lost)))
 

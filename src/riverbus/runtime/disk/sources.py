@@ -1,4 +1,4 @@
-"""What a salvage reads: the data directory of a stopped node, or a backup. Sources stay as they are.
+"""The sources of a salvage: the data directory of a stopped node, or a backup. Sources stay as they are.
 
 To open a log changes it, so a copy is opened. A damaged source gives what can be read of it, and `faults` says what
 can't. What stood in a damaged identity.json is looked for elsewhere: the state of shard 0 has the members, too.
@@ -61,7 +61,7 @@ class Source(Protocol):
         ...
 
     def state(self, shard: int, index: int) -> StateMachine | None:
-        """None if that snapshot can't be read."""
+        """Reads a snapshot. None if it can't be read."""
         ...
 
     def bounds(self, shard: int) -> range:
@@ -69,7 +69,7 @@ class Source(Protocol):
         ...
 
     def entry(self, shard: int, index: int) -> tuple[int, bytes] | None:
-        """Its term and its content. None if it isn't there, or can't be read."""
+        """An entry's term and content. None if it isn't there, or can't be read."""
         ...
 
 
@@ -105,7 +105,10 @@ class DirectorySource:
             self.faults.append("nothing says any more which node this was: it counts as missing")
 
     def _open_logs(self, room: Path, opened: ExitStack) -> list[Log]:
-        """The log. If a file in its middle is damaged, what is before that, and what is behind it."""
+        """Opens the log.
+
+        If a file in its middle is damaged, it opens the parts before and after that file as two logs.
+        """
         files = [file for file in sorted(self.path.glob("log/*")) if self._is_readable(file)]
         try:
             return [_open_copy(files, room, opened)]
@@ -138,7 +141,7 @@ class DirectorySource:
         return True
 
     def _indexes(self) -> dict[int, list[int]]:
-        """By shard: the entries of which there are snapshots."""
+        """The indexes of the snapshots, by shard."""
         found: dict[int, list[int]] = {}
         for file in self.path.glob("snapshots/*.snap"):
             if name := re.fullmatch(r"shard-(\d+)-(\d+)\.snap", file.name):
@@ -244,7 +247,7 @@ class BackupSource:
 
 
 def _incarnation_in(identity: Path) -> str:
-    """What a damaged file still says. The roster has 128 random bits to compare it with."""
+    """The incarnation that a damaged file still has. The roster has 128 random bits to compare it with."""
     found = re.search(rb'"incarnation": "([0-9a-f]{32})"', identity.read_bytes()) if identity.exists() else None
     return "" if found is None else found[1].decode()
 
@@ -268,7 +271,7 @@ def _open_copy(files: Sequence[Path], room: Path, opened: ExitStack, is_salvaged
 
 
 def _lock(data: Path, opened: ExitStack) -> None:
-    """Keeps a node from starting with the directory, and refuses that of a running one."""
+    """Keeps a node from starting with the directory, and refuses the directory of a running node."""
     try:
         descriptor = os.open(data / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:

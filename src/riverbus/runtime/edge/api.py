@@ -75,8 +75,8 @@ class Api:
         self._turn = turn
         self._loop = asyncio.get_running_loop()
         self._info = ChannelInfo(engine, turn)
-        self._body_bytes = 0  # of all requests under way
-        self._rates = Rates()  # of messages, by the app's id
+        self._body_bytes = 0  # the body bytes of all requests under way
+        self._rates = Rates()  # the rates of messages, by the app's id
         rows: tuple[tuple[str, str, Callable[[Asked], Awaitable[Answer]]], ...] = (
             ("POST", "/apps/{app}/events", self._event),
             ("POST", "/apps/{app}/batch_events", self._batch),
@@ -153,7 +153,7 @@ class Api:
     # --- events -------------------------------------------------------------------------------------------------------
 
     def take_event(self, scope: Scope, body: bytes, answer: Callable[[Answer], None]) -> bool:
-        """As the route does it for POST /apps/ID/events. False if the request wants more than to publish."""
+        """Does what the route for POST /apps/ID/events does. False if the request wants more than to publish."""
 
         def tell(outcome: Sequence[MessageId] | Exception) -> None:
             told = _refusal(outcome) if isinstance(outcome, Exception) else _json({}, outcome)
@@ -191,7 +191,7 @@ class Api:
     async def _publish(
         self, asked: Asked, events: Sequence[NewEvent]
     ) -> tuple[list[MessageId], list[dict[str, Attributes]]]:
-        """The ids; and, if an event asks about its channels, what is known of those of each event."""
+        """Publishes events. Returns the ids and, if an event asks for them, the attributes of each event's channels."""
         for at, event in enumerate(events):
             if asked.idempotency_key and not event.idempotency_key:
                 event.idempotency_key = f"{asked.idempotency_key}/{at}" if at else asked.idempotency_key

@@ -1,4 +1,4 @@
-"""What the HTTP API tells about an app's channels. Subscribers are counted on all nodes.
+"""The answers of the HTTP API about an app's channels. Subscribers are counted on all nodes.
 
 Redis clients that are subscribed to a channel of the app count as well as pages. Long answers are made in parts, so
 that they hold up nobody.
@@ -21,7 +21,7 @@ from riverbus.runtime.turn import Turn
 from riverbus.wire.pusher.encoder import read_event, text_of
 
 PRESENCE = "presence-"
-TTL_S_MAX = 2**31 - 1  # of an event that is kept for ever
+TTL_S_MAX = 2**31 - 1  # the TTL of an event that is kept for ever
 Attributes = dict[str, object]
 Made = TypeVar("Made")
 
@@ -68,7 +68,7 @@ class ChannelInfo:
         return members_of(self._engine, channel)
 
     async def _catch_up(self, channels: list[bytes]) -> None:
-        """This node then knows of them what was true when it was asked."""
+        """Waits until this node knows all about these channels that was true when it was asked."""
         if channels:
             await self._turn.told(self._engine.fresh, channels)
 

@@ -1,7 +1,8 @@
 """The built-in app's page, a chat; the backend that it needs; and static/resume.js, which all apps' pages may take.
 
-Only this machine's pages get the built-in app's, for everybody knows its secret. /pusher/auth and its sisters sign
-whatever they are asked, so that somebody who tries pusher-js or Laravel Echo needs no backend of his own.
+Only pages on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
+endpoints sign whatever they are asked, so that somebody who tries pusher-js or Laravel Echo needs no backend of their
+own.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ Answer = Callable[[App, bytes], Awaitable[Response]]
 
 
 class _Line(msgspec.Struct):
-    """What somebody says. `page` and `number` tell a repeated request from a new one."""
+    """A line of the chat. `page` and `number` tell a repeated request from a new one."""
 
     page: str
     number: int
@@ -47,7 +48,7 @@ class _Line(msgspec.Struct):
 
 def routes(engine: Engine, turn: Turn) -> list[Route]:
     def local(path: str, answer: Answer, method: str = "POST") -> Route:
-        """For the built-in app, where there is one."""
+        """A route for the built-in app, if there is one."""
 
         async def endpoint(request: Request) -> Response:
             app = next((app for app in engine.edge.apps.values() if app.is_local), None)
@@ -118,7 +119,7 @@ async def _say(engine: Engine, turn: Turn, app: App, body: bytes) -> Response:
 
 
 async def _sign_channel(app: App, body: bytes) -> Response:
-    """As pusher-js asks. In a presence channel, `user_id` and `name` say who it is; without them it is the socket."""
+    """Signs for pusher-js. In a presence channel, `user_id` and `name` name the user; the default is the socket id."""
     asked = dict(parse_qsl(body.decode(errors="replace")))
     socket_id, channel = asked.get("socket_id", ""), asked.get("channel_name", "")
     if not channel.startswith("presence-"):

@@ -1,4 +1,4 @@
-"""Who may use an app, by what browsers say of where a page comes from."""
+"""Decides whether a page may use an app, by the origin that its browser reports."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ _LOCAL = ("localhost", "127.0.0.1", "::1")
 
 
 def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
-    """Of a page. `headers` have names in lower case. Programs that are no browsers send no Origin, and may say any."""
+    """Why a page is refused, or None. `headers` have names in lower case.
+
+    Programs that are not browsers send no Origin, and could send any.
+    """
     if is_foreign(app, headers):
         return Failure(4009, "the built-in app is for this machine: add an [[app]] to the configuration")
     origin = headers.get(b"origin", b"").decode("latin-1")
@@ -36,7 +39,7 @@ def is_foreign(app: App, headers: Mapping[bytes, bytes]) -> bool:
 
 
 def address_of(peer: Address, headers: Mapping[bytes, bytes], proxies: Sequence[Network]) -> Address:
-    """Where a client is. Each proxy adds to X-Forwarded-For whom it heard; what comes before that may be a lie."""
+    """A client's address. Each proxy adds its own client to X-Forwarded-For; the entries before that may be lies."""
     for said in reversed(headers.get(b"x-forwarded-for", b"").split(b",")):
         via, client = ip_address(peer.host), _forwarded(said.strip())
         if via is None or client is None or not any(via in proxy for proxy in proxies):

@@ -24,7 +24,7 @@ class Pace:
         self._is_scheduled = False
 
     def hear(self, transport: asyncio.Transport, act: Callable[[bytes], None], data: bytes) -> None:
-        """Call `act(data)` now, or behind those who wait. By then the connection may have ended."""
+        """Call `act(data)` now, or after the connections that wait. By then the connection may have ended."""
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._go_on)
@@ -38,7 +38,7 @@ class Pace:
         self._left_s -= perf_counter() - began
 
     def _go_on(self) -> None:
-        """After all that could be read."""
+        """Serves the connections that wait. It runs after the loop has read all that it could."""
         self._is_scheduled = False
         self._left_s = limits.EDGE_TURN_S
         line, until = self._line, perf_counter() + limits.EDGE_TURN_S

@@ -60,7 +60,8 @@ _H2C = re.compile(rb"\r\nupgrade: *h2c(?=\r\n)", re.IGNORECASE)
 _PAGE_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
 _STREAM = b"/sse/"
 _EVENTS = re.compile("/apps/[^/]+/events")
-_RETRY_MS = (1000, 3000)  # of an event stream: each client gets a time of its own, so that they don't return at once
+# The retry time of an event stream: each client gets its own, so they don't all return at once.
+_RETRY_MS = (1000, 3000)
 _STOPS = Failure(4200, "this node stops")
 _SLICE_S = 0.1  # pages leave a node that stops in slices
 _IDLE_S = 1.0  # then a kept connection ends; before that, behind an answer, when no request is on its way
@@ -105,7 +106,7 @@ class EdgeServer:
             for app in apps
         }
         if self._poster is None and any(app.webhooks for app in apps):
-            from riverbus.runtime.edge.webhooks import HttpPoster  # a tenth of a second, and 5 MiB
+            from riverbus.runtime.edge.webhooks import HttpPoster  # the import takes a tenth of a second, and 5 MiB
 
             self._poster = self.edge.hooks.poster = HttpPoster(self.turn)
         self.edge.configure(apps)
@@ -213,7 +214,7 @@ class _EdgeProtocol(Impatient):
         self._edge_server = edge_server
         self._api = edge_server.api
         self._is_stream = False
-        self._event: RequestResponseCycle | None = None  # a request to publish one, whose body is arriving
+        self._event: RequestResponseCycle | None = None  # a request to publish an event, whose body is arriving
 
     def on_crowded(self) -> None:
         self._edge_server.edge.registry.counters.drop(API_CROWDED, self.client[0] if self.client else "?")

@@ -23,9 +23,9 @@ from riverbus.runtime.turn import Turn
 
 log = structlog.get_logger()
 
-_IDLE_S = 30.0  # between two looks for connections that nobody uses: they are closed
-_TELL_S = 60.0  # between two lines of the log about one webhook, if there is a new reason,
-_TELL_AGAIN_S = 3600.0  # ... and if it is the same
+_IDLE_S = 30.0  # the time between two looks for unused connections, which are closed
+_TELL_S = 60.0  # the time between two log lines about one webhook, if there is a new reason
+_TELL_AGAIN_S = 3600.0  # the time between them if the reason is the same
 
 
 class _Connection:

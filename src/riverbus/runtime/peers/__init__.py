@@ -1,1 +1,1 @@
-"""Connections between nodes: who may connect, what is sent, snapshots beside it."""
+"""Connections between nodes: who may connect, the messages that are sent, and the transfer of snapshots."""

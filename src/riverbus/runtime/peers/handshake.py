@@ -26,7 +26,7 @@ from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_nouns import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
 
-_FIRST = Levels(1, 1)  # what a HELLO says that also the first release can read
+_FIRST = Levels(1, 1)  # the levels in a HELLO that the first release can read, too
 FATAL = frozenset((Refusal.REMOVED,))  # the cluster will never accept this node, so it stops
 
 
@@ -239,7 +239,7 @@ def _level_fault(level: int, theirs: Hello) -> str | None:
 
 
 def _judge_knocking(identity: Identity, theirs: Hello) -> Refused | None:
-    """It has proved that it knows the secret. Whether it is invited, the roster says."""
+    """The other node has proved that it knows the secret. The roster says whether it is invited."""
     if not identity.is_bootstrapped:
         return Refused(Refusal.NOT_READY, f"node {identity.node_id} does not belong to a cluster yet")
     if theirs.shards != identity.shards:
@@ -267,7 +267,10 @@ def _judge_member(identity: Identity, roster: Roster, theirs: Hello) -> Refused 
 
 
 def _judge_new(identity: Identity, roster: Roster, theirs: Hello) -> Refused | None:
-    """Its directory knows no cluster. A founder may have missed the founding; anybody else has to knock."""
+    """The other node's directory knows no cluster.
+
+    A founder may have missed the founding; anybody else has to knock.
+    """
     node = theirs.node_id
     row = roster.row_of(node)
     if row is None:
@@ -296,7 +299,7 @@ def _was_removed(identity: Identity, theirs: Hello) -> bool:
 
 
 def _removed(identity: Identity, theirs: Hello) -> Refused:
-    """Perhaps another disk has taken its place."""
+    """The refusal of a removed node. Perhaps another disk has taken its place."""
     node, name = theirs.node_id, name_of(theirs.peer)
     successor = None if identity.roster is None else identity.roster.row_of(node)
     if successor is None:

@@ -87,7 +87,7 @@ class _Trouble(NamedTuple):
     text: str
 
 
-_NOBODY, _NO_MEMBER, _REFUSAL, _ANSWER = range(4)  # ranks: who was met, or what a member has said
+_NOBODY, _NO_MEMBER, _REFUSAL, _ANSWER = range(4)  # the ranks: whom the node has met, or what a member has said
 
 
 class Knocking:
@@ -137,7 +137,7 @@ class Knocking:
             return _Trouble(_NOBODY, f"cannot reach {address}: {self._links.reason_of(error)}")
         try:
             await asyncio.wait([connection.lost], timeout=limits.CHANGE_DEADLINE_S + limits.HANDSHAKE_DEADLINE_S)
-        finally:  # also if the cluster was founded meanwhile: its founders are not to knock
+        finally:  # also if the cluster was founded meanwhile: its founders must not knock
             connection.drop("it does not answer")
         if isinstance(visit.answer, Known):
             try:

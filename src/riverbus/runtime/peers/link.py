@@ -45,7 +45,7 @@ class PeerHandler(Protocol):
         ...
 
     def on_knock(self, theirs: Hello, knock: Knock, answer: Callable[[Known | Waits], None]) -> None:
-        """A node wants to be let in, or has another address. `answer` is to be called once."""
+        """A node wants to be let in, or has another address. Call `answer` once."""
         ...
 
 
@@ -58,7 +58,7 @@ class Link:
         self.process = theirs.process
         self.incarnation = theirs.incarnation
         self.newest_level = theirs.newest
-        self.level = ROSTER if theirs.roster > 0 else 1  # of its cluster, until it tells more
+        self.level = ROSTER if theirs.roster > 0 else 1  # the level of its cluster, until it tells more
         self.has_record = theirs.is_bootstrapped
         self.is_up = False  # the handler was told `on_up`
         self.takes_messages = False  # it is up, and will not be dropped

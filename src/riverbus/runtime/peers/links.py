@@ -82,7 +82,8 @@ class PeerLinks:
         self._server: asyncio.Server | None = None
         self._connections: dict[PeerConnection, None] = {}
         self._links: dict[int, Link] = {}
-        self._silences: defaultdict[int, deque[float]] = defaultdict(lambda: deque(maxlen=_SILENCES))  # by peer: when
+        # When each peer fell silent.
+        self._silences: defaultdict[int, deque[float]] = defaultdict(lambda: deque(maxlen=_SILENCES))
         self.dirty: list[Link] = []
         self._is_flush_due = False
         self._is_closed = False
@@ -159,7 +160,7 @@ class PeerLinks:
                 self._dialing[peer] = task
 
     def follow(self, roster: Roster, departing: Collection[int] | None = None) -> None:
-        """The members are these: write it down, link up with who is new, and leave who is gone.
+        """Follows a roster: writes it down, links up with new members, and leaves those that are gone.
 
         Those that are `departing` belong to a shard's group still, and keep their links. None: this is not known yet.
         """
@@ -194,7 +195,7 @@ class PeerLinks:
         return found
 
     def trouble_with(self, peer: int) -> str:
-        """Why there is no link to it, as far as this node knows."""
+        """Why there is no link to the peer, as far as this node knows."""
         return "" if peer in self._links else self._troubles.last(peer)
 
     def troubles(self) -> list[str]:
@@ -208,7 +209,7 @@ class PeerLinks:
         ]
 
     def refused_certificates(self) -> list[str]:
-        """Who has one that this node refuses, and why: members that it dials, and hosts that dial it."""
+        """The certificates that this node refuses, and why: of members that it dials, and of hosts that dial it."""
         dialed = [(f"node {name_of(peer)}", self.trouble_with(peer)) for peer in self.identity.others]
         came = [(str(each["host"]), str(each["reason"])) for each in self.visitors.tell()]
         return [f"{who}: {text.partition(REFUSED)[2]}" for who, text in (*dialed, *came) if REFUSED in text]
@@ -322,7 +323,7 @@ class PeerLinks:
             self._certificates is not None and isinstance(error, ConnectionResetError)
         ):
             return f"TLS with it fails: is peer.tls set on both nodes? ({reason})"
-        if isinstance(error, TimeoutError) and not reason:  # of `_dial`
+        if isinstance(error, TimeoutError) and not reason:  # the timeout of `_dial`
             return f"no answer for {limits.PEER_CONNECT_S:g} s"
         return reason or type(error).__name__
 

@@ -1,4 +1,4 @@
-"""Who wanted in at this node and was refused, and why. An operator sees it in `riverbus member list`.
+"""The nodes that wanted in at this node and were refused, and why. An operator sees them in `riverbus member list`.
 
 Anybody who reaches the port can get into this list. So it is short, and a line stays for VISITOR_S.
 """
@@ -16,7 +16,7 @@ class Visitor(NamedTuple):
     node: int  # the number that it gives itself; 0 if it gave none
     host: str
     reason: str
-    version: int | None = None  # of the roster that does not have it; a later one may
+    version: int | None = None  # the version of the roster that does not have the node; a later one may
 
 
 class Visitors:

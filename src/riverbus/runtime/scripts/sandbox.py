@@ -20,7 +20,7 @@ from typing import cast
 from lupa.lua51 import LuaRuntime
 
 SIZE = Struct(">I")  # before each text
-BITS = 32  # of a number of the library `bit`
+BITS = 32  # the size of a number in the library `bit`
 BITWISE: dict[bytes, Callable[[int, int], int]] = {
     b"band": lambda left, right: left & right,
     b"bor": lambda left, right: left | right,
@@ -65,7 +65,7 @@ def main(cpu_s: float, memory_bytes: int) -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node
     received, sent = sys.stdin.buffer, sys.stdout.buffer
-    end_s = inf  # of the present script, in processor time
+    end_s = inf  # the deadline of the present script, in processor time
 
     def exchange(text: bytes) -> bytes:
         nonlocal end_s

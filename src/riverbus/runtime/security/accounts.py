@@ -97,7 +97,7 @@ class _Commands:
 
 
 def _memory_bytes() -> int:
-    """That this process takes now."""
+    """The memory that this process takes now."""
     return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -143,7 +143,7 @@ def read_secret(path: Path | None) -> bytes:
 
 
 def server_context(name: str, tls: Tls) -> ssl.SSLContext:
-    """For accepting connections. With `ca` the other side needs a certificate.
+    """The TLS context for accepting connections. With `ca` the other side needs a certificate.
 
     TLS must be on. `name` is that of the configuration's section. Raises ConfigError.
     """
@@ -155,7 +155,7 @@ def server_context(name: str, tls: Tls) -> ssl.SSLContext:
 
 
 def client_context(name: str, tls: Tls) -> ssl.SSLContext:
-    """For connecting to another node, with the same certificate. TLS must be on. Raises ConfigError."""
+    """The TLS context for connecting to another node, with the same certificate. TLS must be on. Raises ConfigError."""
     return _context(name, tls, ssl.PROTOCOL_TLS_CLIENT)
 
 

@@ -113,7 +113,7 @@ class NodeCertificates:
 
 
 class FailureLog:
-    """Tells the log of failed handshakes. Of many in a short time, it tells one and the number of the others."""
+    """Logs failed handshakes. If there are many in a short time, it logs one and the number of the others."""
 
     def __init__(self, name: str) -> None:
         self._name = name

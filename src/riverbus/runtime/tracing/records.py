@@ -1,4 +1,4 @@
-"""What a traced node writes down: a record of fixed size for each thing that took time.
+"""The records of a traced node: a record of fixed size for each thing that took time.
 
 recorder.py makes the records, and `riverbus trace` makes one file of those of all nodes (cli/trace_file.py). Times are
 nanoseconds of the node's own monotonic clock.
@@ -34,12 +34,12 @@ class Record(NamedTuple):
 class Step(IntEnum):
     # What the event loop does. These contain each other.
     TURN = 0
-    END = 1  # of the turn
-    COMMANDS = 2  # of clients, from one socket after the other
-    MESSAGES = 3  # of another node
+    END = 1  # the end of the turn
+    COMMANDS = 2  # the commands of clients, from one socket after the other
+    MESSAGES = 3  # the messages of another node
     STORED = 4  # the log has batches on disk
     TICK = 5
-    BATCH = 6  # of clients' writes, for the shard's leader
+    BATCH = 6  # a batch of clients' writes is made for the shard's leader
     PROPOSE = 7
     RAFT = 8
     APPLY = 9
@@ -54,8 +54,8 @@ class Step(IntEnum):
     FLUSH = 21  # the log's thread writes
     # Moments.
     SENT = 30
-    TAKEN = 31  # a batch of another node, by the leader
-    LEVEL = 32  # of a queue; `shard` is the Queue
+    TAKEN = 31  # the leader takes a batch of another node
+    LEVEL = 32  # the level of a queue; `shard` is the Queue
 
 
 class Reason(IntEnum):

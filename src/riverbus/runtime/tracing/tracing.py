@@ -1,6 +1,6 @@
 """What other nodes and `riverbus trace` ask of a node: to begin a trace, to hand out its records, to end it.
 
-Who asks gives the trace a name, and comes again every second. A trace of which nobody has asked for TRACE_SILENCE_S is
+The caller gives the trace a name, and asks again every second. A trace that nobody asks about for TRACE_SILENCE_S is
 forgotten. There is one at a time.
 
     begin  name, seconds     {} or {"refused": why}
