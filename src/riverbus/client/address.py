@@ -15,7 +15,8 @@ from riverbus.certificates import client_context
 from riverbus.limits import CLIENT_NAME_BYTES_MAX
 
 PORT_DEFAULT = 6380
-TLS_OPTIONS = ("ssl_ca_certs", "ssl_cert_reqs", "ssl_certfile", "ssl_check_hostname", "ssl_keyfile")  # as redis-py's
+# The same names as in redis-py.
+TLS_OPTIONS = ("ssl_ca_certs", "ssl_cert_reqs", "ssl_certfile", "ssl_check_hostname", "ssl_keyfile")
 OPTIONS = ("client_name", "deadline", "reply_timeout", *TLS_OPTIONS)
 
 
@@ -80,7 +81,7 @@ def _options(query: str) -> dict[str, str]:
 
 
 def _client_name(name: str | None) -> str | None:
-    """It stands in a line of CLIENT LIST."""
+    """Checks a client's name, which stands in a line of CLIENT LIST."""
     if name is not None and not all("!" <= each <= "~" for each in name):
         raise ValueError(f"client_name has letters, digits and signs, and no spaces: {name!r}")
     if name is not None and len(name) > CLIENT_NAME_BYTES_MAX:

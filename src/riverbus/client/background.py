@@ -106,7 +106,7 @@ def start(work: Coroutine[Any, Any, T]) -> Call[T]:
     """Run it on this process' loop."""
     try:
         return Call(work, _running_background().loop)
-    except RuntimeError:  # also of a loop that is closed meanwhile
+    except RuntimeError:  # a loop that has closed meanwhile raises it too
         work.close()
         if _is_ending and threading.current_thread().daemon:
             _wait_for_the_end()
@@ -133,7 +133,7 @@ def _running_background() -> Background:
 
 
 def _wait_for_the_end() -> None:
-    """For daemon threads: they end with the program, and without a word."""
+    """Blocks a daemon thread for ever. It ends silently with the program."""
     threading.Event().wait()
 
 
@@ -148,14 +148,14 @@ def run(work: Coroutine[Any, Any, T]) -> T:
     call = start(work)
     try:
         return call.result()
-    except Exception:  # what is cancelled may end in any way
+    except Exception:  # a cancelled task may end in any way
         if _is_ending and threading.current_thread().daemon:
             _wait_for_the_end()
         raise
 
 
 def close(work: Coroutine[Any, Any, None]) -> None:
-    """Run what closes something. `__del__` may ask for it where nobody can wait, or when all is closed already."""
+    """Run a coroutine that closes something. `__del__` may call this where nobody can wait, or when all is closed."""
     if sys.is_finalizing() or (_is_ending and _background is None):
         work.close()
     elif isinstance(threading.current_thread(), Background):

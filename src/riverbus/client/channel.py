@@ -48,7 +48,7 @@ class Channel(Generic[T]):
         encode: Callable[[T], Body] | None = None,
         decode: Callable[[bytes], T] | None = None,
     ) -> None:
-        """`kind` is a type that msgspec knows: a payload that is not of it can't be decoded.
+        """`kind` is a type that msgspec knows. A payload of another type can't be decoded.
 
         With `encode` and `decode` payloads are something else than JSON. Raises TypeError for a kind that msgspec does
         not know, or if only one of the two functions is given.

@@ -150,7 +150,7 @@ class Commander:
         last_try_at = deadline_at - min(ANSWER_S, patience_s / 2)
         backoff = Backoff()
         failure: Exception | None = None
-        may_be_done = False  # by an earlier try
+        may_be_done = False  # an earlier try may have had an effect
         answer: asyncio.Future[Any] | None = None
         try:
             async with asyncio.timeout_at(deadline_at):
@@ -178,7 +178,7 @@ class Commander:
                             await backoff.wait()
                         failure = error
         except TimeoutError:
-            if answer is not None and answer.cancelled():  # by the timeout
+            if answer is not None and answer.cancelled():  # the timeout has cancelled it
                 kind = Unreachable if retry is Retry.READ else OutcomeUnknown
                 before = "" if failure is None else f"; the try before: {reason_of(failure)}"
                 raise kind(f"there was no answer within the deadline of {patience_s:g} s{before}") from None

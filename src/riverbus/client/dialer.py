@@ -26,7 +26,7 @@ from riverbus.client.connection import Connection, PushHandler, handshake
 from riverbus.client.nouns import ConnectionLost, Ended
 
 CONNECT_TIMEOUT_S = 2.0  # for one node: a machine that is switched off never answers
-TLS_TIMEOUT_S = 1.5  # ... and a port without TLS may wait for more
+TLS_TIMEOUT_S = 1.5  # for the TLS handshake: a port without TLS may wait for more input
 
 
 class Dialer(Protocol):
@@ -50,7 +50,7 @@ class SocketDialer:
         self._address = address
         self._next = random.randrange(len(address.hosts))
         self._waits = waits
-        self._refusals: dict[str, str] = {}  # of the first connection, by node
+        self._refusals: dict[str, str] = {}  # why each node has refused the first connection
 
     def __str__(self) -> str:
         scheme = "redis" if self._address.tls is None else "rediss"
@@ -84,7 +84,10 @@ class SocketDialer:
 
     @property
     def _doubt(self) -> str:
-        """What may be wrong with the URL. Once it has led to a node, a connection that is lost means a dead node."""
+        """A hint at what may be wrong with the URL.
+
+        Once the URL has led to a node, a lost connection means a dead node.
+        """
         if self._waits:
             return ""
         return f"; is this the port for clients, {'without' if self._address.tls is None else 'with'} TLS?"

@@ -6,8 +6,8 @@
             await orders.ack(order)
 
 A message stays a consumer's own until it is acknowledged, however long the work takes: the consumer says every few
-seconds that it is alive. What a dead one had goes to others after `lost_after` seconds, and what one had that has left
-goes to them at once. So a message may be worked on twice, and none is forgotten.
+seconds that it is alive. The messages of a dead consumer go to others after `lost_after` seconds. Those of a consumer
+that has left go to them at once. So a message may be worked on twice, and none is forgotten.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from riverbus.client.bus import Bus
 
 BLOCK_S = 1.0  # one question waits so long for messages: the connection counts as dead after a little more
-LEAVE_S = 2.0  # for giving back what is not done, at the end
+LEAVE_S = 2.0  # the time for giving back unfinished messages, at the end
 GIVEN_BACK_MAX = 1000  # the rest goes to others a little later
 
 # Consumers that have died, and have nothing left. Done at once, so that one that comes back can't lose what it gets.
@@ -60,7 +60,7 @@ class Group(Items[Item]):
         lost_after: float,
         prefetch: int,
     ) -> None:
-        """`reader` has a connection of its own, for a question that waits holds up those behind it."""
+        """`reader` has a connection of its own, because a question that waits holds up those behind it."""
         if not lost_after > 0 or prefetch < 1:
             raise ValueError(f"lost_after is above 0, and prefetch at least 1: not {lost_after!r} and {prefetch!r}")
         self._channel, self._group = name_of(channel), name_of(name)
@@ -105,10 +105,7 @@ class Group(Items[Item]):
         return self
 
     async def ack(self, *messages: Message[Any]) -> None:
-        """These are done: no consumer gets them again. They stay in the history as long as the channel's rule says.
-
-        Raises Unavailable if no node confirms it. To say it again is safe.
-        """
+        """Marks messages as done: no consumer gets them again. They stay in the history as long as the rule says."""
         ids = [message.id for message in messages if message.id is not None]
         if ids:
             await self._say("BUS.ACK", *[id_.to_bytes() for id_ in ids])
@@ -116,7 +113,7 @@ class Group(Items[Item]):
             self._held.pop(id_, None)
 
     async def close(self) -> None:
-        """Idempotent. What is not acknowledged goes to other consumers at once."""
+        """Idempotent. Messages that are not acknowledged go to other consumers at once."""
         self._is_closed = True
         if self._home is not None:
             await self._home.run(self._leave)
@@ -148,8 +145,8 @@ class Group(Items[Item]):
             if self._asking is None:
                 self._asking = asyncio.create_task(self._ask())
             asking = self._asking
-            if not asking.done():  # else who has no time to wait would never find out
-                await asyncio.wait([asking])  # who is cancelled here leaves the messages to the next one
+            if not asking.done():  # else a caller with no time to wait would never get the result
+                await asyncio.wait([asking])  # a caller that is cancelled here leaves the messages to the next one
             if self._asking is asking:
                 self._asking = None
             if not asking.cancelled():
@@ -159,7 +156,7 @@ class Group(Items[Item]):
     async def _ask(self) -> None:
         try:
             found = await self._reader.read(self._question)
-        except OutcomeUnknown:  # what it was given, if anything, comes back when it seems lost
+        except OutcomeUnknown:  # any messages that it was given come back when they seem lost
             return
         except Unavailable as error:
             logger.warning("no node serves the group %s: %s", name_from_bytes(self._group), error.reason)
@@ -187,14 +184,14 @@ class Group(Items[Item]):
                 await self._bus.execute(*sweep, is_read=True)
 
     async def _keep(self) -> None:
-        """Others take over what has not been heard of for `lost_after` seconds."""
+        """Keeps this consumer's messages. Others take over a message that has been idle for `lost_after` seconds."""
         while True:
             await asyncio.sleep(self._lost_ms / 3000)
             with suppress(BusError):
                 if self._held:
                     ids = [id_.to_bytes() for id_ in self._held]
                     await self._say("XCLAIM", self._consumer, 0, *ids, "JUSTID")
-                await self._say("BUS.ACK")  # what is done leaves a quiet channel, too, when it is too old
+                await self._say("BUS.ACK")  # so finished messages leave a quiet channel too, when they are too old
 
     async def _say(self, verb: str, *words: str | bytes | int) -> Any:
         """A command about the group, which may be repeated."""

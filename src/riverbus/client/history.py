@@ -86,7 +86,7 @@ def _end(position: Position) -> bytes:
 
 
 def message_of(channel: str, entry: list[Any]) -> Message:
-    """Of an entry as XRANGE has it: its id and its fields."""
+    """Makes a message from an entry as XRANGE has it: its id and its fields."""
     id_, flat = id_from_bytes(entry[0]), entry[1]
     if len(flat) == 2 and flat[0] == b"message":
         return Message(channel, id_, flat[1])

@@ -4,9 +4,9 @@
     async with hub.subscribe("room 7", since=last_event_id) as messages:  # for each browser
         async for message in messages: ...
 
-Of each channel that somebody reads the hub keeps a window of the newest messages, once for all. A reader has only a
-place there. If it is so slow that its place is no longer in the window, it reads on from the channel's history, and
-costs the others nothing. What is gone from the history, too, is a `Gap`.
+For each channel that somebody reads, the hub keeps one window of the newest messages. A reader has only a place there.
+If it is so slow that its place is no longer in the window, it reads on from the channel's history, and costs the others
+nothing. Messages that are gone from the history, too, are reported as a `Gap`.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Hub:
     def subscribe(
         self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = log_gap
     ) -> Reader[Any]:
-        """As `Bus.subscribe`, for one channel. Use `async with`: the hub leaves a channel with its last reader."""
+        """Like `Bus.subscribe`, for one channel. Use `async with`: the hub leaves a channel with its last reader."""
         name = name_from_bytes(name_of(channel))
         decoders = {name: channel.decode} if isinstance(channel, Channel) else {}
         return Reader(self, name, None if since is None else id_from(since), on_gap, decoders, self._bus.observer)
@@ -105,7 +105,7 @@ class Hub:
             self._leaving[name] = asyncio.create_task(self._unfollow(name, window))
 
     async def missed(self, name: str, position: MessageId, until: MessageId) -> list[Message | Gap]:
-        """What the history has after `position`, or the first part of it. `until` was published once."""
+        """The history after `position`, or the first part of it. `until` is the id of a message that was published."""
         async with self._reads:
             newest = await self._bus.history(name, limit=1, reverse=True)
             newest_id = newest[0].id or ID_MIN if newest else ID_MIN
@@ -179,7 +179,7 @@ class Window:
         self.items: deque[Message | Gap] = deque()
         self.first = 0  # the number of items[0]
         self.before: MessageId | None = None  # the last id before items[0]. None: the channel has no ids
-        self.last: MessageId | None = None  # ... and the last one of all
+        self.last: MessageId | None = None  # the last id of all
         self.failure: BaseException | None = None
         self._size = 0
         self._arrival = asyncio.Event()
@@ -286,7 +286,7 @@ class Reader(Items[Item]):
                 return item
 
     async def _catch_up(self, window: Window) -> None:
-        """Its place is not in the window."""
+        """Catches up, because the reader's place is not in the window."""
         if self._position is None or window.before is None:  # without ids there is no history
             self._missed.append(Gap(self._name, None, None))
             self._at = window.first + (len(window.items) if self._at == BEHIND else 0)

@@ -1,4 +1,4 @@
-"""What a program can learn of its bus while it works: for metrics, traces and logs.
+"""An observer tells a program what its bus is doing, for metrics, traces and logs.
 
     class Counters(riverbus.Observer):
         def on_publish(self, channel, count, seconds, error):
@@ -35,7 +35,7 @@ class Failover(NamedTuple):
 class Observer:
     """Override what you need. The functions are called on the event loop, so they must be quick.
 
-    What they raise is logged, and changes nothing for the call that they are told of.
+    An exception that they raise is logged, and does not affect the call that they observe.
     """
 
     def on_publish(self, channel: str, count: int, seconds: float, error: BaseException | None) -> None:
@@ -66,7 +66,7 @@ def tell(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> No
 
 
 def tell_failover(observer: Observer | None, failover: Failover, *, is_planned: bool) -> None:
-    """Log it, too: as a warning, unless the node had said that it was about to stop."""
+    """Tell the observer of a failover, and log it: as a warning, unless the node had said that it was about to stop."""
     (logger.info if is_planned else logger.warning)("%s", failover)
     if observer is not None:
         tell(observer.on_failover, failover)
