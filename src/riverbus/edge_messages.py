@@ -22,11 +22,11 @@ from riverbus.limits import (
 )
 from riverbus.messages import MessageId
 
-RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin so are the server's
+RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
 CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{PAGE_CHANNEL_LENGTH_MAX}}}")
-SOCKET_ID = re.compile(r"[0-9]{1,20}\.[0-9]{1,20}")  # of a page's connection
+SOCKET_ID = re.compile(r"[0-9]{1,20}\.[0-9]{1,20}")  # the id of a page's connection
 TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
-USER_CHANNEL = "#server-to-user-"  # ... and the user's id: the events of one user
+USER_CHANNEL = "#server-to-user-"  # the user's id follows: the channel has the events of one user
 
 _ESCAPES = re.compile(rb"\\u[dD][89abAB]..\\u[dD][c-fC-F]..|(\\u[dD][89a-fA-F]..)|\\.")
 Decoded = TypeVar("Decoded")
@@ -55,12 +55,12 @@ def decode_json(decoder: msgspec.json.Decoder[Decoded], text: bytes | bytearray 
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an app wants to be told what happens in its channels. `events` and `channels` are glob patterns."""
+    """A URL that an app wants its channels' events posted to. `events` and `channels` are glob patterns."""
 
     url: str
     events: tuple[str, ...] = ("*",)
     channels: str = "*"
-    retry_s: float = 300.0  # a hook that is refused is given up then
+    retry_s: float = 300.0  # a hook that is refused is given up after so long
     batch: int = 1  # events in one request
 
 
@@ -76,13 +76,13 @@ class App(msgspec.Struct, frozen=True, kw_only=True):
     has_client_events: bool = True
     is_enabled: bool = True
     has_counts: bool = False  # are pages told how many subscribers a channel has?
-    members_max: int = PAGE_MEMBERS_MAX  # of a presence channel
-    data_max: int = PAGE_EVENT_BYTES_MAX  # of an event
-    client_events_per_second: int = PAGE_EVENTS_PER_SECOND  # of a page
+    members_max: int = PAGE_MEMBERS_MAX  # in one presence channel
+    data_max: int = PAGE_EVENT_BYTES_MAX  # the bytes of an event's data
+    client_events_per_second: int = PAGE_EVENTS_PER_SECOND  # for each page
     # At each node; 0: no limit.
     pages_max: int = 0
-    pages_per_second: int = 0  # new ones of an address
-    events_per_second: int = 0  # of backends
+    pages_per_second: int = 0  # new pages from one address
+    events_per_second: int = 0  # for the app's backends
     grace_s: float = PAGE_GRACE_S  # for a member whose last page is gone
     webhooks: tuple[Webhook, ...] = ()
     is_local: bool = False  # the built-in one: only for pages and programs of this machine
@@ -143,12 +143,12 @@ Said: TypeAlias = Join | Quit | SignIn | ClientEvent | Ping | Pong | Malformed
 
 
 class SparingFrames(bytes):
-    """Frames of which some are not for all. `spared` says which socket gets none of the bytes from where to where."""
+    """Frames that are not all for every page. `spared` has a socket, and the range of bytes that it must not get."""
 
     spared: Sequence[tuple[str, int, int]] = ()
 
     def without(self, sockets: Collection[str]) -> bytes:
-        """What a page gets that has, or had, these socket ids."""
+        """The bytes for a page that has, or had, these socket ids: the events that spare it are left out."""
         kept, at = [], 0
         for socket, start, end in self.spared:
             if socket in sockets:
@@ -172,7 +172,7 @@ class Told(msgspec.Struct, frozen=True):
 class Failure(msgspec.Struct, frozen=True):
     """`pusher:error`. Codes from 4000 to 4299 also close the connection and say when the page may come back.
 
-    But for one that `stays`. `channel` is that of an event that was refused: pusher-js tells whoever has bound to it.
+    With `stays` the connection stays open. `channel` is the channel of a refused event: pusher-js tells its listeners.
     """
 
     code: int
@@ -186,7 +186,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An event as the bus has it. `socket` is the page that is not to get it; `data` is JSON.
+    """An event as the bus has it. `socket` is the page that must not get it; `data` is JSON.
 
     `traceparent` names what its backend was doing when it sent the event (https://www.w3.org/TR/trace-context/).
     """

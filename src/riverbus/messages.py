@@ -49,7 +49,7 @@ ID_MAX = MessageId(SEQ_MAX, SEQ_MAX)
 
 
 class Kind(IntEnum):
-    """Which way in a message took. The numbers are in the log for ever: never reuse one."""
+    """The command by which a message came in. The numbers are in the log for ever: never reuse one."""
 
     PUBLISH = 0  # delivered to SUBSCRIBE and PSUBSCRIBE; an entry with the one field `message`
     SPUBLISH = 1  # delivered to SSUBSCRIBE only
@@ -207,7 +207,7 @@ class Push(NamedTuple):
 
 
 class Members(NamedTuple):
-    """A set in RESP3, an array in RESP2; a frozenset is, too, of what can be sorted."""
+    """A set in RESP3, an array in RESP2. A frozenset is a set too, but its items must be sortable."""
 
     items: tuple[Reply, ...]
 

@@ -30,7 +30,7 @@ class Forward(NamedTuple):
 
 
 class Proposed(NamedTuple):
-    """Answer to `Forward`: the batch is in the leader's log at (index, term); whether it commits is to be seen."""
+    """Answers `Forward`: the batch is in the leader's log at (index, term). It may not be committed yet."""
 
     shard: int
     seq: int
@@ -67,15 +67,15 @@ class SnapshotStatus(NamedTuple):
 
 
 class Stage(IntEnum):
-    """Of a node's life. Nobody hands leadership to one that does not serve."""
+    """A stage of a node's life. Nobody hands leadership to a node that does not serve."""
 
     SERVES = 0
-    STARTS = 1  # and is not ready yet
+    STARTS = 1  # it is not ready yet
     LEAVES = 2  # it was told to stop
 
 
 class Health(NamedTuple):
-    """Said once a second. A node that is not writable (its disk is full) hands leadership to one that is.
+    """A node sends this once a second. A node that is not writable (its disk is full) hands leadership to one that is.
 
     `origin` names this life of the node, as in the log. `linked` are the peers, rising, that it has had in reach for
     some seconds. It is empty if there are none, and below the level that has it.
@@ -88,7 +88,7 @@ class Health(NamedTuple):
 
 
 class Relay(NamedTuple):
-    """What clients of the sender published, in a turn, to channels of durability none: for subscribers there."""
+    """The messages that the sender's clients published in one turn to channels of durability none."""
 
     batch: bytes
 
@@ -102,7 +102,7 @@ class Received(NamedTuple):
 
 
 class Held(NamedTuple):
-    """The leader, to whoever forwarded to it: a majority has its log in memory up to here."""
+    """The leader tells the nodes that forwarded to it that a majority has its log in memory up to here."""
 
     shard: int
     term: int
@@ -110,13 +110,13 @@ class Held(NamedTuple):
 
 
 class Recall(NamedTuple):
-    """The sender has restarted: what it said it had `Received` it may have forgotten. Said until it knows better."""
+    """The sender has restarted, and may have forgotten entries that it had `Received`. Repeated until it recovers."""
 
     shard: int
 
 
 class Recalled(NamedTuple):
-    """Answer to `Recall`, of the shard's leader: where its log ends. Who has that has forgotten nothing."""
+    """The leader answers `Recall` with the end of its log. A node that has that entry has forgotten nothing."""
 
     shard: int
     term: int

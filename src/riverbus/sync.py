@@ -163,7 +163,7 @@ class Bus:
 
 
 class _Items(Generic[Item]):
-    """What subscriptions and groups have in common: `with`, iteration and `get`."""
+    """The parts that subscriptions and groups have in common: `with`, iteration and `get`."""
 
     def __init__(
         self,
@@ -292,12 +292,12 @@ def connect(
     observer: Observer | None = None,
     wait: bool = False,
 ) -> Bus:
-    """As `riverbus.connect`."""
+    """Like `riverbus.connect`."""
     return Bus(bus.connect(url, client_name=client_name, deadline=deadline, tls=tls, observer=observer, wait=wait))
 
 
 def embedded(data: Path | str | None = None, settings: Mapping[str, Any] | None = None) -> Bus:
-    """As `riverbus.embedded`: a bus in this process. After a fork only the parent can use it."""
+    """Like `riverbus.embedded`: a bus in this process. After a fork only the parent can use it."""
     from riverbus.client.embedded import embedded  # needs the packages of a node
 
     return Bus(embedded(data, settings))

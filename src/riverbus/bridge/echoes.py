@@ -16,7 +16,7 @@ from collections import deque
 COPY_BYTES = 400  # memory of a copy besides its payload
 
 OVERTAKEN_S = 2.0  # a copy is lost if later ones of its channel came back so long ago
-SILENT_S = 30.0  # ... or if nothing came back for so long: a busy subscription may be late
+SILENT_S = 30.0  # a copy is also lost if nothing came back for so long: a busy subscription may be late
 
 
 class Copy:
@@ -31,7 +31,7 @@ class Copy:
         self.heard_at = heard_at
         self.number = number  # order in which the messages were heard
         self.accepted_at: float | None = None  # when the other side answered the publish
-        self.is_sent = False  # by this bridge
+        self.is_sent = False  # this bridge has sent it
         self.is_settled = False  # nothing is left to do: the echo came, or the copy was given up
 
 
@@ -48,7 +48,7 @@ class _Channel:
 class Echoes:
     def __init__(self) -> None:
         self.due = 0  # copies whose echo has not come
-        self.bytes = 0  # ... and their memory
+        self.bytes = 0  # the memory of those copies
         self.out_of_order = 0
         self._due: dict[tuple[bytes, bytes], deque[Copy]] = {}  # by channel and payload, the oldest first
         self._channels: dict[bytes, _Channel] = {}

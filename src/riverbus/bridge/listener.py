@@ -48,11 +48,11 @@ class Listener:
         self._is_ended = False
         self.connection: Connection | None = None  # None while nothing can be heard
         self.connected_at = 0.0  # monotonic time at which this connection subscribed
-        self.alive_at = 0.0  # ... and at which it surely worked, or the last one did
+        self.alive_at = 0.0  # when this connection, or the last one, surely worked
         self.problem = "not connected yet"
 
     async def wait(self, timeout_s: float) -> None:
-        """Until it hears for the first time. Raises Unreachable if that fails."""
+        """Waits until it hears for the first time. Raises Unreachable if that fails."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._first.wait()

@@ -30,13 +30,13 @@ KEPT_MS = 60 * 60 * 1000
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     """What the key says."""
 
-    id: str  # of the bridge that wrote it
+    id: str  # the id of the bridge that wrote it
     place: str  # where that bridge runs, for people
     is_held: bool
-    heard_as: str = ""  # by that bridge
-    deaf_s: float = 0.0  # so long before it was written, that bridge passed on the last message from Redis
+    heard_as: str = ""  # the durable name of that bridge
+    deaf_s: float = 0.0  # that bridge passed on its last message from Redis so long before it wrote this
     # Not in the key:
-    age_s: float = 0.0  # since it was written, by Riverbus' time
+    age_s: float = 0.0  # the seconds since it was written, by Riverbus' time
     deaf_since: float = 0.0  # monotonic time from which on that bridge passed on nothing from Redis
 
 
@@ -46,9 +46,9 @@ class Lock:
         self.id = secrets.token_hex(8)
         self.heard_as = ""  # the durable name of this bridge, once `begin` has found it
         self._new_name = ""
-        self.before: Record | None = None  # of another bridge: what the key said when this one looked last
+        self.before: Record | None = None  # another bridge's record, which the key had when this one looked last
         self.renewed_at = float("-inf")  # monotonic time
-        self.deaf_since: float | None = None  # ... from which on this bridge passes on nothing from Redis
+        self.deaf_since: float | None = None  # monotonic time from which on this bridge passes on nothing from Redis
         self._dialer = dialer
         self._place = place
         self._connection: Connection | None = None

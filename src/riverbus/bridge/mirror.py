@@ -56,7 +56,7 @@ class Plan(NamedTuple):
     name: str  # shared by bridges that may replace each other
     channels: tuple[bytes, ...]  # patterns
     streams: tuple[bytes, ...]  # patterns, perhaps none
-    database: int  # of Redis; only the streams belong to one
+    database: int  # Redis' database; only the streams belong to one
     quiet_s: float  # Redis can go when nothing came from it for so long
 
 
@@ -139,7 +139,7 @@ class Mirror:
     # --- who publishes ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until `stop` is called. Raises BusError if a side can't be reached, or refuses the bridge."""
+        """Runs until `stop` is called. Raises BusError if a side can't be reached, or refuses the bridge."""
         tasks = [asyncio.create_task(self.redis.listener.run())]
         try:
             await self.redis.listener.wait(FIRST_S)

@@ -14,7 +14,7 @@ from riverbus.client.nouns import Refused
 
 PUBLISHING = frozenset({"publish", "spublish", "xadd"})
 LISTENING = frozenset({"xread", "xreadgroup"})
-BRIDGES = "riverbus-bridge:"  # with which the names of all bridges' connections begin
+BRIDGES = "riverbus-bridge:"  # the names of all bridges' connections begin with this
 
 
 class Client(NamedTuple):
@@ -29,7 +29,7 @@ class StillAtRedis(NamedTuple):
     publishers: list[Client]
     others: int = 0  # clients that do something else, such as reading keys
     problem: str = ""  # why the clients are not known
-    listened: int = 0  # ... and then at least so many channels and patterns have subscribers
+    listened: int = 0  # if the clients are not known: at least so many channels and patterns have subscribers
 
     @property
     def is_nobody(self) -> bool:

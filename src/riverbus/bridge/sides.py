@@ -25,7 +25,7 @@ from riverbus.client.nouns import ConnectionLost, Refused
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import BusError, OutcomeUnknown
 
-SENT_PER_TURN = 512  # of the copies that waited for Redis: others are served in between
+SENT_PER_TURN = 512  # so many of the copies that waited for Redis are sent in a turn: others are served in between
 
 
 class RedisSide:

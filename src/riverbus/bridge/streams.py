@@ -60,7 +60,7 @@ class Streams:
         self._servers: list[Connection] = []  # for commands that are answered at once
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Runs until it is cancelled."""
         backoff = Backoff()
         while True:
             try:
@@ -70,7 +70,7 @@ class Streams:
             await backoff.wait()
 
     async def _mirror(self, backoff: Backoff) -> None:
-        """Until a connection fails."""
+        """Mirrors the streams until a connection fails."""
         opened: list[Connection] = []
         try:
             for dialer in self._dialers * 2:
@@ -136,7 +136,7 @@ class Streams:
     async def _common(self, key: bytes) -> bytes:
         """Id of the newest entry that both sides have. It is near the end, unless the bridge was away for long."""
         seen: tuple[set[tuple[bytes, int]], set[tuple[bytes, int]]] = (set(), set())
-        ends: dict[int, bytes] = {REDIS: b"+", RIVERBUS: b"+"}  # of the sides that may have older entries
+        ends: dict[int, bytes] = {REDIS: b"+", RIVERBUS: b"+"}  # only the sides that may have older entries
         count = 16
         while ends:
             for side, end in list(ends.items()):

@@ -15,7 +15,7 @@ from riverbus.bridge.redis_clients import StillAtRedis
 
 CHANNELS_NAMED_MAX = 1000  # with differences; those of further channels are counted together
 BLIND_MAX = 1000  # spans that are remembered one by one; then the last one grows
-STEPS_PER_DOUBLE = 16  # of the delays that are told apart: each is 4 % longer than the one before
+STEPS_PER_DOUBLE = 16  # delays are counted in steps: each is 4 % longer than the one before
 CLIENTS_SHOWN_MAX = 100
 
 
@@ -127,7 +127,7 @@ class Results:
 
 
 def name_as_text(name: bytes) -> str:
-    """For people and JSON: bytes that are not UTF-8 are written as \\xff."""
+    """A name for people and JSON: bytes that are not UTF-8 are written as \\xff."""
     return name.decode(errors="backslashreplace")
 
 

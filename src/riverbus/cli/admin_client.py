@@ -58,7 +58,7 @@ def node_numbers(words: Sequence[str]) -> list[int]:
 
 
 def patience_of(wait: str) -> float:
-    """In seconds. Ends the command if the option is wrong."""
+    """Reads --wait as seconds. Ends the command if the option is wrong."""
     try:
         return parse_duration(wait) / 1000
     except ValueError as error:
@@ -145,7 +145,8 @@ class Cluster:
     ) -> tuple[Any, str]:
         """Ask for a change, and look until the cluster has followed it. Ends the command if it is refused.
 
-        `progress` says of what is seen what is left to do, or nothing. Returns the last look, and what was left then.
+        `progress` gets each look, and returns what is left to do, or nothing. Returns the last look, and what was left
+        then.
         """
         patience_s = patience_of(wait)
         found = self.ask("POST", path, given)
@@ -164,7 +165,7 @@ class Cluster:
     def first_answer(
         self, method: str, path: str, given: Mapping[str, object] | None = None
     ) -> tuple[Any, Sequence[str]]:
-        """None and the reasons if no node gives one. Who says that it has no majority speaks for nobody else."""
+        """The first answer, or None and the reasons. A node that says it has no majority speaks only for itself."""
         problems, lonely = [], None
         for place in self.places:
             try:
@@ -209,7 +210,7 @@ class Cluster:
 
 
 def asks_cluster(command: Callable[..., None]) -> Callable[..., None]:
-    """For a command whose first parameter is a cluster: in its place the command line has the options of `Cluster`."""
+    """Decorates a command whose first parameter is a cluster. The command line gets the options of `Cluster` for it."""
     _, *own = inspect.signature(command, eval_str=True).parameters.values()
     options = inspect.signature(Cluster, eval_str=True).parameters.values()
 

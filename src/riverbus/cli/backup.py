@@ -94,7 +94,7 @@ class _Copied:
 
 
 def _begin(cluster: Cluster) -> tuple[ExitStack, HTTPResponse]:
-    """What the first node sends that can make a backup now. Ends the command if none can."""
+    """The response of the first node that can make a backup now. Ends the command if none can."""
     problems = []
     for place in cluster.places:
         opened = ExitStack()
@@ -198,7 +198,7 @@ def _check(salvaged: Salvage, missing: int) -> None:
 
 
 def _tell_found(salvaged: Salvage) -> None:
-    """What the backup has, and what is lost."""
+    """Prints what the backup has, and what is lost."""
     now_ms = time.time_ns() // 1_000_000
     for fault in salvaged.faults:
         output.errors.print(fault)

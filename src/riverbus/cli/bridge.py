@@ -132,7 +132,7 @@ class Reporter:
     def __init__(self, mirror: Mirror, json: bool) -> None:
         self._mirror = mirror
         self._json = json
-        self._said: set[str] = set()  # of the last report, beside its first line
+        self._said: set[str] = set()  # the lines of the last report, without its first one
 
     async def print_for_ever(self, every_s: float) -> None:
         await self._mirror.started.wait()

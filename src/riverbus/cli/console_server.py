@@ -39,7 +39,7 @@ class ConsoleServer:
     def __init__(self, door: Door, places: Callable[[], Iterable[Place]], more: Sequence[Route] = ()) -> None:
         self._door = door
         self._places = places
-        self._last = ""  # who answered: it is asked first
+        self._last = ""  # the node that answered last: it is asked first
         routes = [
             *pages.routes(),
             Route("/api/rights", self._rights),

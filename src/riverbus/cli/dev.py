@@ -65,7 +65,7 @@ class Node:
     is_paused: bool = False
 
     def ask(self, path: str) -> tuple[int, Any]:
-        """As `admin_client.ask`, with any certificate: /status shows the process number, which proves who answers."""
+        """Like `admin_client.ask`, with any certificate: the process number in /status proves who answers."""
         return ask(self.admin, path, self.token, self.tls)
 
     @property

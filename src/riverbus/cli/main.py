@@ -32,7 +32,7 @@ from riverbus.cli.trace import trace
 from riverbus.cli.upgrade import upgrade
 from riverbus.messages import BusError
 
-_PANELS = {  # of --help
+_PANELS = {  # the panels of --help
     "Run a node": (serve, dev),
     "Publish and read": (pub, sub, log, channels, erase),
     "See what happens": (status, doctor, top, console, explain, trace),

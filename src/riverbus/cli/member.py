@@ -123,7 +123,7 @@ def _progress(asked: Sequence[int], found: Any) -> str:
 
 
 def _trouble(row: Any) -> str:
-    """With a node that is to stay."""
+    """The trouble with a node, if the node is meant to stay."""
     if row["wants"] == "gone":
         return ""
     return str(row["trouble"]) or ("" if row["is_linked"] else "no link")

@@ -77,7 +77,7 @@ def _status_of(address: Place, token: str | None, tls: ssl.SSLContext | None) ->
 
 
 def _with_names(state: dict[str, Any]) -> dict[str, Any]:
-    """With nodes as people read them: `3.1`, and not the number that this disk of node 3 has for programs."""
+    """Replaces the peer numbers of nodes by the names that people read, such as `3.1`."""
     shards = [{**shard, "leader": name_of(shard["leader"])} for shard in state.get("shards", [])]
     return {**state, "node": name_of(state["node"]) if "node" in state else "?", "shards": shards}
 

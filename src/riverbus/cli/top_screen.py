@@ -24,8 +24,8 @@ Row = tuple[str, ...]
 SORTS = ("bytes", "messages", "name")
 _UNITS = ((1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"))
 _DROPS_KEPT = 100
-_ROWS_ONCE = 10  # of each table, if the screen has no height
-_BANDS = 3  # of two tables each, below the nodes
+_ROWS_ONCE = 10  # the rows of each table, if the screen has no height
+_BANDS = 3  # below the nodes; each band has two tables
 _SLOW_LAG_MS, _SLOW_FLUSH_MS, _FULL = 50.0, 50.0, 0.85
 _ESCAPE, _ENTER, _BACKSPACE = "\x1b", ("\n", "\r"), ("\x7f", "\b")
 
@@ -160,7 +160,7 @@ class Screen:
         return [(name, short(rate), short(unread)) for name, rate, unread in rows]
 
     def _sorted(self, rows: Iterable[tuple[str, float, float]]) -> list[Row]:
-        """Of names with their messages and bytes a second."""
+        """Makes sorted rows from names with their messages and bytes a second."""
         keys: dict[str, Callable[[tuple[str, float, float]], Any]] = {
             "bytes": lambda row: -row[2],
             "messages": lambda row: -row[1],
@@ -182,7 +182,7 @@ def _groups(facts: Facts) -> list[Row]:
 
 
 def _late(facts: Facts) -> list[Row]:
-    """Who has least time comes first."""
+    """The rows of late subscribers. The one that has least time left comes first."""
     found = [
         (each.late.left_s, each.name or each.address, each.late)
         for some in facts.late.values()
@@ -202,7 +202,7 @@ def _who(client: ClientTold) -> str:
 
 
 def short(number: float) -> str:
-    """In at most four characters and a letter."""
+    """Writes a number in at most four characters and a letter."""
     size, letter = next((unit for unit in _UNITS if number >= unit[0]), (1.0, ""))
     digits = 0 if number >= 100 * size else 3
     return f"{number / size:.{digits}f}{letter}" if not digits else f"{number / size:.3g}{letter}"

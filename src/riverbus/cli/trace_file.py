@@ -120,7 +120,7 @@ def _slices(trace: NodeTrace) -> Iterator[Event]:
 
 
 def _arguments(record: Record) -> Event:
-    """What the record says more. Durations are in microseconds; places and points in time say nothing to a reader."""
+    """A record's further values. Durations are in microseconds; places and points in time are left out."""
     found: Event = {}
     if record.step in (Step.BATCH, Step.PROPOSE, Step.RAFT, Step.APPLY, Step.SNAPSHOT):
         found["shard"] = record.shard
@@ -165,7 +165,7 @@ Arrow: TypeAlias = list[tuple[NodeTrace, int]]
 
 
 def _arrows(traces: Sequence[NodeTrace]) -> Iterator[tuple[str, Arrow]]:
-    """With their names. An arrow leads through slices of event loops: each is named by a node and a time within it."""
+    """The arrows, with their names. An arrow leads through slices of event loops, each named by a node and a time."""
     taken = {(record.b, record.a): (trace, record.start) for trace in traces for record in trace.by_step[Step.TAKEN]}
     for trace in traces:
         for batch in trace.by_step[Step.BATCH]:

@@ -21,7 +21,7 @@ class NodeTrace:
         self.name = name
         self.peer = told["node"]
         self.is_whole = bool(told["is_whole"])
-        self.wall_ns = told["wall_ns"] - told["clock_ns"]  # of its wall clock, when its own clock was 0
+        self.wall_ns = told["wall_ns"] - told["clock_ns"]  # the time of its wall clock when its own clock was 0
         self.shift = 0  # to be added to its times
         self.by_step: defaultdict[int, list[Record]] = defaultdict(list)
         for record in map(Record._make, PACKED.iter_unpack(packed)):
@@ -36,9 +36,9 @@ class NodeTrace:
 
 
 def trips(sender: NodeTrace, receiver: NodeTrace) -> Iterator[tuple[Record, Record]]:
-    """What `sender` has written to `receiver`: SENT, and the MESSAGES with which its last byte came.
+    """Pairs each SENT of `sender` with the MESSAGES of `receiver` that brought its last byte.
 
-    If the link was made anew meanwhile, only what came after that.
+    If the link was made anew meanwhile, only the records after that count.
     """
     sent = _of_last_link([record for record in sender.by_step[Step.SENT] if record.a == receiver.peer])
     taken = _of_last_link([record for record in receiver.by_step[Step.MESSAGES] if record.a == sender.peer])
@@ -100,7 +100,7 @@ class Applied:
 
 
 def rounds(trace: NodeTrace) -> list[Round]:
-    """Of the shards that this node leads."""
+    """The rounds of the shards that this node leads."""
     applied = Applied(trace)
     found = [(record, applied.find(record.shard, record.a)) for record in trace.by_step[Step.PROPOSE]]
     return [Round(proposed, record) for proposed, record in found if record is not None]

@@ -52,12 +52,12 @@ def shares(trace: NodeTrace) -> dict[str, float]:
 
 
 class Legs(NamedTuple):
-    """Of the rounds that one node has led. Times are medians in seconds."""
+    """The parts of the rounds that one node has led. Times are medians in seconds."""
 
     rounds: int
     whole: float
     own_disk: float  # the share of rounds that ended when the leader's own disk had them
-    legs: dict[str, float]  # of the others, in order
+    legs: dict[str, float]  # the parts of the other rounds, in order
 
 
 def legs(leader: NodeTrace, traces: Sequence[NodeTrace]) -> Legs | None:
@@ -110,7 +110,7 @@ class _Way:
 
 
 def lines(traces: Sequence[NodeTrace]) -> Iterator[str]:
-    """For people."""
+    """The summary, for people."""
     for trace in traces:
         parts = [f"{name} {share:.0%}" for name, share in shares(trace).items() if share >= 0.01]
         yield f"node {trace.name}: " + ", ".join(parts)

@@ -53,7 +53,7 @@ def same(seen: object, wanted: object) -> None:
 
 
 def holds(condition: bool, seen: object) -> None:
-    """For what has no single right answer."""
+    """Checks an answer where there is no single right one."""
     if not condition:
         raise Differs(shown(seen))
 

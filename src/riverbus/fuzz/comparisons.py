@@ -15,7 +15,7 @@ from math import isclose
 from typing import Any, Literal
 
 Comparison = Callable[[Any, Any], bool]
-Errors = Literal["type", "message", "any"] | Callable[[Any, Any], bool]  # of two exceptions
+Errors = Literal["type", "message", "any"] | Callable[[Any, Any], bool]  # a function compares two exceptions
 
 
 def same(reference: Any, test: Any) -> bool:

@@ -123,7 +123,7 @@ class Derivation:
             return self._container(kind, arguments, {})
         if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):
             return st.sampled_from(list(kind))
-        if issubclass(kind, PurePath):  # of which Hypothesis knows but one value, the current directory
+        if issubclass(kind, PurePath):  # Hypothesis knows only one path, the current directory
             return paths().map(lambda parts: kind(*parts))
         if self._resolving.count(kind) > RECURSION_MAX:
             # A recursive type ends here: containers of it are empty, an Optional is None. Hypothesis' own knot, a

@@ -31,7 +31,7 @@ def assert_equivalent(
     shrinks_max: int = SHRINKS_MAX,
     seed: int = 0,
 ) -> Figures:
-    """That `test` does what `reference` does, whatever is called of the interface, in any order.
+    """Asserts that `test` does what `reference` does, for any calls of the interface, in any order.
 
     `reference` and `test` are classes, or functions that make an implementation (a context manager is entered; what
     they make may be awaited). `hints` are by member, and "__init__" for the constructor's arguments. `compare` and

@@ -86,7 +86,7 @@ class Hint:
         return function
 
     def over(self, weaker: Hint) -> Hint:
-        """What this one leaves open is as `weaker` says."""
+        """Joins two hints: `weaker` fills what this one leaves open."""
         said: dict[str, Any] = {}
         for each in fields(self):
             ours, theirs = getattr(self, each.name), getattr(weaker, each.name)

@@ -36,7 +36,7 @@ class Unusable(ValueError):
 
 
 class NoHint:
-    """In the place of a type hint that is not there."""
+    """Stands in for a missing type hint."""
 
 
 @dataclass(frozen=True)
@@ -145,7 +145,7 @@ def _method(name: str, function: Any, variables: Mapping[Any, object], skip_self
 
 
 def parameters_of(function: Any, variables: Mapping[Any, object], skip_self: bool) -> tuple[Parameter, ...]:
-    """Those that values can be given for: not **keywords."""
+    """The parameters that values can be given for: all but **keywords."""
     name = getattr(function, "__qualname__", repr(function))
     hints = _hints_of(function, name)
     try:

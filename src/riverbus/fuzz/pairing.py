@@ -67,7 +67,7 @@ class Both:
 
 
 class Entered:
-    """What a member that returns a context manager gives: it has been entered by then."""
+    """The result of a member that returns a context manager. The context has been entered already."""
 
     def __init__(self, both: Both, member: str, result: Paired | None) -> None:
         self._both = both

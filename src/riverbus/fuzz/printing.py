@@ -20,7 +20,7 @@ from riverbus.fuzz.program import Call, Program, earlier_in
 from riverbus.fuzz.search import Found
 from riverbus.fuzz.source import LINE_MAX, Source, call_lines
 
-_COMPARING = ("compare", "normalise", "errors", "limit")  # of a hint: all that a replay needs
+_COMPARING = ("compare", "normalise", "errors", "limit")  # the fields of a hint that a replay needs
 
 
 class TestFile:
@@ -159,7 +159,7 @@ def _comment(text: str, indent: str) -> list[str]:
 
 
 def _names_of_results(program: Program) -> dict[int, str]:
-    """Those that are used later: put_1, put_2, in order."""
+    """Names the results that are used later: put_1, put_2, in order."""
     used = {each.call for call in program.calls for each in earlier_in((call.arguments, dict(call.keywords)))}
     names: dict[int, str] = {}
     counts: dict[str, int] = {}

@@ -33,7 +33,7 @@ class Call:
 
     @property
     def key(self) -> str:
-        """Of the member in `Interface.members`."""
+        """The member's key in `Interface.members`."""
         return f"{self.member}=" if self.action == "set" else self.member
 
 

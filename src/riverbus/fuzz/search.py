@@ -24,7 +24,7 @@ from riverbus.fuzz.interface import NoHint, Parameter
 from riverbus.fuzz.program import Call, Program, earlier_in
 from riverbus.fuzz.session import Difference, Session
 
-PAIRS_MAX = 10  # of calls, up to which all pairs of them are tried to leave out
+PAIRS_MAX = 10  # with up to so many calls, the search tries to leave out each pair of them
 _OMITTED = object()
 
 
@@ -44,7 +44,7 @@ class Figures:
 
     runs: int = 0
     calls: int = 0
-    raised: int = 0  # of the calls, those that raised, on both sides alike: if nearly all do, little was compared
+    raised: int = 0  # the calls that raised on both sides alike: if nearly all do, little was compared
     runs_shrinking: int = 0
     calls_by_member: dict[str, int] = field(default_factory=dict)
 
@@ -136,7 +136,7 @@ class Search:
         return f"{self._contract.interface.name}.{key or '__init__'}, parameter {parameter.name!r}"
 
     def _strategies(self, key: str, parameters: Sequence[Parameter], state: State) -> dict[str, Strategy] | None:
-        """By parameter; None when there is no value for a needed one in this state."""
+        """The strategies, by parameter. None if a needed parameter has no value in this state."""
         interface = self._contract.interface
         hint = interface.members[key].hint if key else interface.constructor_hint
         found: dict[str, Strategy] = {}
@@ -251,7 +251,7 @@ class Search:
         if difference is None:
             return None
         found = Found(Program(constructor, tuple(calls)), difference)
-        # Of those of one size the last: Hypothesis runs its simplest one at the end.
+        # Among programs of one size, keep the last: Hypothesis runs its simplest one at the end.
         if self._best is None or found.size <= self._best.size:
             self._best = found
         return found

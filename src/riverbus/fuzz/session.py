@@ -92,7 +92,7 @@ class _Itself:
         return "itself"
 
 
-ITSELF = _Itself()  # in the place of a result that is the implementation: `return self`
+ITSELF = _Itself()  # stands in for a result that is the implementation: `return self`
 
 
 def shortened(value: object) -> str:
@@ -180,7 +180,7 @@ class Session:
         return self._results.get(number)
 
     def close(self) -> Difference | None:
-        """What was entered is left. Call it whatever happened."""
+        """Leaves all contexts that were entered. Call it whatever happened."""
         difference = None
         try:
             while self.entered and difference is None:

@@ -163,7 +163,7 @@ def _importable(module: str) -> str:
 
 
 def quoted(value: str | bytes) -> str:
-    """As its repr, but in double quotes where that needs no escapes."""
+    """Like its repr, but in double quotes where that needs no escapes."""
     text = repr(value)
     prefix = "b" if isinstance(value, bytes) else ""
     inner = text[len(prefix) + 1 : -1]

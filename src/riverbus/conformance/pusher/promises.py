@@ -164,7 +164,7 @@ def check_pusher(site: Site, is_wanted: Callable[[str, str], bool]) -> Iterator[
 
 
 def judged(found: Mapping[str, str]) -> Iterator[Result]:
-    """What answers are worth, by question."""
+    """Judges the answers, which are given by question."""
     for group, promises in PROMISES.items():
         for question, (asks, accepted) in promises.items():
             answer = found.get(question)

@@ -208,7 +208,7 @@ async def wrong_requests(site: Site, backend: Backend) -> Answers:
 
 
 async def answers(site: Site) -> Answers:
-    """By question. One to which nothing came that can be read is missing."""
+    """The answers, by question. A question without a readable answer is missing."""
     found: Answers = {}
 
     async def on_a_page(title: str, messages: Callable[[Page], list[Message | str]]) -> Answers:

@@ -53,7 +53,7 @@ class Site(NamedTuple):
 
 
 def site_of(url: str) -> Site:
-    """Of Pusher's form: http://KEY:SECRET@HOST:PORT/apps/ID. Without an app it is the one of `riverbus serve`.
+    """Reads Pusher's form, http://KEY:SECRET@HOST:PORT/apps/ID. The default app is that of `riverbus serve`.
 
     Raises ValueError, which does not show the secret.
     """

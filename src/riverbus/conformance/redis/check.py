@@ -70,7 +70,7 @@ class Group:
         return self._add(ask, "")
 
     def newer(self, since: str) -> Callable[[Ask], Ask]:
-        """For what many servers are too old for. An error then means that they don't have it."""
+        """Adds a check that many servers are too old for. An error then means that they don't have the feature."""
         return lambda ask: self._add(ask, since)
 
     def _add(self, ask: Ask, since: str) -> Ask:

@@ -23,8 +23,8 @@ CONNECT_S = 3.0
 CHECK_S = 10.0
 POLL_S = 0.01
 ALL_EVENTS = "KEA"
-_NUMBERS = count()  # of checks
-_TAGS_MAX = 1000  # of a Redis Cluster with very many nodes
+_NUMBERS = count()  # numbers the checks
+_TAGS_MAX = 1000  # enough for a Redis Cluster with very many nodes
 
 Word = str | bytes | int
 
@@ -120,7 +120,7 @@ class Facts(NamedTuple):
     """What the suite knows of the server before the first check."""
 
     name: str
-    tag: str  # which a node of a Redis Cluster holds the keys of
+    tag: str  # a hash tag whose keys this node of a Redis Cluster holds
     kind: Kind
 
 
@@ -138,7 +138,7 @@ class Server:
         self._clients: list[Client] = []
 
     def name(self, word: str) -> str:
-        """Of a channel, a key, or whatever must not be another one's."""
+        """A name that no other check uses, for a channel, a key or anything else."""
         name = self._prefix + word
         self._names.add(name)
         return name
@@ -150,7 +150,7 @@ class Server:
         return names
 
     def short(self, text: str) -> str:
-        """Without what is the same in all names."""
+        """Removes from a text the part that is the same in all names."""
         return text.replace(self._prefix, "").replace(self._place, "")
 
     def connect(self, protocol: int = 2, host: int = 0, name: str | None = None) -> Client:
@@ -176,7 +176,7 @@ class Server:
 
     @contextmanager
     def keyspace_events(self) -> Iterator[None]:
-        """With all of them told to subscribers: they are a setting of the whole server."""
+        """Turns all keyspace events on for a while. They are a setting of the whole server."""
         client = self.connect()
         flags = fields(client("CONFIG", "GET", "notify-keyspace-events")).get("notify-keyspace-events", "")
         if set(ALL_EVENTS) <= set(flags):
@@ -240,7 +240,7 @@ def facts_of(address: Address) -> Facts:
         client("PING")
         try:
             lines = dict(line.partition(":")[::2] for line in client("INFO", "server").splitlines())
-        except Refused:  # by the user's rights
+        except Refused:  # the user's rights may forbid it
             lines = {}
         kind = Kind.CLUSTER if lines.get("redis_mode") == "cluster" else Kind.ALONE
         return Facts(_name(lines), _tag(client), Kind.BUS if "riverbus_version" in lines else kind)
