@@ -1,7 +1,7 @@
 """The line of a node's scripts: one runs at a time. A script waits while another one still writes a key that it names.
 
 So scripts of one node that change the same key take turns, and don't undo each other's work until one has luck. Those
-of other nodes may still come between: then a script runs again (handlers/scripts.py).
+of other nodes may still come between: then a script runs again (handlers/script_runs.py).
 """
 
 from __future__ import annotations
