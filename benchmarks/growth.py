@@ -2,20 +2,22 @@
 
     .venv/bin/python -m benchmarks.growth [--quick] [NAME ...]
 
-Each point is a fresh process with one engine (engine.py), so the curves say nothing about sockets and disks. A curve
-fails if its last point costs more than `bound` times the first one. A full run draws docs/benchmarks/growth.png. Exit
-code 1: a curve is above its bound.
+Each point is a fresh process with one engine (engine.py), so the curves say nothing about sockets and disks. The points
+of a curve take short turns, because a shared machine changes its speed from second to second. A curve fails if its last
+point costs more than `bound` times the first one. A full run draws docs/benchmarks/growth.png. Exit code 1: a curve is
+above its bound.
 """
 
 from __future__ import annotations
 
 import argparse
 import gc
-import json
+import statistics
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
@@ -27,11 +29,13 @@ from benchmarks.engine import LoneEngine
 from riverbus.commands import Subscribe
 from riverbus.core.sessions.session import Session
 
-ROUNDS = 7  # the best one counts, so that a busy machine disturbs it little
-TURNS = 2_000  # a round
+ROUNDS = 21
+TURNS = 1_000  # a round
 RATE = 1_000  # messages a second, which decides how often a tick comes
 PAYLOAD = b"x" * 100
 PLOT = Path(__file__).parent.parent / "docs" / "benchmarks" / "growth.png"
+
+Round = Callable[[], float]  # measures once, and returns microseconds
 
 
 def names(count: int) -> list[bytes]:
@@ -46,35 +50,36 @@ def fill(node: LoneEngine, channels: Sequence[bytes], payload: bytes = PAYLOAD) 
     return publisher
 
 
-def cost_us(node: LoneEngine, publisher: Session, channels: Sequence[bytes], turns: int = 0) -> float:
-    """Of a message that has a turn for itself."""
-    turns = turns or TURNS
+def cost_us(node: LoneEngine, publisher: Session, channels: Sequence[bytes], deliveries: int = 1) -> Round:
+    """The cost of a message that has a turn for itself, divided by its deliveries."""
+    turns = max(20, TURNS // deliveries)
     gc.collect()
     gc.freeze()
-    best = float("inf")
     each = cycle(channels)
-    for _ in range(ROUNDS):
+
+    def measure() -> float:
         chosen = list(islice(each, turns))
         start = time.process_time()
         for channel in chosen:
             node.publish(publisher, (channel,), PAYLOAD, 1 / RATE)
-        best = min(best, time.process_time() - start)
-    return best / turns * 1e6
+        return (time.process_time() - start) / turns / deliveries * 1e6
+
+    return measure
 
 
-def existing(count: int) -> float:
+def existing(count: int) -> Round:
     node = LoneEngine(window=10)
     publisher = fill(node, names(count))
     return cost_us(node, publisher, names(100))
 
 
-def in_turn(count: int) -> float:
+def in_turn(count: int) -> Round:
     node = LoneEngine(window=10)
     publisher = fill(node, names(count))
     return cost_us(node, publisher, [b"channel:%d" % (number * 7_919 % count) for number in range(count)])
 
 
-def retained(count: int) -> float:
+def retained(count: int) -> Round:
     node = LoneEngine(window=count)
     publisher = node.connect()
     for _ in range(count // 1_000):
@@ -82,23 +87,22 @@ def retained(count: int) -> float:
     return cost_us(node, publisher, [b"channel"])
 
 
-def shards(count: int) -> float:
+def shards(count: int) -> Round:
     node = LoneEngine(count, window=10)
     return cost_us(node, fill(node, [b"channel"]), [b"channel"])
 
 
-def patterns(count: int) -> float:
+def patterns(count: int) -> Round:
     node = LoneEngine(window=10)
     node.connect([Subscribe("pattern", (b"other.%d.*" % number,)) for number in range(count)])
     return cost_us(node, fill(node, names(100)), names(100))
 
 
-def subscribers(count: int) -> float:
-    """Of a delivery."""
+def subscribers(count: int) -> Round:
     node = LoneEngine(window=10)
     for _ in range(count):
         node.connect([Subscribe("channel", (b"channel",))])
-    return cost_us(node, node.connect(), [b"channel"], max(20, TURNS // count)) / count
+    return cost_us(node, node.connect(), [b"channel"], count)
 
 
 @dataclass(frozen=True)
@@ -106,7 +110,7 @@ class Curve:
     against: str
     sizes: tuple[int, ...]
     bound: float
-    measure: Callable[[int], float]
+    prepare: Callable[[int], Round]
 
 
 CURVES = {
@@ -119,10 +123,26 @@ CURVES = {
 }
 
 
-def measured(name: str, size: int) -> float:
-    """In a process of its own. Raises CalledProcessError."""
-    command = [sys.executable, "-m", "benchmarks.growth", "--one", str(size), name]
-    return float(json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout))
+def measured(name: str, sizes: Sequence[int], rounds: int) -> list[float]:
+    """The cost at each size: the median of the first size, times the median of each round's ratio to the first."""
+    with ExitStack() as stack:
+        command = [sys.executable, "-m", "benchmarks.growth", name, "--one"]
+        points = [
+            stack.enter_context(subprocess.Popen([*command, str(size)], stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+            for size in sizes
+        ]
+        # The first round waits until every point is prepared, and does not count.
+        found = [[_one_round(point) for point in points] for _ in range(1 + rounds)][1:]
+    first = statistics.median(costs[0] for costs in found)
+    return [first * statistics.median(costs[at] / costs[0] for costs in found) for at in range(len(sizes))]
+
+
+def _one_round(point: subprocess.Popen[bytes]) -> float:
+    assert point.stdin is not None
+    assert point.stdout is not None
+    point.stdin.write(b"\n")
+    point.stdin.flush()
+    return float(point.stdout.readline())
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -134,14 +154,16 @@ def main(arguments: list[str] | None = None) -> int:
     if unknown := [name for name in options.names if name not in CURVES]:
         parser.error(f"no curve is called {', '.join(unknown)}; there are {', '.join(CURVES)}")
     if options.one is not None:
-        print(json.dumps(CURVES[options.names[0]].measure(options.one)))
+        measure = CURVES[options.names[0]].prepare(options.one)
+        for _ in sys.stdin:
+            print(measure(), flush=True)
         return 0
     found: dict[str, list[float]] = {}
     table = Table("against", "from .. to", "microseconds", "last over first", "bound", show_edge=False)
     for name in options.names or CURVES:
         curve = CURVES[name]
         sizes = curve.sizes[:2] if options.quick else curve.sizes
-        found[name] = costs = [measured(name, size) for size in sizes]
+        found[name] = costs = measured(name, sizes, 1 if options.quick else ROUNDS)
         ratio = costs[-1] / costs[0]
         style = "bold red" if ratio > curve.bound and not options.quick else "green"
         span = f"{sizes[0]:,} .. {sizes[-1]:,}"

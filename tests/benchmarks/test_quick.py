@@ -87,7 +87,7 @@ def test_an_absent_peer_is_an_error_that_names_the_command(monkeypatch: pytest.M
 
 def test_growth_is_measured_of_each_curve(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(growth, "TURNS", 5)
-    assert all(curve.measure(1_000 if name == "retained" else 3) > 0 for name, curve in growth.CURVES.items())
+    assert all(curve.prepare(1_000 if name == "retained" else 3)() > 0 for name, curve in growth.CURVES.items())
 
 
 def test_an_unknown_name_is_refused() -> None:
