@@ -1,8 +1,11 @@
 """`python -m benchmarks.against CHECKOUT [LOAD ...]`: is this tree faster or slower than another checkout of Riverbus?
 
-The other checkout needs its native part: run `make setup` there. The servers of both trees stay up, and take short
-turns under the same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A line
-gives the two medians, and the median and the middle half of the pairs' ratios. Above 1, this tree is better.
+The other checkout needs its native part: run `make setup` there. The servers of both trees take short turns under the
+same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A process keeps the luck
+of its memory and its files, so the servers are started several times. A line gives the two medians, then the median of
+the pairs' ratios with its margin of error (95 %), and their middle half. Above 1, this tree is better.
+
+`--set` gives the other checkout a setting. So `against . --set RIVERBUS_JOURNAL_SIZE=0` shows what the journal costs.
 """
 
 from __future__ import annotations
@@ -10,16 +13,18 @@ from __future__ import annotations
 import argparse
 import contextlib
 import statistics
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
-from benchmarks.peers import CHANNEL, TREE, Cluster, resp_call, riverbus_cluster, riverbus_node
+from benchmarks.peers import CHANNEL, THIS, Checkout, Cluster, resp_call, riverbus_cluster, riverbus_node
 
-TURN = Budget(pairs=10, seconds=0.5, warmup_seconds=0.1, is_quick=False)
+TURN = Budget(pairs=6, seconds=0.5, warmup_seconds=0.1, is_quick=False)
 Figures = dict[str, float]  # by unit. Of a rate, which ends in /s, more is better
+Start = Callable[[Checkout], contextlib.AbstractContextManager[Cluster]]
 
 
 def _publish(cluster: Cluster, nodes: slice = slice(1), **options: Option) -> Figures:
@@ -70,22 +75,32 @@ OF_NODE: dict[str, Callable[[Cluster], Figures]] = {
 }
 
 
-def compare(name: str, load: Callable[[Cluster], Figures], servers: list[Cluster], pairs: int) -> None:
-    """Print a line for each figure. `servers` are this tree's and the other's."""
-    samples: tuple[list[Figures], list[Figures]] = [], []
+def compare(
+    loads: dict[str, Callable[[Cluster], Figures]], start: Start, other: Checkout, starts: int, pairs: int
+) -> None:
+    """Print a line for each figure of each load."""
+    samples: dict[tuple[str, str], tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
     before = processor_time()
-    for pair in range(pairs):
-        for side in (pair % 2, 1 - pair % 2):
-            samples[side].append(load(servers[side]))
-    for unit in samples[0][0]:
-        ours, theirs = ([figures[unit] for figures in side] for side in samples)
+    for first in range(starts):
+        with contextlib.ExitStack() as stack:
+            servers = {side: stack.enter_context(start((THIS, other)[side])) for side in _sides(first)}
+            for name, load in loads.items():
+                for side in [side for pair in range(pairs) for side in _sides(first + pair)]:
+                    for unit, figure in load(servers[side]).items():
+                        samples[name, unit][side].append(figure)
+    for (name, unit), (ours, theirs) in samples.items():
         ratios = [a / b if unit.endswith("/s") else b / a for a, b in zip(ours, theirs, strict=True)]
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
+        margin = 1.58 * (high - low) / len(ratios) ** 0.5  # the notch of a box plot (McGill, Tukey and Larsen, 1978)
         print(
             f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:13}"
-            f" {middle:.2f} ({low:.2f} to {high:.2f}), steal {steal_since(before):.1f} %",
+            f" {middle:.2f} ± {margin:.2f} ({low:.2f} to {high:.2f}), steal {steal_since(before):.1f} %",
             flush=True,
         )
+
+
+def _sides(turn: int) -> tuple[int, int]:
+    return turn % 2, 1 - turn % 2
 
 
 def main() -> None:
@@ -93,18 +108,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="benchmarks.against", description=__doc__)
     parser.add_argument("checkout", type=Path)
     parser.add_argument("loads", nargs="*", metavar="LOAD", default=known, help=", ".join(known))
-    parser.add_argument("--pairs", type=int, default=TURN.pairs, help="at least 2")
+    parser.add_argument("--starts", type=int, default=2, help="how often the servers are started")
+    parser.add_argument("--pairs", type=int, default=TURN.pairs, help="after each start; at least 2")
+    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="for the other's nodes")
     options = parser.parse_intermixed_args()
     if not any(options.checkout.glob("src/riverbus/_native*.so")):
         parser.error(f"{options.checkout} is no checkout with its native part: run `make setup` there")
-    if options.pairs < 2 or not set(options.loads) <= set(known):
-        parser.error(f"it takes two pairs or more, of these loads: {', '.join(known)}")
+    if options.starts < 1 or options.pairs < 2 or not set(options.loads) <= set(known):
+        parser.error(f"it takes a start and two pairs or more, of these loads: {', '.join(known)}")
+    if not all("=" in variable for variable in options.set):
+        parser.error("--set takes a variable of the environment, such as RIVERBUS_JOURNAL_SIZE=0")
+    other = Checkout(options.checkout.resolve(), tuple(options.set))
     for loads, start in ((OF_CLUSTER, riverbus_cluster), (OF_NODE, partial(riverbus_node, ""))):
-        if names := [name for name in options.loads if name in loads]:
-            with contextlib.ExitStack() as stack:
-                servers = [stack.enter_context(start(tree)) for tree in (TREE, options.checkout.resolve())]
-                for name in names:
-                    compare(name, loads[name], servers, options.pairs)
+        if chosen := {name: loads[name] for name in options.loads if name in loads}:
+            compare(chosen, start, other, options.starts, options.pairs)
 
 
 if __name__ == "__main__":

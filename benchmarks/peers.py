@@ -197,19 +197,28 @@ def nats_call(port: int, subject: str, body: dict[str, object]) -> dict[str, Any
 # --- Riverbus ---------------------------------------------------------------------------------------------------------
 
 
-def _riverbus(*arguments: str, tree: Path = TREE) -> list[str]:
-    """The command of a checkout whose native part is built, with the Python and the packages of this environment."""
-    return ["env", f"PYTHONPATH={tree / 'src'}", sys.executable, "-m", "riverbus.cli", *arguments]
+@dataclass(frozen=True, slots=True)
+class Checkout:
+    """A checkout whose native part is built, and variables for its nodes, each as NAME=VALUE."""
+
+    tree: Path = TREE
+    variables: tuple[str, ...] = ()
+
+    def command(self, *arguments: str) -> list[str]:
+        """Its `riverbus`, with the Python and the packages of this environment."""
+        environment = ("env", *self.variables, f"PYTHONPATH={self.tree / 'src'}")
+        return [*environment, sys.executable, "-m", "riverbus.cli", *arguments]
+
+
+THIS = Checkout()
 
 
 @contextlib.contextmanager
-def riverbus_cluster(tree: Path = TREE) -> Iterator[Cluster]:
+def riverbus_cluster(checkout: Checkout = THIS) -> Iterator[Cluster]:
     """`riverbus dev --nodes 3` with its defaults: every acknowledged write is on the disks of two nodes."""
     with scratch_directory() as directory:
         base, log = free_ports(40), directory / "log"
-        command = _riverbus(
-            "dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"), tree=tree
-        )
+        command = checkout.command("dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"))
         with child(command, log) as process:
             wait_until(lambda: "ready" in log.read_text(errors="replace").split("\n"), "riverbus dev", process, log)
             admin = re.search(r"http://127\.0\.0\.1:(\d+)/metrics", log.read_text())
@@ -236,11 +245,11 @@ def _settled_leader(admin: int) -> int:
 
 
 @contextlib.contextmanager
-def riverbus_node(config: str = "", tree: Path = TREE) -> Iterator[Cluster]:
+def riverbus_node(config: str = "", checkout: Checkout = THIS) -> Iterator[Cluster]:
     """`riverbus serve`: a cluster of one, fsync before each acknowledgement."""
     with scratch_directory() as directory:
         base, log = free_ports(4), directory / "log"
-        command = _riverbus("serve", "--data", str(directory / "data"), tree=tree)
+        command = checkout.command("serve", "--data", str(directory / "data"))
         for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
             command += [flag, f"127.0.0.1:{base + offset}"]
         if config:
@@ -262,7 +271,7 @@ def riverbus_nodes(config: str = "") -> Iterator[list[Cluster]]:
         members = ",".join(f"{node + 1}=127.0.0.1:{base + 4 * node + 3}" for node in range(3))
         nodes = []
         for node in range(3):
-            command = _riverbus("serve", "--cluster", members, "--secret-file", str(directory / "secret"))
+            command = THIS.command("serve", "--cluster", members, "--secret-file", str(directory / "secret"))
             command += ["--node-id", str(node + 1), "--data", str(directory / str(node))]
             command += ["--config", str(directory / "riverbus.toml")]
             resp, log = base + 4 * node, directory / f"{node}.log"
