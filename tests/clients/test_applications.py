@@ -102,6 +102,7 @@ APPLICATIONS = [
     go("keys"),
     go("watermill"),
     node("nestjs", needs="@nestjs/microservices"),
+    go("anycable"),
 ]
 
 

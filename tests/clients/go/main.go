@@ -1,5 +1,5 @@
 // go-redis: subscribers, pipelines, transactions, streams and errors; with the argument "keys", keys and groups;
-// with "watermill", "pusher" and "failover", see watermill.go, pusher.go and failover.go.
+// with "watermill", "anycable", "pusher" and "failover", see the file of that name.
 // It is told its servers' URLs, and prints what came of it as JSON. It knows nothing of Riverbus: of Redis the three URLs
 // are one and the same, of Riverbus three nodes.
 package main
@@ -174,6 +174,8 @@ func main() {
 		outcome = keys(clients[0], clients[1])
 	} else if len(os.Args) > 1 && os.Args[1] == "watermill" {
 		outcome = watermillStreams(clients)
+	} else if len(os.Args) > 1 && os.Args[1] == "anycable" {
+		outcome = anyCable(urls)
 	} else {
 		outcome = map[string]any{"channels": channels(clients[0], clients[1], clients[2]), "streams": streams(clients[0], clients[1])}
 	}
