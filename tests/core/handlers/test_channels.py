@@ -9,7 +9,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe, XRange
 from riverbus.messages import ID_MAX, ID_MIN
-from tests.core.fakes import FakeClient, FakeNode, publish
+from tests.core.fakes import FakeClient, FakeNode, ask, publish
 
 
 def channels(client: FakeClient, order: str = "name", limit: int = 100, pattern: bytes | None = None) -> list[Any]:
@@ -76,6 +76,16 @@ def test_who_comes_back_does_not_get_what_was_erased(node: FakeNode, client: Fak
     assert [entry[0] for entry in client.do(XRange(b"c", ID_MIN, ID_MAX, None, False))] == [ids[0], ids[2]]
     assert client.do(Erase((b"c",))) == 2
     assert client.do(XRange(b"c", ID_MIN, ID_MAX, None, False)) == []
+
+
+def test_in_another_database_its_own_stream_is_erased_or_else_the_shared_channel(node: FakeNode) -> None:
+    node.finish_upgrade()
+    zero, one = node.connect(), node.connect()
+    ask(one, "SELECT 1")
+    for client, line in ((zero, "XADD s * a 1"), (zero, "XADD s * a 2"), (one, "XADD s * a 3"), (one, "PUBLISH c 4")):
+        ask(client, line)
+    assert [ask(one, "BUS.ERASE s"), ask(one, "BUS.ERASE c")] == [1, 1]
+    assert [ask(one, "XLEN s"), ask(zero, "XLEN s"), ask(zero, "XLEN c")] == [0, 2, 0]
 
 
 def test_a_node_whose_disk_has_it_or_that_is_behind_is_counted(node: FakeNode, client: FakeClient) -> None:

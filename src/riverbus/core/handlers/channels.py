@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from heapq import nsmallest
 from typing import TYPE_CHECKING, NamedTuple
 
-from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order
+from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order, stored_name
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
@@ -105,7 +105,11 @@ def _row(order: str, name: bytes, messages: int, size: int, rate: float, subscri
 
 
 def erase(session: Session, command: Erase) -> Reply:
+    """A stream of the session's database goes before the channel of that name, which all databases share."""
     [channel] = command.channels
+    stream = stored_name(channel, session.database)
+    if session.backend.machine(stream).length(stream):
+        command = command._replace(channels=(stream,))
     return write_to(session, session.backend.shard_of(channel), command)
 
 
