@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+import redis
 
 from tests.faults.cluster import Cluster
 
@@ -101,8 +102,8 @@ APPLICATIONS = [
     go(),
     go("keys"),
     go("watermill"),
-    node("nestjs", needs="@nestjs/microservices"),
     go("anycable"),
+    node("nestjs", needs="@nestjs/microservices"),
 ]
 
 
@@ -129,6 +130,15 @@ def test_an_application_ends_as_on_redis(application: Application, cluster: Clus
     on_redis = outcome(application, redis_url)
     on_riverbus = outcome(application, cluster.url.replace("redis://", "").replace("127", "redis://127"))
     assert on_riverbus == on_redis
+
+
+def test_monitoring_tools_can_tell_the_nodes_apart(cluster: Cluster) -> None:
+    servers = []
+    for each in cluster.nodes:
+        with redis.Redis(port=each.resp_port) as client:
+            servers.append(client.info("server"))
+    assert len({server["run_id"] for server in servers}) == 3
+    assert all(server["os"].startswith("Linux ") for server in servers)
 
 
 def test_redis_cli_says_the_same(cluster: Cluster, redis_url: str) -> None:

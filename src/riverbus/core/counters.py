@@ -116,6 +116,8 @@ class Counters:
         "_publishes_before_reset",
         "api_answers",
         "before_reset",
+        "bytes_read",
+        "bytes_written",
         "commands",
         "commands_per_second",
         "connections_opened",
@@ -147,6 +149,7 @@ class Counters:
         self.api_answers: defaultdict[str, int] = defaultdict(int)  # the answers of the HTTP API, by status
         self.connections_opened = 0
         self.expired_keys = 0
+        self.bytes_read = self.bytes_written = 0  # the traffic of clients and pages, since the reset
         self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # by command, since the reset
         self.deliveries = Latency()  # a sample each turn: the first message that subscribers here got in it
         self.failed: defaultdict[str, int] = defaultdict(int)  # failed commands that were carried out, since the reset
@@ -181,6 +184,7 @@ class Counters:
         """CONFIG RESETSTAT: for INFO alone, since totals that monitoring reads never go back."""
         self.before_reset = (self.connections_opened, self.expired_keys, dict(self.errors), dict(self.commands))
         self._publishes_before_reset = self.acknowledgements
+        self.bytes_read = self.bytes_written = 0
         for figures in (self.latencies, self.failed, self.rejected):
             figures.clear()
 

@@ -16,6 +16,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.client.connection import encode_command
+from riverbus.core.handlers.info import info_text
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.runtime.clients import server as front
 from riverbus.runtime.config.users import Tls
@@ -31,6 +32,19 @@ def test_a_published_message_comes_back_and_to_subscribers_of_other_connections(
             await subscriber.subscribe(b"chat")
             assert await publisher.ask(b"PUBLISH", b"chat", b"hi") == b":1"
             assert [await subscriber.line() for _ in range(7)][-1] == b"hi"
+
+    run(story)
+
+
+def test_info_counts_the_bytes_that_were_read_and_written_since_the_reset() -> None:
+    async def story() -> None:
+        async with serving() as server:
+            client = await server.connect()
+            assert await client.ask(b"CONFIG", b"RESETSTAT") == b"+OK"
+            assert await client.ask(b"PING") == b"+PONG"
+            stats = info_text(server.node.registry, (b"stats",))
+            assert "total_net_input_bytes:14\r\n" in stats  # the PING
+            assert "total_net_output_bytes:12\r\n" in stats  # both replies
 
     run(story)
 

@@ -232,6 +232,7 @@ class Registry(Delivery):
             if size > limits.RECEIVERS_BYTES_PER_TURN:
                 break
         self.write_each(outputs, pieces)
+        self.counters.bytes_written += size
         for subscriber in closing:
             if subscriber.close_after_flush and not subscriber.is_closed:
                 subscriber.output.close()

@@ -107,6 +107,7 @@ class ClientConnection(ClientSocket):
         protocol.authenticated = session.is_authenticated
         protocol.is_traced = session.registry.monitors.are_on
         size = len(data)
+        session.registry.counters.bytes_read += size
         is_quick = protocol.authenticated and 0 < size < limits.QUICK_BYTES
         is_read = is_quick or self.has_turn
         began = 0.0 if is_quick else thread_time()

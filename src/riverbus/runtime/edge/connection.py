@@ -69,6 +69,7 @@ class PageConnection(ClientSocket):
         if session is None or websocket is None or websocket.is_over:
             return
         self._server.turn.enter()
+        self._server.edge.registry.counters.bytes_read += len(data)
         messages = websocket.receive(data, session.message_bytes_max)
         if websocket.held_bytes >= limits.HOLDINGS_SMALL_BYTES:
             self._server.edge.registry.holdings.weigh(session)

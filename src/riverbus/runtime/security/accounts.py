@@ -27,6 +27,7 @@ from riverbus.wire.redis.users import categories_of
 
 SECRET_BYTES_MIN = 16
 _VERSION = version("riverbus")
+_RUN_ID = secrets.token_hex(20)  # monitoring tools see by it that a node has restarted
 _CATEGORIES = categories_of(ROWS)
 
 
@@ -103,6 +104,7 @@ def _memory_bytes() -> int:
 
 def _config_shown(config: Config) -> dict[str, str]:
     """Redis' parameters for which clients and their test suites ask."""
+    system = os.uname()
     return {
         "appendfsync": "always",
         "appendonly": "yes",
@@ -115,6 +117,8 @@ def _config_shown(config: Config) -> dict[str, str]:
         "notify-keyspace-events": "",
         "port": str(config.resp.listen.port),
         "process-id": str(os.getpid()),
+        "process-os": f"{system.sysname} {system.release} {system.machine}",
+        "process-run-id": _RUN_ID,
         "proto-max-bulk-len": str(limits.MESSAGE_BYTES_MAX),
         "riverbus-version": _VERSION,
         "save": "",
