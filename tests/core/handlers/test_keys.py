@@ -41,7 +41,7 @@ from riverbus.commands import (
 from riverbus.commands.fields import encode_fields
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.wire.redis.table import noun_of
-from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
+from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish, xadd
 
 NAMES = tuple(b"key:%d" % at for at in range(20))
 
@@ -161,6 +161,19 @@ def test_trimming_by_nodes_uses_the_setting_of_the_node(node: FakeNode, client: 
     assert error_text(client.do(ConfigSet(((b"no", b"1"),)))).startswith("ERR Unknown option or number of arguments")
     assert "can't set immutable config" in error_text(client.do(ConfigSet(((b"databases", b"1"),))))
     assert "duplicate parameter" in error_text(client.do(ConfigSet(((b"stream-node-max-entries", b"1"),) * 2)))
+
+
+def test_large_entries_are_trimmed_also_by_the_transaction_that_makes_their_stream(client: FakeClient) -> None:
+    add = XAdd(b"s", encode_fields((b"a", b"x" * 20_000)), trim=Trim(maxlen=10, is_approximate=True))
+    client.do(Multi(), *[add] * 30, Exec())
+    assert ask(client, "XLEN s") == 10
+
+
+def test_a_fixed_setting_may_be_set_to_the_value_that_it_has(client: FakeClient) -> None:
+    assert ask(client, "CONFIG SET maxmemory-policy NOEVICTION") == b"OK"
+    assert ask(client, "CONFIG SET appendonly yes slowlog-max-len 7") == b"OK"
+    assert ask(client, "CONFIG GET slowlog-max-len") == [b"slowlog-max-len", b"7"]
+    assert "immutable" in error_text(ask(client, "CONFIG SET maxmemory-policy allkeys-lru"))
 
 
 # --- events -----------------------------------------------------------------------------------------------------------

@@ -29,7 +29,8 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
         case XTrim():
             return command._replace(trim=_trim(session, command.key, command.trim, items))
         case XAdd() if command.trim is not None:
-            return command._replace(trim=_trim(session, command.key, command.trim, min(items, ADD_TRIMS_MAX)))
+            trim = _trim(session, command.key, command.trim, min(items, ADD_TRIMS_MAX), len(command.body))
+            return command._replace(trim=trim)
         case _:
             return command
 
@@ -45,7 +46,7 @@ def _read_group(command: XReadGroup, among: int) -> XReadGroup:
     return command._replace(limit=min(command.limit or most, most))
 
 
-def _trim(session: Session, key: bytes, trim: Trim, items: int) -> Trim:
+def _trim(session: Session, key: bytes, trim: Trim, items: int, added_bytes: int = 0) -> Trim:
     """`~` keeps whole nodes, of the size that is configured where the client is, or less if entries are large.
 
     Entries that groups are asked about (DELREF, ACKED) go one by one: then it is `~` with nodes of one entry.
@@ -53,7 +54,7 @@ def _trim(session: Session, key: bytes, trim: Trim, items: int) -> Trim:
     node = 1
     if trim.is_approximate:
         most = min(session.registry.settings.stream_node_entries or STREAM_NODE_ENTRIES_MAX, STREAM_NODE_ENTRIES_MAX)
-        node = session.backend.machine(key).entries_of_node(key, most)
+        node = session.backend.machine(key).entries_of_node(key, most, added_bytes)
         if trim.limit is None and node < most:
             trim = trim._replace(limit=TRIM_NODES * most)
     if trim.references != "keepref":

@@ -55,10 +55,14 @@ def config_set(session: Session, command: ConfigSet) -> Reply:
             return ErrorReply(f"ERR Unknown option or number of arguments for CONFIG SET - '{_line(given)}'")
         if name in seen:
             return _failed(name, "duplicate parameter")
-        if name not in registry.settings.shown:
-            return _failed(name, "can't set immutable config")
         seen.add(name)
-        changes.append((name, value.decode("utf-8", "replace")))
+        text = value.decode("utf-8", "replace")
+        if name in registry.settings.shown:
+            changes.append((name, text))
+        elif text.lower() != known[name]:  # applications set what they rely on, such as `noeviction`
+            return _failed(name, "can't set immutable config")
+    if not changes:
+        return OK
     for name, text in changes:
         try:
             registry.settings.check(name, text)

@@ -285,10 +285,9 @@ class StateMachine:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""
         return self._keyspace.version(name, max(now_ms, self.time_ms))
 
-    def entries_of_node(self, name: bytes, most: int) -> int:
+    def entries_of_node(self, name: bytes, most: int, first_bytes: int) -> int:
         """See streams/nodes.py."""
-        channel = self._store.get(name)
-        return most if channel is None else entries_of_node(channel, most)
+        return entries_of_node(self._store.get(name), most, first_bytes)
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""

@@ -13,9 +13,9 @@ _ENTRY_BYTES = 8  # about the bytes that an entry takes in a node, without its f
 _HEAD_BYTES = 30  # about the bytes that the node itself takes
 
 
-def entries_of_node(channel: Channel, most: int = NODE_ENTRIES) -> int:
-    """How many of a stream's entries are one node."""
-    if not channel.length:
+def entries_of_node(channel: Channel | None, most: int = NODE_ENTRIES, first_bytes: int = 0) -> int:
+    """How many of a stream's entries are one node. An empty stream is judged by the entry that is about to be added."""
+    size = channel.retained_bytes // channel.length if channel is not None and channel.length else first_bytes
+    if not size:
         return most
-    size = channel.retained_bytes // channel.length
     return min(most, 1 + max(0, NODE_BYTES - _HEAD_BYTES - size) // (size + _ENTRY_BYTES))
