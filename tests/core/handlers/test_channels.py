@@ -86,6 +86,8 @@ def test_in_another_database_its_own_stream_is_erased_or_else_the_shared_channel
         ask(client, line)
     assert [ask(one, "BUS.ERASE s"), ask(one, "BUS.ERASE c")] == [1, 1]
     assert [ask(one, "XLEN s"), ask(zero, "XLEN s"), ask(zero, "XLEN c")] == [0, 2, 0]
+    assert [ask(one, line) for line in ("XADD s * a 5", "MULTI", "BUS.ERASE s", "EXEC")][-1] == [1]
+    assert [ask(one, "XLEN s"), ask(zero, "XLEN s")] == [0, 2]
 
 
 def test_a_node_whose_disk_has_it_or_that_is_behind_is_counted(node: FakeNode, client: FakeClient) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from riverbus import commands
 from riverbus.commands import FACTS, Command, Order, Publish, names_keys
 from riverbus.core.handlers.bounded import CUT_DOWN, bounded
+from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import by_shard
 from riverbus.core.handlers.streams import starts_of
@@ -103,6 +104,8 @@ def prepared_for_log(session: Session, command: Command, among: int) -> Command:
             return command._replace(after=after, block_ms=None)
         case commands.XReadGroup():
             return bounded(session, command._replace(block_ms=None), among)  # type: ignore[no-any-return]
+        case commands.Erase():
+            return own_stream_first(session, command)
         case commands.FlushDatabase():
             return command._replace(is_whole=True) if has_databases(session) else commands.FlushAll("flushdb")
         case commands.XAdd() | commands.XTrim() | commands.XAutoClaim():

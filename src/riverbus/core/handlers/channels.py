@@ -105,12 +105,14 @@ def _row(order: str, name: bytes, messages: int, size: int, rate: float, subscri
 
 
 def erase(session: Session, command: Erase) -> Reply:
-    """A stream of the session's database goes before the channel of that name, which all databases share."""
     [channel] = command.channels
-    stream = stored_name(channel, session.database)
-    if session.backend.machine(stream).length(stream):
-        command = command._replace(channels=(stream,))
-    return write_to(session, session.backend.shard_of(channel), command)
+    return write_to(session, session.backend.shard_of(channel), own_stream_first(session, command))
+
+
+def own_stream_first(session: Session, command: Erase) -> Erase:
+    """A stream of the session's database goes before the channel of that name, which all databases share."""
+    stream = stored_name(command.channels[0], session.database)
+    return command._replace(channels=(stream,)) if session.backend.machine(stream).length(stream) else command
 
 
 def erased(session: Session, _: BusErased) -> Reply:
