@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from heapq import nsmallest
 from typing import TYPE_CHECKING, NamedTuple
 
-from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order
+from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order, stored_name
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
@@ -106,7 +106,13 @@ def _row(order: str, name: bytes, messages: int, size: int, rate: float, subscri
 
 def erase(session: Session, command: Erase) -> Reply:
     [channel] = command.channels
-    return write_to(session, session.backend.shard_of(channel), command)
+    return write_to(session, session.backend.shard_of(channel), own_stream_first(session, command))
+
+
+def own_stream_first(session: Session, command: Erase) -> Erase:
+    """A stream of the session's database goes before the channel of that name, which all databases share."""
+    stream = stored_name(command.channels[0], session.database)
+    return command._replace(channels=(stream,)) if session.backend.machine(stream).length(stream) else command
 
 
 def erased(session: Session, _: BusErased) -> Reply:
