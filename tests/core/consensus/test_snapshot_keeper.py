@@ -1,10 +1,16 @@
-"""Snapshots that a backup asks for."""
+"""Snapshots that a backup or a new member asks for."""
 
 from __future__ import annotations
 
+import pytest
+
+from riverbus._native import Log
 from riverbus.core.consensus.shard import Shard
+from riverbus.limits import GIB
+from riverbus.peer_messages import PeerMessage, RaftMessage
 from tests.core.churn import Client, Node
 from tests.faults.churn import request
+from tests.native.raft.cluster import make_raft
 
 
 def node_with_a_message() -> tuple[Node, Shard]:
@@ -64,3 +70,37 @@ def test_a_state_that_comes_from_the_leader_meanwhile_will_do_as_well() -> None:
     assert shard.keeper.last is not None
     assert shard.keeper.last.index == shard.replica.applied_index
     assert not shard.keeper.is_busy
+
+
+def test_a_newcomer_does_not_wait_for_a_snapshot_that_began_without_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    node, shard = node_with_a_message()
+    sent: list[PeerMessage] = []
+    monkeypatch.setattr(node.engine.links, "send", lambda _, message: sent.append(message))
+    log = Log.in_memory(2)
+    newcomer = make_raft(log, 2, group=0)
+
+    def talk() -> None:
+        """The newcomer says that it has nothing."""
+        for _ in range(15):
+            node.turn()
+            while sent:
+                if isinstance(message := sent.pop(0), RaftMessage):
+                    newcomer.step(message.data, 1)
+            answers = [] if (ready := newcomer.ready()) is None else ready.send_now
+            log.flush()
+            log.sync()
+            answers += newcomer.persisted(log.completed())
+            node.engine.on_messages(2, [RaftMessage(0, data) for _, data in answers])
+
+    node.snapshots.backlog_bytes = GIB  # the disk is slow
+    assert shard.keeper.begin(node.now)
+    added_at, _ = shard.replica.raft.propose_conf([("learner", 2)], b"")
+    shard.replica.advance()
+    talk()
+    assert shard.replica.raft.snapshot_wanted() is not None
+    node.snapshots.backlog_bytes = 0
+    told: list[str | None] = []
+    shard.keeper.take(told.append)
+    turn_until_told(node, told)
+    assert shard.keeper.last_index >= added_at
+    assert shard.keeper.taken == 1

@@ -23,7 +23,8 @@ from riverbus.core.ports import SnapshotFile, Snapshots
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 
 META_KEY = b"snapshot"
-_BACKLOG_BYTES_MAX = 8 * limits.MIB  # while more waits to be written to the file, no slice is made
+# While more waits to be written to the file, no slice is made. So slices come at the disk's pace, and not in bursts.
+_BACKLOG_BYTES_MAX = 3 * limits.SNAPSHOT_SYNC_BYTES
 _MARK_BYTES = limits.MIB  # the log is cut at multiples of this size, about
 
 
@@ -144,6 +145,8 @@ class SnapshotKeeper:
             self._marks.append((replica.logged_bytes, replica.applied_index))
         if self._last_at is None:
             self._last_at = now
+        if self.writer is not None and self._is_outdated():
+            self._abort()
         if self._taking is not None or replica.applied_index <= self.last_index:
             return
         grown = replica.logged_bytes - self._last_bytes
@@ -155,6 +158,24 @@ class SnapshotKeeper:
         if (may_begin and (self._is_due or self._awaited)) or (wanted is not None and wanted > self.last_index):
             self._is_due = False
             self.begin(now)
+
+    def _is_outdated(self) -> bool:
+        """A peer waits for a snapshot, and the members have changed since this one began.
+
+        A peer ignores a snapshot that does not name it. It would have to wait for this one, and then for the next.
+        """
+        assert self._taking is not None
+        raft = self._replica.raft
+        if raft.snapshot_wanted() is None:
+            return False
+        return raft.conf_state(self._replica.applied_index) not in (None, self._taking.conf_state)
+
+    def _abort(self) -> None:
+        if self.writer is not None:
+            self.writer.abort()
+        if self._file is not None:
+            self._file.abort()
+        self.writer = self._file = self._taking = None
 
     def begin(self, now: float) -> bool:
         """Begin a snapshot. False if one is under way, if nothing is new, or while FLUSHALL is being carried out.
@@ -178,11 +199,7 @@ class SnapshotKeeper:
 
     def on_installed(self, index: int) -> None:
         """A newer state has come from the leader. Its snapshot takes the place of the one that was being taken."""
-        if self.writer is not None:
-            self.writer.abort()
-        if self._file is not None and self._taking is not None:
-            self._file.abort()
-        self.writer = self._file = self._taking = None
+        self._abort()
         self._marks.clear()
         raft = self._replica.raft
         term, conf_state = raft.term_of(index), raft.conf_state(index)
