@@ -79,6 +79,7 @@ class Driver:
         if len(members) == 1 and not identity.is_bootstrapped and not self.config.node.join:
             identity.bootstrap({number: identity.incarnation}, LEVEL)
         snapshots = SnapshotStore(self.loop, data, limits.SNAPSHOT_BYTES_PER_S)
+        snapshots.on_written = self._on_snapshot_written
         self._opened.callback(snapshots.close)
         return identity, log, snapshots
 
@@ -240,6 +241,10 @@ class Driver:
     def _on_log(self) -> None:
         if self.engine is not None:
             self.take(self.engine.on_log)
+
+    def _on_snapshot_written(self, shard: int) -> None:
+        if self.engine is not None:
+            self.take(self.engine.mark, shard)
 
     def _on_tick(self) -> None:
         if self.engine is None:

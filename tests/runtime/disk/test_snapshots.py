@@ -63,7 +63,7 @@ def test_what_is_not_committed_does_not_exist(tmp_path: Path) -> None:
     async def story(store: SnapshotStore) -> None:
         file, aborted, late = store.create(0, 1), store.create(0, 2), store.create(0, 3)
         for each in (file, aborted, late):
-            each.write(slices(1)[0])
+            each.write(slice_of(bytes(limits.SNAPSHOT_SYNC_BYTES)))
         aborted.abort()
         calls: list[str | None] = []
         late.commit(calls.append)
@@ -201,5 +201,22 @@ def test_the_last_of_the_disk_is_left_to_the_log(tmp_path: Path, monkeypatch: py
         file.write(slices(1)[0])
         assert "No space left" in str(await answer(file.commit))
         assert names(store) == []
+
+    in_store(tmp_path, story)
+
+
+def test_the_maker_of_slices_is_told_as_soon_as_there_is_room_for_more(tmp_path: Path) -> None:
+    async def story(store: SnapshotStore) -> None:
+        written: asyncio.Queue[int] = asyncio.Queue()
+        store.on_written = written.put_nowait
+        file, framed = store.create(5, 70), slice_of(bytes(limits.SNAPSHOT_SYNC_BYTES // 4))
+        for _ in range(3):
+            for _ in range(4):
+                file.write(framed)
+            assert await asyncio.wait_for(written.get(), WAIT_S) == 5
+            assert (file.backlog_bytes, written.qsize()) == (0, 0)
+        file.write(framed)
+        assert await answer(file.commit) is None
+        assert list(store.read(5, 70)) == [framed] * 13
 
     in_store(tmp_path, story)

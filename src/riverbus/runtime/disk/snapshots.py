@@ -47,7 +47,7 @@ class SyncFailed(Exception):
 
 
 class SnapshotFile:
-    """Implements `SnapshotFile` of core/ports.py. The thread calls methods with an underscore, the loop all others."""
+    """Implements `SnapshotFile` of core/ports.py. The loop calls the methods before `_open`, the thread the rest."""
 
     def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path, descriptor: int = -1) -> None:
         self.shard = shard
@@ -59,7 +59,9 @@ class SnapshotFile:
         self._hash = xxhash.xxh3_128()
         self._unsynced = 0
         self._failure: str | None = None
+        self._gathered: list[bytes] = []  # slices that the thread has not been given yet
         self._queued_bytes = 0
+        self._handed_bytes = 0
         self._written_bytes = 0
         self._is_over = False  # committed, aborted or released
         self._is_aborted = False
@@ -77,7 +79,16 @@ class SnapshotFile:
     def write(self, framed_slice: bytes) -> None:
         assert not self._is_over
         self._queued_bytes += len(framed_slice)
-        self._store.writer.submit(lambda: self._write(framed_slice))
+        self._gathered.append(framed_slice)
+        if self._queued_bytes - self._handed_bytes >= SNAPSHOT_SYNC_BYTES:
+            self._hand_over()
+
+    def _hand_over(self) -> None:
+        """The thread gets many slices at once: after each system call it takes the interpreter's lock from the loop."""
+        if gathered := self._gathered:
+            self._gathered, self._handed_bytes = [], self._queued_bytes
+            store = self._store
+            store.writer.submit_then(lambda: self._write(b"".join(gathered)), lambda _: store.on_written(self.shard))
 
     def commit(self, done: Done) -> None:
         self._finish(done, None)
@@ -97,11 +108,13 @@ class SnapshotFile:
         """Close the file, but keep it, so that a later fetch can continue it."""
         if not self._is_over:
             self._is_over = True
+            self._hand_over()
             self._store.writer.submit(self._close)
 
     def _finish(self, done: Done, expected: tuple[int, bytes] | None) -> None:
         assert not self._is_over
         self._is_over = True
+        self._hand_over()
 
         def tell(failure: str | None) -> None:
             if self._is_aborted:
@@ -131,6 +144,7 @@ class SnapshotFile:
         os.lseek(self._descriptor, self.size, os.SEEK_SET)
 
     def _write(self, data: bytes) -> None:
+        began_at = time.monotonic()
         try:
             if self._failure is None:
                 if self._descriptor < 0:
@@ -138,7 +152,7 @@ class SnapshotFile:
                 self._write_all(data)
                 self._hash.update(data)
                 self.size += len(data)
-                self._store.rest(len(data))
+                self._store.rest(len(data), began_at)
         except OSError as error:
             self._fail(error)
         finally:
@@ -224,8 +238,8 @@ class SnapshotStore:
         """`bytes_per_s`: no faster are snapshots written, so that the log's syncs beside them stay short."""
         self.directory = data / "snapshots"
         self.bytes_per_s = bytes_per_s
-        self._due_at = 0.0  # so long all that was written takes at that speed; only the writer's thread changes it
         self.fetcher: Fetcher | None = None
+        self.on_written: Callable[[int], None] = lambda shard: None  # a file of the shard has room for more slices
         self.writer = FileThread(loop, "snapshot writer")
         self.reader = FileThread(loop, "snapshot reader")  # its own thread, so that it never waits for an fsync
         self._loop = loop
@@ -234,11 +248,9 @@ class SnapshotStore:
         make_directory(self.directory)  # durably: the log is cut behind a snapshot
         self._recover()
 
-    def rest(self, written: int) -> None:
-        """Called by the writer's thread."""
-        now = time.monotonic()
-        self._due_at = max(self._due_at + written / self.bytes_per_s, now)
-        time.sleep(self._due_at - now)
+    def rest(self, written: int, began_at: float) -> None:
+        """The writer's thread sleeps until a write has taken as long as `bytes_per_s` demands."""
+        time.sleep(max(0.0, began_at + written / self.bytes_per_s - time.monotonic()))
 
     def create(self, shard: int, index: int) -> SnapshotFile:
         self._created += 1
