@@ -32,7 +32,8 @@ def test_a_subscriber_learns_where_its_message_went(tmp_path: Path) -> None:
         def ids() -> list[str]:
             return explain().split()
 
-        assert ids() == []
+        nothing = riverbus("explain", "chat", *data)
+        assert (nothing.stdout, nothing.stderr) == (b"", b"the nodes know no message of this channel\n")
         riverbus("pub", "chat", "early", "--url", url)
         with socket.create_connection((place.host, place.port), timeout=30) as billing:
             say(billing, "CLIENT SETNAME billing\r\nSUBSCRIBE chat\r\n", b":1\r\n")
@@ -60,6 +61,7 @@ def test_a_subscriber_learns_where_its_message_went(tmp_path: Path) -> None:
         assert "no client of this name or id has subscribed" in explain("--missing", "nobody")
         assert "no message has this id" in explain("1-1")
         assert b"is no id of a message" in riverbus("explain", "chat", "first", *data, code=1).stderr
+        assert b"name a subscriber" in riverbus("explain", "chat", "--missing", "", *data, code=1).stderr
 
 
 def test_a_subscriber_learns_that_a_message_was_of_another_kind(tmp_path: Path) -> None:

@@ -282,6 +282,16 @@ def test_after_a_restart_the_log_still_knows_the_entry() -> None:
     story.world.free()
 
 
+def test_the_summary_does_not_speak_for_a_node_that_is_down(story: Story) -> None:
+    messages = story.world.observer.watched[CHANNEL] = []
+    bob = Party(story, "bob", 3)
+    for line in ("ann @1", "wait 0.5", "ann: PUBLISH news hello", "wait 0.5", "crash 3", "wait 1"):
+        story.carry_out(line)
+    assert (bob.got, bob.nodes) == ({b"hello"}, [3, 1])
+    life = explained(story, story.world.nodes[0], messages[0][0])
+    assert life.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
+
+
 def test_a_users_name_need_not_be_text() -> None:
     story = Story()
     story.carry_out("cluster nodes=1")

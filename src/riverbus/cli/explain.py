@@ -102,7 +102,9 @@ def _print_newest(found: dict[str, Any]) -> None:
         refusals += [f"node {node}  {_refusal(each)}" for each in newest.get("refusals", [])]
         for message in newest.get("messages", []):
             messages[message["id"]] = {**messages.get(message["id"], {}), **message}
-    if output.is_terminal():
+    if not messages:
+        output.errors.print("the nodes know no message of this channel")
+    elif output.is_terminal():
         table = Table("id", "time", "bytes", "published by", "message", box=None, pad_edge=False)
         for message in sorted(messages.values(), key=lambda each: each["at_ms"]):
             who = _who(message["who"]) if "who" in message else ""

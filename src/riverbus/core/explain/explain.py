@@ -70,6 +70,8 @@ class Explain:
             raise ValueError("this node keeps no journal: journal.size is 0")
         if not given.get("channel"):
             raise ValueError("name a channel")
+        if given.get("subscriber") == "":
+            raise ValueError("name a subscriber: a client's name, or its id in CLIENT LIST")
         channel = name_of_text(given["channel"])
         if "id" in given:
             return self._trip(channel, id_of(given["id"]))

@@ -67,7 +67,7 @@ def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
         id_,
         bool(entries),
         any(trip.is_kept for trip in trips.values()),
-        _summary(trips, entries, missed),
+        _summary(trips, entries, missed, forgetful),
         {} if entry is None else {"shard": entry.shard, "index": entry.index, "term": entry.term},
         leader,
         steps,
@@ -169,14 +169,17 @@ def text_of(missed: Missed, first_ms: int) -> str:
     return f"was not subscribed: it had left {_span(first_ms - missed.at_ms)} before{ended}{back}"
 
 
-def _summary(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], missed: Sequence[Absent]) -> str:
+def _summary(
+    trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], missed: Sequence[Absent], forgetful: Sequence[str]
+) -> str:
     if entries and all(entry.is_older for entry in entries.values()):
         return "the message is in the log, and older than all that the nodes remember of subscribers"
     if entries:
         delivered = sum(trip.delivered.get(what, 0) for trip in trips.values() for what in answers.DELIVERED)
-        count = sum(not each.has_elsewhere for each in missed)
+        count = sum(not each.has_elsewhere and each.what != answers.UNKNOWN for each in missed)
         subscribers = "1 subscriber" if delivered == 1 else f"{delivered} subscribers"
-        return f"delivered to {subscribers}" + (f"; {count} did not get it" if count else "")
+        more = f", and perhaps to more at node {' and '.join(forgetful)}" if forgetful else ""
+        return f"delivered to {subscribers}{more}" + (f"; {count} did not get it" if count else "")
     if any(trip.is_kept for trip in trips.values()):
         return "the message is in the history, and older than all that the nodes remember"
     last = max((trip.last_id for trip in trips.values()), key=lambda text: tuple(map(int, text.split("-"))), default="")
