@@ -9,8 +9,8 @@ import pytest
 from rich.console import Console
 
 from riverbus.cli.top_screen import Screen, short
-from riverbus.core.sessions.clients import Busiest, BusyChannel
-from tests.console.healthy import CLIENT, GROUP, HEALTHY, change
+from riverbus.core.sessions.clients import Busiest, BusyChannel, Lateness
+from tests.console.healthy import CLIENT, GROUP, HEALTHY, LATE, change
 
 CHANNELS = [BusyChannel(f"[red]channel {number} " + "x" * 200, number, 1000 - number) for number in range(50)]
 CROWDED = change(
@@ -72,6 +72,27 @@ def test_keys_sort_filter_and_end() -> None:
     assert screen.press("\x1b")
     assert first() == "channel 49 xxxx"
     assert not screen.press("q")
+
+
+def test_a_row_is_chosen_by_the_arrows_and_opened_with_its_whole_name() -> None:
+    screen = Screen()
+    screen.show(CROWDED)
+
+    def after(keys: str) -> str:
+        assert screen.press(keys)
+        return text_of(screen, 80, 24)
+
+    assert "only: channel 1" in after("/channel 1\n")
+    assert "only: channel 1" in after("\x1b[B\x1b[B"), "an arrow is not Esc"
+    opened = after("\n")
+    assert "channel 10" in opened
+    assert opened.count("x") >= 200
+    assert "only: channel 1" in after("\x1b")
+    screen.show(HEALTHY)
+    after("\x1b")
+    assert "loses in  20 s" in after("j\x1b[A\n")
+    screen.show(change(HEALTHY, late={"2": [change(LATE, late=Lateness("a", 9.0, 12.0, 1))]}))
+    assert "loses in  12 s" in after(""), "its figures go on"
 
 
 def test_without_an_answer_it_shows_what_it_knew() -> None:

@@ -40,7 +40,8 @@ def top(
 ) -> None:
     """Show nodes, the busiest channels and clients, slow subscribers, drops and consumer groups, live.
 
-    Keys: s sorts by another column, / filters by a part of a name, Esc shows all again, q ends it.
+    Keys: s sorts by another column, / filters by a part of a name, the arrows choose a row, Enter opens it, Esc goes
+    back, q ends it.
     """
     try:
         interval_s = max(0.2, parse_duration(interval) / 1000)

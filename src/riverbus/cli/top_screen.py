@@ -6,11 +6,13 @@ are told as they happen.
 
 from __future__ import annotations
 
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Literal, NamedTuple
 
+import msgspec
 from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
@@ -20,21 +22,44 @@ from riverbus.console.facts import Facts, Machine
 from riverbus.console.signs import span
 from riverbus.core.sessions.clients import ClientTold
 
-Row = tuple[str, ...]
 SORTS = ("bytes", "messages", "name")
 _UNITS = ((1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"))
 _DROPS_KEPT = 100
 _ROWS_ONCE = 10  # the rows of each table, if the screen has no height
 _BANDS = 3  # below the nodes; each band has two tables
+_TITLES = {  # of the fields of an opened row, where their names don't say enough
+    "messages": "messages/s",
+    "bytes": "bytes/s",
+    "published": "sends messages/s",
+    "published_bytes": "sends bytes/s",
+    "delivered_bytes": "gets bytes/s",
+    "idle_s": "idle for",
+    "late_s": "behind",
+    "left_s": "loses in",
+    "waits_s": "entries wait for",
+    "silent_s": "not read for",
+    "oldest_s": "oldest pending",
+    "more": "count",
+}
 _SLOW_LAG_MS, _SLOW_FLUSH_MS, _FULL = 50.0, 50.0, 0.85
 _ESCAPE, _ENTER, _BACKSPACE = "\x1b", ("\n", "\r"), ("\x7f", "\b")
+_KEY = re.compile(r"\x1b[\[O][0-9;]*.|.", re.DOTALL)  # an arrow is several characters
+_STEPS = {"\x1b[A": -1, "\x1bOA": -1, "k": -1, "\x1b[B": 1, "\x1bOB": 1, "j": 1}
 
 
-class _Drop(NamedTuple):
+class _Drop(msgspec.Struct):
     at: str
     node: str
     reason: str
     more: int
+
+
+class Row(NamedTuple):
+    """`about` is shown when the row is opened. `key` tells it from the other rows of its table."""
+
+    cells: Sequence[str]
+    about: msgspec.Struct
+    key: object
 
 
 class Screen:
@@ -45,6 +70,9 @@ class Screen:
         self._sort = SORTS[0]
         self._filter = ""
         self._is_typing = False
+        self._rows: dict[object, Row] = {}  # that are on the screen, by the title of their table and their key
+        self._chosen: object = None
+        self._opened: Row | None = None
 
     # --- what happens -------------------------------------------------------------------------------------------------
 
@@ -68,12 +96,17 @@ class Screen:
 
     def press(self, keys: str) -> bool:
         """False: it was the last key."""
-        if keys.startswith(_ESCAPE):  # alone, or the beginning of an arrow's
-            self._filter, self._is_typing = "", False
-            return True
-        for key in keys:
-            if self._is_typing:
+        for key in _KEY.findall(keys):
+            if key == _ESCAPE and self._opened is not None:
+                self._opened = None
+            elif key == _ESCAPE:
+                self._filter, self._is_typing, self._chosen = "", False, None
+            elif self._is_typing:
                 self._type(key)
+            elif key in _STEPS:
+                self._move(_STEPS[key])
+            elif key in _ENTER:
+                self._opened = self._rows.get(self._chosen) if self._opened is None else None
             elif key == "q":
                 return False
             elif key == "s":
@@ -81,6 +114,10 @@ class Screen:
             elif key == "/":
                 self._is_typing = True
         return True
+
+    def _move(self, step: int) -> None:
+        if keys := list(self._rows):
+            self._chosen = keys[(keys.index(self._chosen) + step) % len(keys) if self._chosen in keys else 0]
 
     def _type(self, key: str) -> None:
         if key in _ENTER:
@@ -100,7 +137,11 @@ class Screen:
             lines = len(facts.machines) + len(facts.silent)
             # Each band has a line of titles and an empty one; the head, the nodes' titles and the keys have one each.
             rows = _ROWS_ONCE if height is None else max(1, (height - lines - 3) // _BANDS - 2)
-            parts += self._bands(facts, rows)
+            bands = self._bands(facts, rows)
+            if self._opened is not None:  # it keeps its last figures when it has left its table
+                self._opened = self._rows.get(self._chosen, self._opened)
+                bands = ["", _details(self._opened.about), ""]
+            parts += bands
         if height is not None:
             parts.append(self._foot())
         return Group(*parts)
@@ -116,9 +157,8 @@ class Screen:
         delivered = sum(machine.now.delivered for machine in machines)
         size = "" if whole is None else f" {short(whole.bytes)}B/s"
         text = Text(f"riverbus top {time.strftime('%H:%M:%S')}  ", no_wrap=True, overflow="ellipsis")
-        text.append(
-            f"{len(machines)} nodes" + (f", {len(silent)} silent" if silent else ""), "bold red" if silent else ""
-        )
+        count = "1 node" if len(machines) == 1 else f"{len(machines)} nodes"
+        text.append(count + (f", {len(silent)} silent" if silent else ""), "bold red" if silent else "")
         text.append(f"  in {short(published)}/s{size}  out {short(delivered)}/s")
         return text
 
@@ -126,7 +166,8 @@ class Screen:
         if self._is_typing:
             return Text(f"/{self._filter}_   Enter: keep it, Esc: show all", "reverse")
         filtered = f"   only: {self._filter} (Esc: all)" if self._filter else ""
-        return Text(f"q quit   s sort (by {self._sort})   / filter{filtered}", "dim", no_wrap=True, overflow="ellipsis")
+        keys = f"s sort (by {self._sort})   / filter{filtered}   ↑↓ Enter open" if self._opened is None else "Esc back"
+        return Text(f"q quit   {keys}", "dim", no_wrap=True, overflow="ellipsis")
 
     def _bands(self, facts: Facts, rows: int) -> list[RenderableType]:
         """Two tables beside each other, three times. The first cell of a row is what is filtered by."""
@@ -138,59 +179,63 @@ class Screen:
             (("slow subscribers", "behind", "loses in"), _late(facts)),
             (
                 ("drops", "node", "count"),
-                [(f"{drop.at} {drop.reason}", drop.node, f"{drop.more}") for drop in self._drops],
+                [Row((f"{drop.at} {drop.reason}", drop.node, f"{drop.more}"), drop, id(drop)) for drop in self._drops],
             ),
         )
-        drawn = [_table(titles, [row for row in found if self._filter in row[0]][:rows]) for titles, found in tables]
+        drawn, self._rows = [], {}
+        for titles, found in tables:
+            drawn.append(table := _empty(titles, wide=titles[0]))
+            for row in [row for row in found if self._filter in row.cells[0]][:rows]:
+                self._rows[titles[0], row.key] = row
+                cells = [Text(output.printable_name(cell)) for cell in row.cells]
+                table.add_row(*cells, style="reverse" if (titles[0], row.key) == self._chosen else None)
         return [_beside(*drawn[at : at + 2]) for at in range(0, len(drawn), 2)]
 
     def _channels(self, facts: Facts) -> list[Row]:
         """Each node sees the traffic of all of them."""
         found = max((told.channels for told in facts.busiest.values()), key=len, default=[])
-        return self._sorted((each.channel, each.messages, each.bytes) for each in found)
+        return self._sorted((each.channel, each.messages, each.bytes, each) for each in found)
 
     def _publishers(self, facts: Facts) -> list[Row]:
         found = [client for told in facts.busiest.values() for client in told.publishers]
-        return self._sorted((_who(each), each.published, each.published_bytes) for each in found)
+        return self._sorted((_who(each), each.published, each.published_bytes, each) for each in found)
 
     def _subscribers(self, facts: Facts) -> list[Row]:
         found = [client for told in facts.busiest.values() for client in told.subscribers]
-        rows = [(_who(each), each.delivered_bytes, each.unread_bytes) for each in found]
-        rows.sort(key=lambda row: row[0] if self._sort == "name" else -row[1])
-        return [(name, short(rate), short(unread)) for name, rate, unread in rows]
+        found.sort(key=lambda each: _who(each) if self._sort == "name" else -each.delivered_bytes)
+        return [
+            Row((_who(each), short(each.delivered_bytes), short(each.unread_bytes)), each, each.address)
+            for each in found
+        ]
 
-    def _sorted(self, rows: Iterable[tuple[str, float, float]]) -> list[Row]:
+    def _sorted(self, rows: Iterable[tuple[str, float, float, msgspec.Struct]]) -> list[Row]:
         """Makes sorted rows from names with their messages and bytes a second."""
-        keys: dict[str, Callable[[tuple[str, float, float]], Any]] = {
+        keys: dict[str, Callable[[tuple[str, float, float, object]], Any]] = {
             "bytes": lambda row: -row[2],
             "messages": lambda row: -row[1],
             "name": lambda row: row[0],
         }
-        return [(name, short(messages), short(size)) for name, messages, size in sorted(rows, key=keys[self._sort])]
+        ordered = sorted(rows, key=keys[self._sort])
+        return [Row((name, short(messages), short(size)), about, name) for name, messages, size, about in ordered]
 
 
 def _groups(facts: Facts) -> list[Row]:
-    return [
-        (
-            f"{each.stream} {each.group}",
-            "?" if each.lag is None else short(each.lag),
-            short(each.pending),
-            "" if each.oldest_s is None else span(each.oldest_s),
-        )
-        for each in facts.groups
-    ]
+    rows = []
+    for each in facts.groups:
+        name, lag = f"{each.stream} {each.group}", "?" if each.lag is None else short(each.lag)
+        oldest = "" if each.oldest_s is None else span(each.oldest_s)
+        rows.append(Row((name, lag, short(each.pending), oldest), each, (each.database, name)))
+    return rows
 
 
 def _late(facts: Facts) -> list[Row]:
     """The rows of late subscribers. The one that has least time left comes first."""
-    found = [
-        (each.late.left_s, each.name or each.address, each.late)
-        for some in facts.late.values()
-        for each in some
-        if each.late
-    ]
+    found = [(each.late.left_s, each, each.late) for some in facts.late.values() for each in some if each.late]
     found.sort(key=lambda row: float("inf") if row[0] is None else row[0])
-    return [(f"{who} {late.channel}", span(late.late_s), _loses(left)) for left, who, late in found]
+    return [
+        Row((f"{who.name or who.address} {late.channel}", span(late.late_s), _loses(left)), who, who.address)
+        for left, who, late in found
+    ]
 
 
 def _loses(left_s: float | None) -> str:
@@ -240,10 +285,18 @@ def _node(machine: Machine) -> Iterator[Text | str]:
     yield span(machine.up_s)
 
 
-def _table(titles: Sequence[str], rows: Iterable[Row]) -> Table:
-    table = _empty(titles, wide=titles[0])
-    for row in rows:
-        table.add_row(*[Text(output.printable_name(cell)) for cell in row])
+def _details(about: msgspec.Struct) -> Table:
+    """All that is known of a row, with whole names."""
+    table = Table.grid(padding=(0, 2))
+    table.add_column(style="bold", no_wrap=True)
+    table.add_column(overflow="fold")
+    for name, value in msgspec.structs.asdict(about).items():
+        title = _TITLES.get(name, name.replace("_", " "))
+        if isinstance(value, msgspec.Struct):
+            table.add_row(title, _details(value))
+        elif value not in (None, "", []):
+            words = span(value) if name.endswith("_s") else ", ".join(value) if isinstance(value, list) else str(value)
+            table.add_row(title, Text(output.printable_name(words)))
     return table
 
 
