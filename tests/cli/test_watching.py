@@ -52,6 +52,7 @@ def findings(cluster: Cluster) -> list[dict[str, str]]:
     return [finding for finding in found if finding["trouble"] not in OF_OTHERS]
 
 
+@pytest.mark.timeout(LOAD_S + 300)
 def test_a_cluster_under_load_is_healthy_until_a_node_dies(cluster: Cluster) -> None:
     count = str(LOAD_S * RATE)
     with started("bench", "--msgs", count, "--rate", str(RATE), "--subscribers", "3", "--url", cluster.url) as load:
@@ -74,7 +75,8 @@ def test_a_cluster_under_load_is_healthy_until_a_node_dies(cluster: Cluster) -> 
     told = riverbus("doctor", *cluster.node(1), code=2).stdout.decode().splitlines()
     assert told[0].startswith("broken\tnode 3 does not answer")
     assert told[0].endswith("riverbus member replace 3")
-    assert json.loads(riverbus("doctor", "--json", *cluster.node(1), code=2).stdout)["silent"] == ["3"]
+    told_by_any = riverbus("doctor", "--json", "--data", str(cluster.data), code=2)  # the directory of `riverbus dev`
+    assert json.loads(told_by_any.stdout)["silent"] == ["3"]
 
 
 @contextmanager

@@ -15,6 +15,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from glob import iglob
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import urlencode
@@ -24,7 +25,7 @@ import typer
 
 from riverbus.certificates import client_context
 from riverbus.cli import output
-from riverbus.runtime.admin.local_socket import connect_in
+from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in
 from riverbus.runtime.config.units import Address, parse_address, parse_duration
 
 TIMEOUT_S = 2.0
@@ -122,7 +123,7 @@ class Cluster:
         tls_key: TlsKey = None,
     ) -> None:
         """The parameters are the options of the command. Ends it if one of them is wrong."""
-        self.places: Sequence[Place] = [data]
+        self.places: Sequence[Place] = _nodes_in(data)
         self.token: str | None = None
         self.tls: ssl.SSLContext | None = None
         if admin is None:
@@ -207,6 +208,14 @@ class Cluster:
         except OSError:
             status, answer = 0, None
         return answer if status == 200 else {"nodes": {}, "silent": {}}
+
+
+def _nodes_in(data: Path) -> list[Path]:
+    """The directory itself, or the directories of the nodes that `riverbus dev` has made in it."""
+    if os.path.exists(data / SOCKET_NAME):
+        return [data]
+    sockets = (sorted(iglob(f"{place}/{SOCKET_NAME}", root_dir=data)) for place in ("node-*", "dev/node-*"))
+    return [(data / name).parent for name in next(filter(None, sockets), [])] or [data]
 
 
 def asks_cluster(command: Callable[..., None]) -> Callable[..., None]:

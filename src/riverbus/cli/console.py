@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import TOKEN_VARIABLE, Cluster, ask, asks_cluster
+from riverbus.cli.admin_client import TOKEN_VARIABLE, Cluster, asks_cluster
 from riverbus.runtime.config.units import Address
 
 
@@ -36,6 +36,8 @@ async def _serve(cluster: Cluster, port: int) -> None:
 
     if not cluster.token and isinstance(cluster.places[0], Address):
         output.fail(f"--admin needs the operator's token: see --token-file, or set {TOKEN_VARIABLE}", code=output.USAGE)
+    if not isinstance(cluster.places[0], Address):
+        cluster.ask("GET", "/livez")  # or say now that no node runs there
     with ExitStack() as opened:
         nodes = []
         for place in cluster.places:
@@ -45,7 +47,6 @@ async def _serve(cluster: Cluster, port: int) -> None:
                     Place(client, f"{'http' if cluster.tls is None else 'https'}://{place}", cluster.token or "")
                 )
             else:
-                ask(place, "/livez")  # or say now that no node runs there
                 socket = httpx.AsyncHTTPTransport(uds=opened.enter_context(named_in(place)))
                 nodes.append(Place(httpx.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
         token, stopped = secrets.token_hex(16), asyncio.Event()

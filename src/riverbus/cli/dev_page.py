@@ -49,6 +49,7 @@ def suggestions(rows: list[Row], admin: str) -> list[tuple[str, str]]:
         ("publish to it; the answer is the message's id", f"{name} pub chat hello --url {everywhere}"),
         ("read its history", f"{name} log chat --url {first}"),
         ("see who leads what", f"{name} status --admin {admin}"),
+        ("see what flows, and what is slow", f"{name} top --data {shlex.quote(str(rows[0].log.parent.absolute()))}"),
     ]
     if shutil.which("redis-cli"):
         port = rows[-1].redis.rpartition(":")[2]
