@@ -109,6 +109,9 @@ def test_who_is_given_up_is_told_why_and_counted(clients: Clients) -> None:
     assert client.output.is_closed
     assert clients.node.registry.counters.dropped["clients_memory"] == 1
     assert clients.holdings.bytes == 0
+    warning = clients.holdings.shortage(clients.node.registry.backend.time())
+    assert "some are disconnected" in str(warning)
+    assert client.session.address not in str(warning), "also those who may only read figures see it"
 
 
 def test_what_waits_behind_multi_and_what_is_under_way_are_held(clients: Clients) -> None:

@@ -40,7 +40,6 @@ class Holdings:
         self._waiting: dict[Subscriber, None] = {}  # held back, the longest first
         self._finishing: dict[Subscriber, float] = {}  # these are read until that time, although memory is short
         self._look_at = 0.0
-        self._given_up = ""
         self._given_up_at = float("-inf")
 
     @property
@@ -105,15 +104,15 @@ class Holdings:
         return given_up
 
     def _give_up(self, session: Subscriber, now: float) -> Subscriber:
-        size = self._sizes[session] / MIB
-        self._given_up = f"; some are disconnected, the last {session.address} with {size:.1f} MiB"
         self._given_up_at = now
         self.forget(session)
         return session
 
     def shortage(self, now: float) -> str | None:
         """A warning for the operator. None if all is well, and was so for a while."""
-        given_up = self._given_up if now < self._given_up_at + HOLDINGS_SAID_S else ""
+        given_up = (
+            "; some are disconnected, and the log names them" if now < self._given_up_at + HOLDINGS_SAID_S else ""
+        )
         if not given_up and not self._waiting:
             return None
         return (
