@@ -85,6 +85,7 @@ class Engine:
         self._access = access
         self._touch = touch
         self._apply_room = limits.APPLIED_PER_TURN  # of the present turn
+        self.applied_entries = 0
         self.disk = DiskWatch()
         self.bad_messages = 0
         self.last_bad_message: str | None = None
@@ -321,6 +322,7 @@ class Engine:
         shard = self.shards[replica.shard]
         origin = self.settings.origin
         on_run = self.fanout.on_run
+        self.applied_entries += 1
         if self._journal.is_on:
             self._journal.add(shard.number, index, replica.applied_term, applied, origin)
         for batch in applied.results:

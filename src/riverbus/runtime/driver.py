@@ -35,7 +35,7 @@ from riverbus.runtime.disk.log import open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
-from riverbus.runtime.turn import Turn
+from riverbus.runtime.turn import Histogram, Turn
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 _LOOK_S = 1.0
@@ -57,6 +57,8 @@ class Driver:
         self.loop = asyncio.get_running_loop()
         self.turn = Turn(self.loop, self._begin_turn, self._end_turn)
         self.accounts = Accounts(config, self.turn.enter)
+        self.flushes, self.applies = Histogram(), Histogram()  # in seconds, for /metrics
+        self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
         self._opened = AsyncExitStack()
         self._sleep = Sleep()
         self._tick: asyncio.TimerHandle | None = None
@@ -199,6 +201,8 @@ class Driver:
         try:
             engine.timers.fire()
             engine.end_turn()
+            if engine.flushed_batch > engine.completed_batch and not self._timed_batch:
+                self._timed_batch, self._timed_since = engine.flushed_batch, time.perf_counter()
             while self.data is None and engine.flushed_batch > engine.completed_batch:
                 engine.log.sync()  # in memory there is no disk to wait for
                 engine.on_log()
@@ -238,8 +242,15 @@ class Driver:
         self.turn.enter()
 
     def _on_log(self) -> None:
-        if self.engine is not None:
-            self.take(self.engine.on_log)
+        if (engine := self.engine) is None:
+            return
+        started, applied = time.perf_counter(), engine.applied_entries
+        self.take(engine.on_log)
+        if engine.applied_entries != applied:
+            self.applies.observe(time.perf_counter() - started)
+        if 0 < self._timed_batch <= engine.completed_batch:
+            self._timed_batch = 0
+            self.flushes.observe(started - self._timed_since)
 
     def _on_tick(self) -> None:
         if self.engine is None:
@@ -275,8 +286,12 @@ class Driver:
 
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         """Without an engine the messages are lost, which Raft tolerates. Publishes then have an unknown outcome."""
-        if self.engine is not None:
-            self.take(self.engine.on_messages, peer, messages)
+        if (engine := self.engine) is None:
+            return
+        started, applied = time.perf_counter(), engine.applied_entries
+        self.take(engine.on_messages, peer, messages)
+        if engine.applied_entries != applied:
+            self.applies.observe(time.perf_counter() - started)
 
 
 def shortage_of(room: os.statvfs_result, reserve_bytes: int) -> str:

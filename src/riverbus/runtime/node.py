@@ -102,7 +102,7 @@ class Node(Driver):
         self._pulse = Pulse()
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
-        histograms = {"turns": self.turn.durations, "lag": self.stalls.lags}
+        histograms = {"turns": self.turn.durations, "lag": self.stalls.lags, "flushes": self.flushes, "applies": self.applies}
         metrics = Metrics(
             self.status, histograms, lambda: None if self.engine is None else self.engine.registry.counters
         )

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import re
 from pathlib import Path
 
 import pytest
 
+from riverbus.cli.admin_client import ask
 from riverbus.runtime.admin.checkup import facts_of
 from riverbus.runtime.admin.machine import full_in_s, is_optimised, lacks_since
 from riverbus.runtime.config.config import load
@@ -55,6 +58,45 @@ def test_a_python_without_optimisations_is_known_by_its_configuration(
     arguments: str, version: str, is_fast: bool
 ) -> None:
     assert is_optimised(arguments, version) is is_fast
+
+
+def test_steal_is_seen_however_long_the_node_has_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ticks = ((100 * number, 0, 30 * number) for number in itertools.count(1))
+    monkeypatch.setattr("riverbus.runtime.admin.machine._processor_ticks", ticks.__next__)
+
+    async def story() -> None:
+        flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
+        node = Node(load(flags=flags, environ={}))
+        try:
+            await node.start()
+            assert node.engine is not None
+            for _ in range(200):  # a node looks once a second
+                node._machine.look(node.engine)
+            minute = (await facts_of(node.about)).machines["1"].minute
+        finally:
+            await node.close()
+        assert (minute.stolen, minute.idle) == (0.3, 0.0)
+
+    asyncio.run(story())
+
+
+def test_a_node_measures_its_flushes_and_what_it_applies(tmp_path: Path) -> None:
+    async def story() -> None:
+        flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
+        node = Node(load(flags=flags, environ={}))
+        try:
+            await node.start()
+            before = [sum(each.counts) for each in (node.flushes, node.applies)]
+            for _ in range(5):
+                await node.publish(b"news", b"hello", b"")
+            text = (await asyncio.to_thread(ask, tmp_path, "/metrics"))[1]
+        finally:
+            await node.close()
+        for name, earlier in zip(("log_flush", "apply"), before, strict=True):
+            [count] = re.findall(rf"^riverbus_{name}_seconds_count (.*)", text, re.MULTILINE)
+            assert 4 <= float(count) - earlier <= 12
+
+    asyncio.run(story())
 
 
 def test_a_node_tells_of_its_machine(tmp_path: Path) -> None:

@@ -72,7 +72,7 @@ FIRST = (
         "s",
     ),
     Panel("Clients", ((f"riverbus_clients_connected{{{_ALL}}}", "{{instance}}"),)),
-    Panel("Shards led", ((f"sum by (instance) (riverbus_shard_leader{{{_ALL}}})", "{{instance}}"),)),
+    Panel("Who leads", ((f"sum by (instance) (riverbus_shard_leader{{{_ALL}}})", "{{instance}}"),), text="Shards led."),
     Panel(
         "Entries behind the leader",
         (

@@ -71,6 +71,7 @@ class MachineWatch:
         self._stalls = stalls
         self._data = data
         self._samples: deque[_Sample] = deque(maxlen=_MINUTE_S + 1)
+        self._looks = 0
         self._ticks = (0, 0, 0)
         self._free: deque[tuple[float, int]] = deque(maxlen=_DISK_SAMPLES)
         self._started_at = time.monotonic()
@@ -79,8 +80,9 @@ class MachineWatch:
     def look(self, engine: Engine) -> None:
         """Call it once a second."""
         now = time.monotonic()
-        if not len(self._samples) % _TICKS_EVERY or now - self._samples[-1].at > _TICKS_EVERY:
+        if not self._looks % _TICKS_EVERY:
             self._ticks = _processor_ticks()
+        self._looks += 1
         counters, log = engine.registry.counters, engine.log.statistics()
         self._samples.append(
             _Sample(

@@ -100,6 +100,8 @@ PEERS = Row("peers_up", "riverbus_peer_up", "1 if there is a link to the node") 
 HISTOGRAMS = (
     Row("turns", "riverbus_turn_end_seconds", "time taken by the end of a turn of the loop"),
     Row("lag", "riverbus_loop_lag_seconds", "how late the loop is with what is due"),
+    Row("flushes", "riverbus_log_flush_seconds", "from handing a batch to the log until it is on disk; one at a time"),
+    Row("applies", "riverbus_apply_seconds", "time taken to learn of a commit, and to apply its entries"),
 )
 LATENCIES = (
     Row(
