@@ -185,6 +185,11 @@ def test_a_cure_names_a_command_that_works() -> None:
     assert slow.cure.endswith("riverbus drain 3")
 
 
+def test_a_busy_channel_is_not_sent_to_other_leaders() -> None:
+    """With one shard there are none."""
+    assert examine(PLANTED["busy_channel"][0])[0].cure.endswith("BUS.RULE SET a DURABILITY none")
+
+
 def test_who_loses_messages_already_is_named() -> None:
     assert "it loses messages already" in examine(late(late_s=8, left_s=0))[0].effect
 

@@ -209,7 +209,7 @@ async def _arena(
         for node in cluster.nodes:
             node.program = program
             node.environment = controls[node.id].environment
-            await _put_behind_proxies(node, cluster, network)
+            await put_behind_proxies(node, cluster, network)
         await cluster.start()
         await cluster.wait_ready()
         yield Arena(cluster, network, controls, LONGEST_S if seconds >= LONG_S else LONGEST_SHORT_S)
@@ -220,7 +220,7 @@ async def _arena(
             control.close()
 
 
-async def _put_behind_proxies(node: Node, cluster: Cluster, network: Network) -> None:
+async def put_behind_proxies(node: Node, cluster: Cluster, network: Network) -> None:
     """The node reaches each other one at a port of its own."""
     members = []
     for other in cluster.nodes:

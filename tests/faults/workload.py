@@ -308,3 +308,11 @@ async def _background(*coroutines: Any) -> AsyncIterator[None]:
         finally:
             for task in tasks:
                 task.cancel()
+
+
+async def come_too_late(bus: riverbus.Bus) -> None:
+    """A subscriber of the channel `short` asks for a message that the history has dropped."""
+    await bus.execute("BUS.RULE", "SET", "short", "COUNT", "1")
+    first, *_ = [await bus.publish("short", "hello") for _ in range(3)]
+    async with bus.subscribe("short", since=first, on_gap="yield") as messages:
+        assert isinstance(await anext(aiter(messages)), riverbus.Gap)

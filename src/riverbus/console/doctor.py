@@ -80,7 +80,7 @@ TROUBLES = (
         "link_falls_silent",
         signs.falling_silent,
         "the link between node {one} and node {other} falls silent again and again, soon after it was made",
-        "what one of them leads is slow or out of reach for clients of the other",
+        "while one of them leads, writes are slow or fail for clients of the other",
         "perhaps large packets are lost (MTU): try `ping -M do -s 1472` from one machine to the other, and lower the "
         "MTU of their interfaces to what arrives",
         is_broken=True,
@@ -97,7 +97,7 @@ TROUBLES = (
         "link_cut",
         signs.cut_links,
         "there is no link between node {one} and node {other}, though both run",
-        "clients of the one can't write to what the other leads",
+        "while one of them leads, clients of the other can't write",
         "{admit}let each reach the other's peer port in both directions (peer.listen, firewalls, routes)",
         is_broken=True,
     ),
@@ -199,7 +199,7 @@ TROUBLES = (
     Trouble(
         "behind",
         signs.behind,
-        "node {node} is {time} behind the leaders",
+        "node {node} is {time} behind its leader",
         "its subscribers get their messages that late, and it can't take over from a node that fails",
         "look at its processor time, disk and network in `riverbus top`",
     ),
@@ -242,8 +242,9 @@ TROUBLES = (
         "busy_channel",
         signs.busy_channel,
         "the channel {channel} has {share} of all traffic, and node {node} has no time left",
-        "one node orders all messages of a channel: more nodes do not help",
-        "publish to several channels, such as {channel}.1 and {channel}.2, which other nodes may lead",
+        "all other channels wait with it; every node applies every message, so more nodes or channels do not help",
+        "let its publishers send many messages at once (pipelines), or give it a cluster of its own; if it needs no "
+        "history: BUS.RULE SET {channel} DURABILITY none",
     ),
     Trouble(
         "uneven",

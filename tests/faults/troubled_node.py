@@ -1,0 +1,45 @@
+"""A node for test_doctor.py: `python -m tests.faults.troubled_node well|ill serve ...`.
+
+Its minute has three seconds. An ill node also has the troubles that a test can't cause from outside: another release, a
+slow Python, a kernel that reports steal and a disk that fills up. SIGUSR1 holds its event loop.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import sysconfig
+import time
+
+import riverbus
+from riverbus.cli.main import main
+from riverbus.core.delivery import traffic
+from riverbus.runtime.admin import machine
+
+MINUTE_S = 3
+STARTED = time.monotonic()
+
+
+def hold_the_loop(*_: object) -> None:
+    until = time.thread_time() + 0.3
+    while time.thread_time() < until:
+        pass
+
+
+def ticks_with_steal() -> tuple[int, int, int]:
+    ticks = int(100 * time.monotonic())
+    return ticks, 0, ticks // 3
+
+
+if __name__ == "__main__":
+    vars(machine).update(_MINUTE_S=MINUTE_S, _TICKS_EVERY=1, _DISK_EVERY_S=0.0, _DISK_SAMPLES_MIN=MINUTE_S)
+    vars(traffic).update(PERIOD_S=1.0)
+    if sys.argv.pop(1) == "ill":
+        vars(riverbus).update(__version__="99.0")
+        vars(sys).update(version=sys.version.replace("conda", ""))
+        sysconfig.get_config_vars()["CONFIG_ARGS"] = "'--prefix=/opt/python'"
+        vars(machine).update(
+            _processor_ticks=ticks_with_steal, _free_bytes=lambda _: int(2**30 * (20 - time.monotonic() + STARTED))
+        )
+        signal.signal(signal.SIGUSR1, hold_the_loop)
+    main()
