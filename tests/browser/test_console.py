@@ -19,9 +19,21 @@ import pytest
 import riverbus
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.cli.processes import free_ports, read_until, started
+from tests.faults.workload import come_too_late
 
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
 HOSTILE = "<img src=x onerror=\"document.title='broken'\"><script>document.title='broken'</script>"
+# The first two looks at the trial's history are answered together, so both have the same messages.
+ANSWER_LATE = """{
+  const plain = fetch, second = Promise.withResolvers()
+  let looks = 0
+  window.fetch = async (path, options) => {
+    const answer = await plain(path, options)
+    if (path.includes('channel=trial') && ++looks === 2) second.resolve()
+    if (path.includes('channel=trial')) await second.promise
+    return answer
+  }
+}"""
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium: apt-get install chromium")
 
@@ -54,12 +66,13 @@ async def keep(tab: Tab, name: str) -> None:
 async def watch_a_node_die(tab: Tab) -> None:
     await tab.do("Page.bringToFront")  # a page that nobody sees asks for nothing
     await tab.run(click("Cluster", "nav"))
+    await tab.until("document.querySelector('.nodes')?.innerText.match(/leads|follows/g)?.length === 3")
     await tab.until("document.querySelectorAll('.nodes .danger').length === 3")
     await tab.run("document.querySelectorAll('.nodes .danger')[1].click()")
     await tab.until(shows("Node 2 is away. The others go on."))
     sent = await tab.run("Number(document.querySelector('.trial p b').innerText)")
     await tab.until(f"Number(document.querySelectorAll('.trial p b')[1].innerText) > {sent}")  # all until now are there
-    assert await tab.run(shows("none lost"))
+    assert await tab.run("document.querySelectorAll('.trial p b')[2].innerText") == "none lost"
     if PICTURES is not None:  # which shows how the node's part of the river ends
         await tab.until(f"Number(document.querySelector('.trial p b').innerText) > {sent} + 40")
     await keep(tab, "cluster")
@@ -81,6 +94,12 @@ async def listeners(redis: str) -> AsyncIterator[None]:
         yield
 
 
+async def search(tab: Tab, text: str, found: int) -> None:
+    await tab.run(f"document.querySelector('.history [type=search]').value = {text!r}")
+    await tab.run("document.querySelector('.history [type=search]').dispatchEvent(new Event('input'))")
+    await tab.until(f"document.querySelectorAll('.messages .row').length === {found}")
+
+
 async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await bus.publish("orders.eu", "first")
     await tab.run("document.getElementById('find').focus()")
@@ -95,10 +114,14 @@ async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await bus.publish("orders.eu", '{"live": true}')
     await tab.until(shows('{"live": true}', ".messages"))
     await keep(tab, "channel")
-    await tab.run(click("<img"))
-    await tab.until(shows(HOSTILE, ".payload"))
+    await search(tab, "$.live = true", 1)
+    await tab.run(click("live", ".messages"))
     await tab.until(shows("subscriber", ".life"))
     await keep(tab, "message")
+    await tab.run("location.hash = '#/channel?channel=orders.eu'")
+    await tab.until(shows(HOSTILE, ".messages"))
+    await tab.run(click("<img"))
+    await tab.until(shows(HOSTILE, ".payload"))
     assert await tab.run("document.images.length") == 0
 
 
@@ -115,9 +138,11 @@ async def read_back(tab: Tab, bus: riverbus.Bus) -> None:
         await tab.run(click("Older messages"))
         await tab.until(f"document.querySelectorAll('.messages .row').length === {shown}")
     assert await tab.run(shows("491701234510.", ".messages"))
-    await tab.run("document.querySelector('.history [type=search]').value = '4917012345100'")
-    await tab.run("document.querySelector('.history [type=search]').dispatchEvent(new Event('input'))")
-    await tab.until("document.querySelectorAll('.messages .row').length === 1")
+    await search(tab, "4917012345100", 1)
+    await tab.run("document.querySelector('.scrubber').focus()")
+    for key in ("ArrowLeft", "ArrowLeft", "Enter"):
+        await tab.do("Input.dispatchKeyEvent", type="keyDown", key=key, text="\r" if key == "Enter" else "")
+    await tab.until("location.hash.includes('before=')")
     await tab.run("location.hash = '#/message?channel=archive&id=nonsense'")
     await tab.until(shows("names no message"))
 
@@ -132,9 +157,14 @@ async def see_the_others(tab: Tab) -> None:
     await tab.run(click("Groups", "nav"))
     await tab.until(shows("workers"))
     await tab.run(click("workers"))
-    await tab.until(shows("Consumers"))
+    await tab.until(shows("the-stuck-one", ".pending"))
+    await tab.run("window.prompt = () => 'the-other-one'")
+    await tab.run(click("Give to"))
+    await tab.until(shows("the-other-one", ".pending"))
+    await keep(tab, "group")
     await tab.run(click("Drops", "nav"))
-    await tab.until(shows("given up"))
+    await tab.until(shows("needed a history of", ".gaps"))
+    await keep(tab, "drops")
 
 
 async def come_as_a_stranger(browser: Chromium, url: str) -> None:
@@ -154,7 +184,7 @@ def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
     async def story(url: str, redis: str) -> None:
         async with (
             chromium(tmp_path / "profile") as browser,
-            browser.tab(url, 1280, 880) as tab,
+            browser.tab(url, 1280, 1020) as tab,
             riverbus.connect(redis, deadline=30) as bus,
             riverbus.connect(f"{redis}?client_name=a-subscriber", deadline=30) as other,
             other.subscribe("orders.eu"),
@@ -162,7 +192,11 @@ def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
         ):
             talking = asyncio.create_task(talk(bus))
             await bus.execute("XGROUP", "CREATE", "jobs", "workers", "0", "MKSTREAM")
+            await bus.execute("XADD", "jobs", "*", "send", "mail")
+            await bus.execute("XREADGROUP", "GROUP", "workers", "the-stuck-one", "STREAMS", "jobs", ">")
+            await come_too_late(bus)
             await tab.until(shows("All 3 nodes are up."))
+            await tab.run(ANSWER_LATE)
             await tab.run(click("Send messages"))
             await read_a_channel(tab, bus)
             await read_back(tab, bus)

@@ -40,6 +40,28 @@ def test_who_follows_gets_the_newest_and_can_tell_how_many_there_were(node: Fake
     assert (texts(found), found["added"] - before["added"]) == (["8", "7"], 9)
 
 
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("$.user.id = 7", [3, 2, 0]),
+        ("$.user.id", [3, 2, 1, 0]),
+        ("$.tags[1]=b c", [0]),
+        ('$.tags[0] == "a"', [0]),
+        ("$.user.id.deeper", []),
+        ("$.tags.a", []),
+        ("$.", [4]),  # this is no path, so it is a text
+    ],
+)
+def test_a_path_finds_values_in_json_and_in_fields(node: FakeNode, text: str, found: list[int]) -> None:
+    client = node.connect()
+    bodies = b'{"user": {"id": 7}, "tags": ["a", "b c"]}', b'{"user": {"id": 77}}', rb'{"user": "{\"id\": 7}"}'
+    client.do(publish(b"c", *bodies))
+    client.do(xadd(b"c", b"user", b'{"id": "7"}'))
+    client.do(publish(b"c", b"5 $.", b"\xff", b"[" * 5000, b"7"))
+    ids = [message["id"] for message in told(node, "history", channel="c")["messages"]][::-1]
+    assert [ids.index(message["id"]) for message in told(node, "history", channel="c", text=text)["messages"]] == found
+
+
 def test_a_text_is_found_however_far_back(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     node.connect().do(publish(b"c", b"A Needle", *[b"hay"] * 2500, b"another needle"))
     assert texts(told(node, "history", channel="c", text="needle")) == ["another needle", "A Needle"]

@@ -1,23 +1,25 @@
-"""One consumer group in detail, for the console: the topic `group`. core/delivery/groups.py lists all."""
+"""One consumer group in the console: the topic `group`, and claims. core/delivery/groups.py lists all groups."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from riverbus.commands import XInfoConsumers, XPending
-from riverbus.console.channels import worded
+from riverbus.commands import XClaim, XInfoConsumers, XPending
+from riverbus.commands.databases import stored_name
+from riverbus.console.channels import number_of, worded
+from riverbus.console.history import id_of
 from riverbus.core.delivery.topics import Given, name_of_text
-from riverbus.limits import PENDING_SHOWN_MAX
-from riverbus.messages import ID_MAX, ID_MIN, ErrorReply
+from riverbus.limits import DATABASES, PENDING_SHOWN_MAX
+from riverbus.messages import ID_MAX, ID_MIN, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
 
 
 def describe(registry: Delivery, given: Given) -> Generator[None, None, object]:
-    """`stream`, `group`: its consumers as in XINFO CONSUMERS, and the oldest entries that are not acknowledged."""
-    backend, name, group = registry.backend, name_of_text(given.get("stream", "")), name_of_text(given.get("group", ""))
+    """`stream`, `database`, `group`: its consumers as in XINFO CONSUMERS, and the oldest pending entries."""
+    backend, (name, group) = registry.backend, _group_of(given)
     machine, now_ms = backend.machine(name), backend.time_ms(backend.shard_of(name))
     consumers: Any = machine.query(XInfoConsumers(name, group), now_ms)
     if isinstance(consumers, ErrorReply):
@@ -31,3 +33,32 @@ def describe(registry: Delivery, given: Given) -> Generator[None, None, object]:
             for id_, consumer, idle_ms, deliveries in pending
         ],
     }
+
+
+def _group_of(given: Given) -> tuple[bytes, bytes]:
+    """The names of the stream and of the group. Raises ValueError."""
+    if (database := number_of(given, "database", 0, DATABASES)) == DATABASES:
+        raise ValueError(f"database is a number below {DATABASES}")
+    return stored_name(name_of_text(given.get("stream", "")), database), name_of_text(given.get("group", ""))
+
+
+def claim_of(given: Given) -> XClaim:
+    """Gives the pending entry `id` to the `consumer`. Raises ValueError."""
+    if not all(given.get(name) for name in ("stream", "group", "consumer", "id")):
+        raise ValueError("name the stream, the group, the id of a pending entry, and the consumer that gets it")
+    return XClaim(*_group_of(given), name_of_text(given["consumer"]), 0, (id_of(given["id"]),), just_id=True)
+
+
+class Claimed(NamedTuple):
+    """Waits for a claim, as `Written` of core/ports.py. `tell` hears whether the entry was pending, or an error."""
+
+    tell: Callable[[bool | Exception], None]
+
+    def written(self, reply: Reply) -> None:
+        self.tell(ValueError(reply.text.partition(" ")[2]) if isinstance(reply, ErrorReply) else bool(reply))
+
+    def failed(self, error: BusError) -> None:
+        self.tell(error)
+
+    def is_abandoned(self) -> bool:
+        return False

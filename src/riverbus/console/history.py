@@ -5,8 +5,11 @@ The node that is asked answers from its own replica, which may be some milliseco
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import TYPE_CHECKING
+import re
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from riverbus.commands.fields import decode_fields
 from riverbus.console.channels import number_of
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
 
 _PAGE = 1000  # messages that are looked at in one turn
 _SLOTS_MAX = 200
+_PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
 
@@ -35,12 +39,14 @@ def read(registry: Delivery, given: Given) -> Generator[None, None, object]:
     """`channel`; `before` and `after`: ids, neither of them included; `text`: only messages that have it; `limit`.
 
     `next`: there may be more `before` this id. `slots`: also how many messages came when, in so many equal times.
-    A text without capitals finds capitals, too.
+    A text without capitals finds capitals, too. A text such as `$.order.id = 7` names a place in JSON, or a field of
+    XADD, and the value that it must have. Without `=` any value will do.
     """
-    name, text = name_of_text(given.get("channel", "")), given.get("text", "").encode()
+    name, text = name_of_text(given.get("channel", "")), given.get("text", "")
+    is_wanted = _matcher(text)
     limit = number_of(given, "limit", 50, HISTORY_SHOWN_MAX)
-    last = _id_of(given["before"]).previous() if "before" in given else ID_MAX
-    first = _id_of(given["after"]).next() if "after" in given else ID_MIN
+    last = id_of(given["before"]).previous() if "before" in given else ID_MAX
+    first = id_of(given["after"]).next() if "after" in given else ID_MIN
     found: list[Message] = []
     looked, has_more = 0, True
     while len(found) <= limit and looked < HISTORY_LOOKED_MAX:  # one too many: so there are more
@@ -49,7 +55,7 @@ def read(registry: Delivery, given: Given) -> Generator[None, None, object]:
         count = count if text else min(count, limit + 1 - len(found))
         page = [] if view is None or first > last else view.range(first, last, count, reverse=True)
         looked += len(page)
-        found += [message for message in page if _has(message, text)]
+        found += filter(is_wanted, page)
         if len(page) < count:
             has_more = False
             break
@@ -72,7 +78,7 @@ def read(registry: Delivery, given: Given) -> Generator[None, None, object]:
     }
 
 
-def _id_of(text: str) -> MessageId:
+def id_of(text: str) -> MessageId:
     """`ms-seq`, or `ms` for the first id of this millisecond. Raises ValueError."""
     ms, _, seq = text.partition("-")
     if not ms.isdecimal() or not (seq or "0").isdecimal() or max(int(ms), int(seq or "0")) > SEQ_MAX:
@@ -80,8 +86,29 @@ def _id_of(text: str) -> MessageId:
     return MessageId(int(ms), int(seq or "0"))
 
 
-def _has(message: Message, text: bytes) -> bool:
-    return text in (message.body.lower() if text == text.lower() else message.body)
+def _matcher(text: str) -> Callable[[Message], bool]:
+    if (path := _PATH.fullmatch(text)) is not None:
+        steps, value = re.findall(r"[^.\[\]]+", path[1]), path[2]
+        return lambda message: _has_at(message, steps, value)
+    wanted = text.encode()
+    if wanted == wanted.lower():
+        return lambda message: wanted in message.body.lower()
+    return lambda message: wanted in message.body
+
+
+def _has_at(message: Message, steps: list[str], value: str | None) -> bool:
+    """JSON in a text is entered, too: events for pages have their data so, and so do many fields of XADD."""
+    found: Any = message.body
+    if message.kind == Kind.XADD:
+        parts = [part.decode(errors="replace") for part in decode_fields(message.body)]
+        found = dict(zip(parts[::2], parts[1::2], strict=True))
+    try:
+        for step in steps:
+            found = msgspec.json.decode(found) if isinstance(found, bytes | str) else found
+            found = found[int(step)] if isinstance(found, list) else {**found}[step]
+        return value is None or value in (found, msgspec.json.encode(found).decode())
+    except (LookupError, TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+        return False
 
 
 def _shown(message: Message, size_max: int) -> dict[str, object]:

@@ -24,6 +24,7 @@ import structlog
 from pydantic import SecretStr
 
 import riverbus
+from riverbus.console.groups import Claimed, claim_of
 from riverbus.console.pulse import Pulse
 from riverbus.console.topics import add_topics
 from riverbus.core.changes import Edit
@@ -102,7 +103,12 @@ class Node(Driver):
         self._pulse = Pulse()
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
-        histograms = {"turns": self.turn.durations, "lag": self.stalls.lags, "flushes": self.flushes, "applies": self.applies}
+        histograms = {
+            "turns": self.turn.durations,
+            "lag": self.stalls.lags,
+            "flushes": self.flushes,
+            "applies": self.applies,
+        }
         metrics = Metrics(
             self.status, histograms, lambda: None if self.engine is None else self.engine.registry.counters
         )
@@ -448,6 +454,10 @@ class Node(Driver):
             publishing.publish_one, self._ready_engine().registry, channel, payload, key
         )
         return ids[0]
+
+    async def claim(self, given: Mapping[str, str]) -> bool:
+        noun, engine = claim_of(given), self._ready_engine()
+        return bool(await self.turn.told(lambda tell: engine.write(noun.key, noun, Claimed(tell))))
 
     async def change_members(self, edit: Edit) -> None:
         await self.turn.told(self.take, self._ready_engine().change_members, edit)

@@ -68,6 +68,9 @@ class Node:
     def facts(self) -> dict[int, NodeFacts]:
         return {1: NodeFacts(), 2: NodeFacts()}
 
+    async def claim(self, given: Mapping[str, str]) -> bool:
+        return False
+
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         return MessageId(len(channel), len(payload))
 

@@ -120,6 +120,34 @@ def test_no_odd_question_harms_the_node(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
+def test_an_operator_gives_a_pending_entry_to_another_consumer_in_any_database(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with running(tmp_path) as (node, client):
+            client.headers.update(bearer(OPERATING))
+            reader, writer = await asyncio.open_connection(*node.config.resp.listen)
+            writer.write(f"AUTH ann {PASSWORD}\r\nSELECT 2\r\nXADD jobs 5-0 a last\r\n".encode())
+            writer.write(b"XGROUP CREATE jobs mail 0\r\nXREADGROUP GROUP mail one STREAMS jobs >\r\n")
+            await reader.readuntil(b"last\r\n")
+            writer.close()
+            group = {"stream": "jobs", "database": "2", "group": "mail"}
+            claim = {**group, "id": "5-0", "consumer": "two"}
+            for wrong, status, said in (
+                ({"id": "6-0"}, 409, "is not pending"),
+                ({"id": "x"}, 400, "an id is like"),
+                ({"database": "0"}, 400, "No such key"),
+                ({"database": "99"}, 400, "database is a number below"),
+                ({"consumer": "x" * 60_000}, 400, "the limit is"),
+                ({"consumer": ""}, 400, "the consumer that gets it"),
+            ):
+                answer = await client.post("/api/claim", json=claim | wrong)
+                assert (answer.status_code, said in answer.text) == (status, True), answer.text
+            assert (await client.post("/api/claim", json=claim)).json() == {"id": "5-0"}
+            [pending] = (await client.get("/api/group", params=group)).json()["pending"]
+            assert (pending["consumer"], pending["deliveries"]) == ("two", 1)
+
+    asyncio.run(story())
+
+
 def test_the_page_runs_nothing_but_its_own_files(tmp_path: Path) -> None:
     async def story() -> None:
         async with running(tmp_path) as (_, client):

@@ -75,6 +75,9 @@ class Source:
     def facts(self) -> dict[int, NodeFacts]:
         return {}
 
+    async def claim(self, given: Mapping[str, str]) -> bool:
+        return False
+
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         return MessageId(len(channel), len(payload))
 

@@ -15,13 +15,16 @@ export function channel(page) {
   const name = page.given.channel ?? ''
   const view = { nodes: {}, messages: [], next: null, times: null, isLive: !page.given.before, text: page.given.text ?? '', typed: page.given.text ?? '', skipped: 0, added: null, isSearching: false }
   let typing
+  let reads = 0 // answers may overtake each other: only that of the last read is shown
 
   /** Read the newest messages, or those before an id. */
   async function read(before = null, isMore = false) {
     const asked = { channel: name, limit: PAGE, slots: isMore ? 0 : SLOTS, ...(view.text && { text: view.text }), ...(before && { before }) }
     view.isSearching = Boolean(view.text)
-    const answer = await ask('api/history', asked, page.signal)
     if (isMore) view.isLive = false // new messages would push out what is being read
+    const number = ++reads
+    const answer = await ask('api/history', asked, page.signal)
+    if (number !== reads) return
     view.messages = isMore ? [...view.messages, ...answer.messages] : answer.messages
     Object.assign(view, { next: answer.next, added: answer.added, times: isMore ? view.times : answer.times, isSearching: false })
     draw()
@@ -32,9 +35,9 @@ export function channel(page) {
     if (!view.isLive || view.text || view.isSearching) return
     const newest = view.messages[0]?.id
     const answer = await ask('api/history', { channel: name, limit: PAGE, slots: SLOTS, ...(newest && { after: newest }) }, page.signal)
-    if (!view.isLive || view.text) return
+    if (!view.isLive || view.text || newest !== view.messages[0]?.id) return
     const more = Math.max(0, answer.added - (view.added ?? answer.added))
-    view.skipped = Math.max(0, more - answer.messages.length)
+    view.skipped = answer.next ? Math.max(1, more - answer.messages.length) : 0 // an erased one was not passed over
     view.messages = view.skipped ? answer.messages : [...answer.messages, ...view.messages].slice(0, 2 * PAGE)
     if (view.skipped) view.next = answer.messages.at(-1)?.id ?? null
     Object.assign(view, { added: answer.added, times: answer.times })
@@ -83,14 +86,14 @@ export function channel(page) {
       h('div', { class: 'sides' },
         h('section', { class: 'history' },
           h('div', { class: 'head' }, h('h2', {}, 'History'),
-            h('input', { type: 'search', placeholder: 'A text, or an id', 'aria-label': 'Only messages with this text, or from this id on', value: view.typed, spellcheck: 'false',
+            h('input', { type: 'search', placeholder: 'Text, id, or $.user.id = 7', 'aria-label': 'Only messages with this text or this value in their JSON, or from this id on', value: view.typed, spellcheck: 'false',
               oninput: (event) => search(event.target.value) }),
             h('button', { type: 'button', class: 'plain', 'aria-pressed': String(view.isLive), onclick: hold },
               view.isLive ? 'Hold' : 'Follow')),
           view.times && scrubber(view.times, jump),
           view.skipped > 0 && h('p', { class: 'soft' }, `Too many to read: ${count(view.skipped)} more came meanwhile.`),
           h('div', { class: 'rows messages' }, view.messages.map((message) => line(name, message))),
-          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Looking …' : view.text ? 'No message has this text.' : view.isLive ? 'It keeps no messages.' : 'There is none before.'),
+          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Looking …' : view.text ? view.next ? 'None of the messages that were searched fits.' : 'No message fits.' : view.isLive ? 'It keeps no messages.' : 'There is none before.'),
           view.next && h('button', { type: 'button', class: 'plain', onclick: () => page.attempt(() => read(view.next, true)) }, view.text ? 'Look further back' : 'Older messages')),
         h('aside', {},
           h('form', { class: 'publish', onsubmit: publish },
@@ -121,10 +124,16 @@ function facts(one, told) {
   ]
 }
 
-/** When the messages came. A click goes to that time. */
+/** When the messages came. A click goes to that time, and so do the arrow keys and Enter. */
 function scrubber({ first_ms: first, last_ms: last, counts }, jump) {
   const slot = (last - first) / counts.length
-  return h('div', { class: 'scrubber' },
+  const move = (event) => {
+    const slots = [...event.currentTarget.querySelectorAll('.slot')]
+    const at = slots.indexOf(document.activeElement)
+    const step = { ArrowLeft: -1, ArrowRight: 1 }[event.key]
+    if (step) slots[at < 0 ? slots.length - 1 : at + step]?.focus()
+  }
+  return h('div', { class: 'scrubber', tabindex: 0, role: 'group', 'aria-label': 'When the messages came. The arrow keys choose a time.', onkeydown: move },
     bars(counts.map((value, at) => ({
       value,
       label: `${time(first + at * slot, false)}: ${many(value, 'message')}`,

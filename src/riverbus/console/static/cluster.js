@@ -31,7 +31,7 @@ export function cluster(page) {
         h('div', { class: 'caption' }, h('span', {}, `${duration(shown() * 1000)} ago`), choice(river, draw), h('span', {}, 'now'))),
       isDev && trial(draw),
       h('section', {}, h('h2', {}, 'Nodes'), h('ul', { class: 'nodes' }, [...nodes.values()].map((node) => row(node, seen, change))),
-        h('p', { class: 'legend' }, h('i', { class: 'shard leader' }), ' leads the shard', h('i', { class: 'shard follower' }), ' has a copy of it',
+        Object.values(seen.status.nodes).some((node) => node.shards?.length > 1) && h('p', { class: 'legend' }, h('i', { class: 'shard leader' }), ' leads the shard', h('i', { class: 'shard follower' }), ' has a copy of it',
           h('i', { class: 'shard behind' }), ' is behind')))
   }
 
@@ -83,7 +83,7 @@ function row(node, { status, dev }, change) {
   return h('li', { key: node.name, class: `${tone(node.name)} ${state ? 'off' : ''}` },
     h('div', { class: 'who' }, h('i', { class: 'swatch' }), h('b', {}, `Node ${node.name}`),
       h('span', { class: state ? 'state bad' : 'state' }, state || (told ? many(told.sessions.connected, 'client') : ''))),
-    h('div', { class: 'shards' }, (told?.shards ?? []).map((shard) => dot(shard, status))),
+    h('div', { class: 'shards' }, (told?.shards ?? []).map((shard) => dot(shard, status, told.shards.length === 1))),
     measure('publish', 'publish_ms'),
     measure('disk', 'flush_ms'),
     process && change && h('div', { class: 'actions' }, actions(process.state).map(([what, name]) =>
@@ -97,11 +97,12 @@ const actions = (state) => ({
   stopped: [['start', 'Start now']],
 }[state] ?? [])
 
-/** A shard at one node: whether it leads, and whether it has what the others have. */
-function dot(shard, status) {
+/** A shard at one node: whether it leads, and whether it has what the others have. The only shard says it in words. */
+function dot(shard, status, isOnly) {
   const applied = Object.values(status.nodes).map((node) => node.shards?.[shard.shard]?.applied ?? 0)
   const missing = Math.max(...applied) - shard.applied
   const kind = shard.role === 'leader' ? 'leader' : missing > BEHIND_ENTRIES ? 'behind' : shard.role === 'follower' ? 'follower' : 'voting'
   const said = { leader: 'leads', follower: 'follows', behind: `is ${count(missing)} entries behind`, voting: 'looks for a leader' }[kind]
+  if (isOnly) return [h('i', { class: `shard ${kind}` }), said]
   return h('i', { class: `shard ${kind}`, role: 'img', title: `shard ${shard.shard}: ${said}`, 'aria-label': `shard ${shard.shard} ${said}` })
 }

@@ -2,7 +2,8 @@
 
 import { ask } from './api.js'
 import { h } from './dom.js'
-import { count, many } from './figures.js'
+import { count, duration, many } from './figures.js'
+import { link } from './page.js'
 
 const REASONS = {
   window_passed: ['Subscribers came too late', 'The channel’s history had passed them, and they were told of the gap. A longer history helps.'],
@@ -36,6 +37,7 @@ export function drops(page) {
   let before = null
   page.every(2000, async () => {
     const { nodes } = await ask('api/status', {}, page.signal)
+    const gaps = page.rights.may_operate ? Object.values((await ask('api/gaps', {}, page.signal)).nodes).flat() : []
     const found = {}
     for (const [node, status] of Object.entries(nodes)) {
       for (const [reason, number] of Object.entries(status.sessions?.dropped ?? {})) {
@@ -58,6 +60,12 @@ export function drops(page) {
           h('span', {}, h('b', {}, title), h('small', {}, text)),
           h('span', { class: 'minor' }, found[reason].map(([node, number]) => `node ${node}: ${count(number)}`).join(', ')),
           h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you look`)))
-      })))
+      })),
+      gaps.length > 0 && [h('h2', {}, 'Who came too late'), h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).slice(0, 50).map(gap))])
   })
 }
+
+const gap = ({ client, channel, needed_s: needed, ago_s: ago }) => h('a', { class: 'row', href: link('channel', { channel }) },
+  h('span', { class: 'name' }, channel, h('small', {}, client)),
+  h('span', {}, `needed a history of ${duration(needed * 1000)}`),
+  h('span', { class: 'when' }, `${duration(ago * 1000)} ago`))

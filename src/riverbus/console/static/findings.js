@@ -10,7 +10,7 @@ export function findings(page) {
   if (page.rights.may_operate) {
     page.every(5000, async () => {
       found = (await ask('api/doctor', {}, page.signal)).findings
-    }, 50) // it looks for groups among all channels
+    })
   }
   return () => found.length > 0 && h('ul', { class: 'findings', 'aria-label': 'What is wrong' }, found.map(({ severity, what, effect, cure }) =>
     h('li', { key: what, class: severity }, h('b', {}, sentence(what)), h('span', {}, sentence(effect)), h('span', { class: 'cure' }, sentence(cure)))))

@@ -1,9 +1,9 @@
 // Consumer groups: what waits for them, and who holds what.
 
-import { ask } from './api.js'
+import { ask, tell } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
-import { link } from './page.js'
+import { link, say } from './page.js'
 
 export const groups = (page) => (page.given.stream ? one(page) : all(page))
 
@@ -15,8 +15,8 @@ function all(page) {
       h('h1', {}, 'Consumer groups'),
       !found.length && h('p', { class: 'soft' }, 'No stream has a consumer group. XGROUP CREATE makes one.'),
       h('div', { class: 'rows groups' }, found.map((group) =>
-        h('a', { class: 'row', key: `${group.stream} ${group.group}`, href: link('groups', { stream: group.stream, group: group.group }) },
-          h('span', { class: 'name' }, group.group, h('small', {}, ` of ${group.stream}`)),
+        h('a', { class: 'row', key: `${group.database} ${group.stream} ${group.group}`, href: link('groups', { stream: group.stream, group: group.group, database: group.database }) },
+          h('span', { class: 'name' }, group.group, h('small', {}, ` of ${group.stream}`, group.database > 0 && ` in database ${group.database}`)),
           h('span', {}, group.lag === null ? 'waiting unknown' : `${count(group.lag)} waiting`),
           h('span', {}, `${count(group.pending)} pending`),
           h('span', { class: 'minor' }, many(group.consumers, 'consumer')),
@@ -31,13 +31,22 @@ function worry({ waits_s: waits, silent_s: silent, oldest_s: oldest, oldest_cons
 }
 
 function one(page) {
-  const { stream, group } = page.given
-  page.every(2000, async () => {
-    const { consumers, pending } = await ask('api/group', { stream, group }, page.signal)
+  const { stream, group, database = '0' } = page.given
+  const isLinked = database === '0' // the console reads no history of other databases
+
+  async function claim({ id, consumer: holder }, consumers) {
+    const consumer = prompt(`Which consumer gets ${id}?`, consumers.find((each) => each.name !== holder)?.name)
+    if (!consumer) return
+    if (await page.attempt(() => tell('api/claim', { stream, database, group, id, consumer }, page.signal))) say(`${consumer} has ${id} now.`)
+    await page.attempt(look)
+  }
+
+  async function look() {
+    const { consumers, pending } = await ask('api/group', { stream, database, group }, page.signal)
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('groups') }, 'Consumer groups')),
       h('h1', { class: 'name' }, group),
-      h('p', { class: 'soft' }, 'reads ', h('a', { href: link('channel', { channel: stream }) }, stream)),
+      h('p', { class: 'soft' }, 'reads ', isLinked ? h('a', { href: link('channel', { channel: stream }) }, stream) : `${stream} in database ${database}`),
       h('h2', {}, 'Consumers'),
       !consumers.length && h('p', { class: 'soft' }, 'None yet.'),
       h('div', { class: 'rows entries' }, consumers.map((each) => h('div', { class: 'row', key: each.name },
@@ -47,10 +56,13 @@ function one(page) {
         h('span', { class: 'when' }, each.inactive < 0 ? 'never got an entry' : `got one ${duration(each.inactive)} ago`)))),
       pending.length > 0 && [
         h('h2', {}, 'Not acknowledged'),
-        h('div', { class: 'rows entries' }, pending.map((each) => h('a', { class: 'row', key: each.id, href: link('message', { channel: stream, id: each.id }) },
-          h('span', { class: 'name' }, each.id),
+        h('div', { class: 'rows entries pending' }, pending.map((each) => h('div', { class: 'row', key: each.id },
+          h('a', { class: 'name', href: isLinked && link('message', { channel: stream, id: each.id }) }, each.id),
           h('span', {}, each.consumer || 'given back'),
           h('span', { class: 'minor' }, `delivered ${each.deliveries === 1 ? 'once' : `${count(each.deliveries)} times`}`),
-          h('span', { class: 'when' }, each.idle < 0 ? '' : `held for ${duration(each.idle)}`))))])
-  })
+          h('span', { class: 'when' }, each.idle < 0 ? '' : `held for ${duration(each.idle)}`),
+          h('button', { type: 'button', class: 'plain', 'aria-label': `Give ${each.id} to another consumer`, onclick: () => claim(each, consumers) }, 'Give to …'))))])
+  }
+
+  page.every(2000, look)
 }

@@ -45,7 +45,7 @@ export class Page {
       const began = performance.now()
       if (!document.hidden) await this.attempt(act)
       const took = performance.now() - began
-      await pause(Math.max(ms, Math.min(rests * took, 60_000)), this.signal)
+      await pause(Math.max(ms, Math.min(rests * took, 300_000)), this.signal)
     }
   }
 

@@ -15,11 +15,11 @@ const LOST_MS = 5000 // a message that was safe so long ago, and is not in the h
 
 const run = Math.random().toString(36).slice(2, 10)
 const newest = [] // { began, took }: `took` is null until it is safe
-const found = new Set() // numbers
+const found = new Map() // by number: its id
 const missing = new Map() // numbers that are safe and not found yet, and since when
+const twice = new Set() // numbers that have a second id
 let sent = 0
 let longest = 0
-let twice = 0
 let last = null // the id up to which the history was read
 let timers = null // it goes on when another view is opened
 
@@ -45,12 +45,20 @@ async function send() {
   }
 }
 
+/** Slow answers overlap, so a message may be read again. It has come twice only if it has another id. */
 async function look() {
-  const page = await ask('api/history', { channel: CHANNEL, text: run, limit: 200, ...(last && { after: last }) }).catch(() => null)
-  for (const { id, text } of page?.messages.reverse() ?? []) {
+  const asked = { channel: CHANNEL, text: run, limit: 200, ...(last && { after: last }) }
+  const messages = []
+  do {
+    const page = await ask('api/history', asked).catch(() => null)
+    if (!page) return
+    messages.push(...page.messages)
+    asked.before = page.next
+  } while (asked.before)
+  for (const { id, text } of messages.reverse()) {
     const number = Number(text.split(' ')[1])
-    if (found.has(number)) twice++
-    found.add(number)
+    if ((found.get(number) ?? id) !== id) twice.add(number)
+    found.set(number, id)
     missing.delete(number)
     last = id
   }
@@ -70,7 +78,7 @@ function bar({ began, took }) {
 
 function verdict() {
   const lost = [...missing.values()].filter((since) => performance.now() - since > LOST_MS).length
-  return h('b', { class: lost || twice ? 'bad' : 'good' }, lost ? `${lost} lost` : 'none lost', twice ? `, ${twice} twice` : '')
+  return h('b', { class: lost || twice.size ? 'bad' : 'good' }, lost ? `${lost} lost` : 'none lost', twice.size ? `, ${twice.size} twice` : '')
 }
 
 /** `redraw` shows a change at once. */

@@ -29,7 +29,7 @@ from riverbus.runtime.admin.checkup import examined
 from riverbus.runtime.admin.members import edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.reload import Reloaded
-from riverbus.wire.redis.parsing import CommandError, writable_key
+from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
 
 log = structlog.get_logger("riverbus.admin")
 
@@ -75,6 +75,10 @@ class Operated(Protocol):
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         """`key`: the same message may come again, and has no second effect. Raises BadRequest, BusError."""
+        ...
+
+    async def claim(self, given: Mapping[str, str]) -> bool:
+        """See console/groups.py. False: the entry is not pending. Raises ValueError, BusError."""
         ...
 
     async def backup(self) -> AsyncGenerator[bytes, None]:
@@ -194,6 +198,21 @@ async def _publish(node: Operated, given: Given) -> object:
     return {"id": str(id_)}
 
 
+async def _claim(node: Operated, given: Given) -> object:
+    asked = {name: str(value) for name, value in given.items()}
+    try:
+        for name in asked.values():
+            checked_channel(name_of_text(name))
+        is_claimed = await node.claim(asked)
+    except CommandError as error:
+        raise Refusal(str(error).removeprefix("ERR "), status=400) from None
+    except ValueError as error:
+        raise Refusal(str(error), status=400) from None
+    if not is_claimed:
+        raise Refusal("this entry is not pending: perhaps its consumer has acknowledged it meanwhile")
+    return {"id": given["id"]}
+
+
 async def _explain(node: Operated, given: Given) -> object:
     """What became of a message (`channel`, `id`: a Life), or of all for one client (`subscriber`: a Following).
 
@@ -218,6 +237,7 @@ async def _doctor(node: Operated, given: Given) -> object:
     return await examined(node.about)
 
 
+_CLAIM = ("stream", "database", "group", "id", "consumer")
 OPERATIONS = (
     Operation("POST", "/reload", _reload),
     Operation("GET", "/backup", _backup),
@@ -234,6 +254,7 @@ OPERATIONS = (
     told("GET", "/api/group", "group", join=_first, is_alone=True),
     told("POST", "/api/disconnect", "disconnect", logged=("node", "id"), takes=("node", "id")),
     Operation("POST", "/api/publish", _publish, logged=("channel",), takes=("channel", "text", "key")),
+    Operation("POST", "/api/claim", _claim, logged=_CLAIM, takes=_CLAIM),
     Operation("GET", "/api/explain", _explain),
     told("POST", "/api/trace", "trace begin", takes=("name", "seconds")),
     told("GET", "/api/trace", "trace part"),
