@@ -229,6 +229,14 @@ class Driver:
             self.fail(error)
             raise
 
+    def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
+        """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
+        started, applied = time.perf_counter(), engine.applied_entries
+        self.take(act, *arguments)
+        if engine.applied_entries != applied:
+            self.applies.observe(time.perf_counter() - started)
+        return started
+
     def _take_from_script(self, act: Callable[..., None], *arguments: object) -> None:
         if self.engine is not None:
             self.take(act, *arguments)
@@ -245,10 +253,7 @@ class Driver:
     def _on_log(self) -> None:
         if (engine := self.engine) is None:
             return
-        started, applied = time.perf_counter(), engine.applied_entries
-        self.take(engine.on_log)
-        if engine.applied_entries != applied:
-            self.applies.observe(time.perf_counter() - started)
+        started = self._take_commits(engine, engine.on_log)
         if 0 < self._timed_batch <= engine.completed_batch:
             self._timed_batch = 0
             self.flushes.observe(started - self._timed_since)
@@ -291,12 +296,8 @@ class Driver:
 
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         """Without an engine the messages are lost, which Raft tolerates. Publishes then have an unknown outcome."""
-        if (engine := self.engine) is None:
-            return
-        started, applied = time.perf_counter(), engine.applied_entries
-        self.take(engine.on_messages, peer, messages)
-        if engine.applied_entries != applied:
-            self.applies.observe(time.perf_counter() - started)
+        if self.engine is not None:
+            self._take_commits(self.engine, self.engine.on_messages, peer, messages)
 
 
 def shortage_of(room: os.statvfs_result, reserve_bytes: int) -> str:
