@@ -13,6 +13,7 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from struct import pack
 from typing import Any
 
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
@@ -21,7 +22,7 @@ from riverbus.core.state.machine import AppliedEntry, RunResult, WriteResult
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
 _MS = 1 << 20  # moments in a millisecond
-_NOTE_BYTES = 250  # about
+_NOTE_BYTES = 250  # what a note takes, about
 _LATE_MS = 2  # a batch that waited longer says for how long each of its parts did
 _SLOW_MS = 10_000  # no disk takes longer for a flush
 _LEADERS_MAX = 4096
@@ -38,30 +39,30 @@ FOR_ROUND, FOR_LEADER, FOR_NEXT_LEADER, FOR_ROOM = range(len(WAITS))
 
 
 def ms_of(moment: int) -> int:
-    """On the node's monotonic clock."""
+    """A moment as milliseconds of the node's monotonic clock."""
     return moment // _MS
 
 
 class Journal:
-    """Off while its size is 0. The engine tells it each turn's time, each entry, and each flush of the log."""
+    """The engine tells it each turn's time, each entry, and each flush of the log. With a size of 0 it is off."""
 
     def __init__(self) -> None:
         self.is_on = False
         self._size = 0
         self.begun = 0  # it knows no entries from before this moment
-        self.time = 0.0  # of the turn, in monotonic seconds
-        self._moment = 0  # the last one
+        self.time = 0.0  # the time of the turn, in monotonic seconds
+        self._moment = 0  # the last moment that was given out
         self.pages: dict[int, deque[EntryPage]] = {}  # by shard
-        self._newest: dict[int, EntryPage] = {}  # ... the last one of each
-        self._page = EntryPage(0)  # of the present entry
-        self._full_bytes = 0  # of all pages but the newest of each shard
-        # Of the present entry: by batch of this node, its first run and behind its last.
+        self._newest: dict[int, EntryPage] = {}  # the last page of each shard
+        self._page = EntryPage(0)  # the page of the present entry
+        self._full_bytes = 0  # the size of all pages but the newest of each shard
+        # For each batch of this node in the present entry: the numbers at which its runs begin and end.
         self._own_runs: dict[int, tuple[int, int]] = {}
         self._on_disk = array("q")  # moment, shard, index: the log was on disk up to there
         self.leaders: dict[tuple[int, int], int] = {}  # by shard and term
         self.replayed: Mapping[int, int] = {}  # by shard: entries up to here are older than this node's start
         self.notes: deque[Note] = deque()
-        self.noted_since = 0  # ... and no subscribers that had gone before this one
+        self.noted_since = 0  # it knows no subscribers that had gone before this moment
         self._notes_bytes = 0
         self.parties: dict[int, Party] = {}  # Redis clients that have gone, by the session's id
         self.refusals: deque[WasRefused] = deque(maxlen=JOURNAL_REFUSALS_MAX)
@@ -72,7 +73,7 @@ class Journal:
 
     @property
     def moment(self) -> int:
-        """The present one. All that is applied is not after it, and what comes is."""
+        """The present moment. Entries that are applied from now on get later ones."""
         moment = int(self.time * 1000) * _MS
         if moment > self._moment:
             self._moment = moment
@@ -126,8 +127,7 @@ class Journal:
             return  # nothing was published
         page = self._page
         parts = page.parts
-        sent_ms = sent[0] // _MS
-        waited_ms = sent_ms - int((items[0].deadline - COMMAND_DEADLINE_S) * 1000)
+        waited_ms = sent[0] // _MS - int((items[0].deadline - COMMAND_DEADLINE_S) * 1000)
         if waited_ms < _LATE_MS:
             waited_ms = 0
         page.sent.extend((first, *sent, waited_ms, len(items), len(parts)))
@@ -140,11 +140,8 @@ class Journal:
             is_plain = False
         if not is_plain:
             asked, counts = [asker_of(item.waiter) for item in items], list(_messages(items, results))
-        parts.extend(asked)
-        parts.extend(counts)
-        if waited_ms:
-            waits = [sent_ms - int((item.deadline - COMMAND_DEADLINE_S) * 1000) for item in items]
-            parts.extend([max(0, waited) for waited in waits])
+        numbers = asked + counts + [item.deadline for item in items] if waited_ms else asked + counts
+        parts.frombytes(pack(f"{len(numbers)}d", *numbers))  # a fifth of the time of `extend`
         if 8 * len(parts) > JOURNAL_PAGE_BYTES:
             page.next = 0  # the next entry begins another page
 
@@ -184,7 +181,7 @@ class Journal:
         return found
 
     def runs(self, shard: int, channel: bytes, since: int = 0) -> Iterator[tuple[RunOf, EntryOf]]:
-        """Of a channel, the oldest first, from a moment on."""
+        """The runs of a channel from a moment on, the oldest first."""
         name = hash(channel)
         for page in list(self.pages.get(shard, ())):
             if page.entries[-ENTRY] >= since:
@@ -196,7 +193,7 @@ class Journal:
     # --- clients ----------------------------------------------------------------------------------------------------
 
     def note(self, note: Note) -> None:
-        """Of a subscriber, or of a client that has gone."""
+        """Keeps a note about a subscriber, or about a client that has gone."""
         if not self.is_on:
             return
         self.notes.append(note)

@@ -3,7 +3,7 @@
 An entry's moment is when it was applied here. `runs` has the messages: those of one channel that have consecutive ids
 are one run. A channel is known by the hash of its name, which is this process' own. For what this node's clients sent,
 `sent` has the batch, and `parts` what each of them asked for: lists of who it was, how many messages, and, if the batch
-was late, how long each had waited.
+was late, the deadline of each, which says how long it had waited.
 """
 
 from __future__ import annotations
@@ -66,14 +66,14 @@ class EntryPage:
         self.runs = bytearray()
         self.run_count = 0
         self.sent = array("q")
-        self.parts = array("q")
+        self.parts = array("d")
 
     @property
     def size(self) -> int:
         return 8 * (len(self.entries) + len(self.sent) + len(self.parts)) + len(self.runs)
 
     def runs_of(self, channel: int) -> Iterator[RunOf]:
-        """Those of the channel with this hash, the oldest first."""
+        """The runs of the channel with this hash, the oldest first."""
         runs, wanted = self.runs, _HASH.pack(channel)
         at = runs.find(wanted)
         while at >= 0:
@@ -101,10 +101,11 @@ class EntryPage:
             return None
         first, moment, leader, term, why, waited_ms, count, at = self.sent[place * SENT : (place + 1) * SENT]
         before = sum(self._run(number).length for number in range(first, run.at)) + id_.seq - run.first.seq
+        askers, counts, deadlines = (self.parts[at + each * count : at + (each + 1) * count] for each in range(3))
         for part in range(count):
-            before -= self.parts[at + count + part]
+            before -= int(counts[part])
             if before < 0:
-                if waited_ms:
-                    waited_ms = self.parts[at + 2 * count + part]
-                return SentBatch(moment, leader, term, why), self.parts[at + part], waited_ms
+                if waited_ms:  # it is that of the first part
+                    waited_ms = max(0, waited_ms - round((deadlines[part] - deadlines[0]) * 1000))
+                return SentBatch(moment, leader, term, why), int(askers[part]), waited_ms
         return None  # another node's batch stands behind it in the same entry
