@@ -18,12 +18,14 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from benchmarks import pause, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import CHANNEL, THIS, Checkout, Cluster, resp_call, riverbus_cluster, riverbus_node
 
 TURN = Budget(pairs=6, seconds=0.5, warmup_seconds=0.1, is_quick=False)
 Figures = dict[str, float]  # by unit. Of a rate, which ends in /s, more is better
+Load = Callable[[Cluster], Figures]
 Start = Callable[[Checkout], contextlib.AbstractContextManager[Cluster]]
 
 
@@ -57,27 +59,39 @@ def _deliver(cluster: Cluster, rate: int) -> Figures:
     return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000}
 
 
-OF_CLUSTER: dict[str, Callable[[Cluster], Figures]] = {
-    "pipelined": partial(_publish, window=256),
-    "pipelined-1k": partial(_publish, window=256, bytes=1024),
-    "lone": _publish,
-    "many": partial(_publish, connections=50),
-    "spread": partial(_publish, nodes=slice(3), connections=50, channels=50, channel=f"{CHANNEL}."),
-    "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
-    "latency": partial(_deliver, rate=10_000),
-    "xadd": _add,
-    "group": _group,
-}
-OF_NODE: dict[str, Callable[[Cluster], Figures]] = {
-    "fanout": partial(_fan_out, subscribers=10, bytes=100),
-    "fanout-1k": partial(_fan_out, subscribers=10, bytes=1024),
-    "fanout-wide": partial(_fan_out, subscribers=1000, bytes=100),
+def _pause(node: Cluster) -> Figures:
+    outcome = generate(TURN, publish_ports=node.all, ping_ports=node.all, window=256, bytes=pause.SIZE)
+    times = outcome.must_be_complete().ping_times
+    assert times is not None
+    return {"us, worst PING": times.max * 1000}
+
+
+LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
+    riverbus_cluster: {
+        "pipelined": partial(_publish, window=256),
+        "pipelined-1k": partial(_publish, window=256, bytes=1024),
+        "lone": _publish,
+        "many": partial(_publish, connections=50),
+        "spread": partial(_publish, nodes=slice(3), connections=50, channels=50, channel=f"{CHANNEL}."),
+        "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
+        "latency": partial(_deliver, rate=10_000),
+        "xadd": _add,
+        "group": _group,
+    },
+    partial(riverbus_node, ""): {
+        "fanout": partial(_fan_out, subscribers=10, bytes=100),
+        "fanout-1k": partial(_fan_out, subscribers=10, bytes=1024),
+        "fanout-wide": partial(_fan_out, subscribers=1000, bytes=100),
+    },
+    partial(riverbus_node, publish_none.RULES): {
+        "none": partial(_publish, window=publish_none.WINDOW),
+        "none-heard": partial(_fan_out, subscribers=1, bytes=100),
+    },
+    partial(riverbus_node, pause.CONFIG % pause.RETAINED): {"pause": _pause},
 }
 
 
-def compare(
-    loads: dict[str, Callable[[Cluster], Figures]], start: Start, other: Checkout, starts: int, pairs: int
-) -> None:
+def compare(loads: dict[str, Load], start: Start, other: Checkout, starts: int, pairs: int) -> None:
     """Print a line for each figure of each load."""
     samples: dict[tuple[str, str], tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
     before = processor_time()
@@ -93,7 +107,7 @@ def compare(
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
         margin = 1.58 * (high - low) / len(ratios) ** 0.5  # the notch of a box plot (McGill, Tukey and Larsen, 1978)
         print(
-            f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:13}"
+            f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:14}"
             f" {middle:.2f} ± {margin:.2f} ({low:.2f} to {high:.2f}), steal {steal_since(before):.1f} %",
             flush=True,
         )
@@ -104,7 +118,7 @@ def _sides(turn: int) -> tuple[int, int]:
 
 
 def main() -> None:
-    known = [*OF_CLUSTER, *OF_NODE]
+    known = [name for loads in LOADS.values() for name in loads]
     parser = argparse.ArgumentParser(prog="benchmarks.against", description=__doc__)
     parser.add_argument("checkout", type=Path)
     parser.add_argument("loads", nargs="*", metavar="LOAD", default=known, help=", ".join(known))
@@ -119,7 +133,7 @@ def main() -> None:
     if not all("=" in variable for variable in options.set):
         parser.error("--set takes a variable of the environment, such as RIVERBUS_JOURNAL_SIZE=0")
     other = Checkout(options.checkout.resolve(), tuple(options.set))
-    for loads, start in ((OF_CLUSTER, riverbus_cluster), (OF_NODE, partial(riverbus_node, ""))):
+    for start, loads in LOADS.items():
         if chosen := {name: loads[name] for name in options.loads if name in loads}:
             compare(chosen, start, other, options.starts, options.pairs)
 
