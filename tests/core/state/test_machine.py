@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus.commands import MemoryShare, RuleSet
+from riverbus.commands import Del, MemoryShare, RuleSet
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import BatchBuilder, DamagedEntry, Run, UnknownEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
-from riverbus.messages import ID_MAX, ID_MIN, Kind, Message, MessageId, OutOfMemory
+from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId, OutOfMemory
 from tests.core.state.model import CHANNELS, START_MS, GivenEntry, GivenRun, Model, entry_lists, rule_sets
 from tests.core.state.shard import Shard
 
@@ -353,3 +353,12 @@ def test_a_read_that_skips_unwanted_kinds_is_bounded_and_goes_on() -> None:
 def test_a_run_made_by_hand_reads_like_one_from_an_entry() -> None:
     run = Run.of(b"a", 0, [b"x", b"", b"yz"])
     assert (run.payloads(), run.body, len(run.lengths)) == ([b"x", b"", b"yz"], b"xyz", 12)
+
+
+@pytest.mark.parametrize("kept", [1, 10], ids=["larger than the window", "plain"])
+@pytest.mark.parametrize("left", [0, 1, 2])
+def test_a_run_takes_the_next_millisecond_if_a_deleted_stream_has_used_up_this_one(kept: int, left: int) -> None:
+    shard = Shard(Rules(default=ChannelRule(count=kept)))
+    shard.add(b"c", f"{shard.at_ms}-{SEQ_MAX - left}")
+    shard.do(Del((b"c",)))
+    assert shard.publish(b"c", b"a", b"b") == ((shard.at_ms, SEQ_MAX - 1) if left == 2 else (shard.at_ms + 1, 0))

@@ -43,9 +43,9 @@ from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
-from riverbus.core.state.streams.stream import append_run
+from riverbus.core.state.streams.stream import append_run, next_id
 from riverbus.core.steps import Steps
-from riverbus.messages import XADD, BusError, Message, MessageId, Reply
+from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageId, Reply
 
 COPY_BYTES = 2048  # a larger run is copied straight from the entry into its chunk; a smaller one is sliced first
 
@@ -171,8 +171,10 @@ class StateMachine:
             else:
                 if time_ms > channel.last_ms:
                     ms, seq = time_ms, 0
-                else:
+                elif channel.last_seq + count <= SEQ_MAX:
                     ms, seq = channel.last_ms, channel.last_seq + 1
+                else:  # a client chose the last id, for a stream that is deleted now
+                    ms, seq = channel.last_ms + 1, 0
                 body_bytes = run.body_bytes
                 start = run.lengths_at
                 end = start + 4 * count + body_bytes
@@ -218,9 +220,8 @@ class StateMachine:
             store.preserve(channel)
         if channel.rule.is_retired:
             store.renew(channel)
-        first = MessageId(time_ms, 0)
-        if time_ms <= channel.last_ms:
-            first = channel.last_id.plus(1)
+        first = next_id(channel.last_id, ID_MIN, time_ms, run.count)
+        assert first is not None, "only a stream has ids of the far future"
         if run.count > channel.rule.count:
             return self._append_newest(run, channel, *first)
         end = run.lengths_at + 4 * run.count + run.body_bytes
