@@ -164,3 +164,12 @@ def test_where_memory_is_short_what_is_done_makes_room() -> None:
         work(shard)
     assert 45_000 < shard.machine.memory_bytes < 55_000
     assert shard.machine.cut.memory == 1000 - len(content(shard))
+
+
+def test_a_message_that_is_left_behind_the_last_id_of_all_goes_when_it_is_acknowledged() -> None:
+    shard = shard_with(ChannelRule(count=0), b"g")
+    shard.add(KEY, f"1-0 2-0 {ID_MAX}")
+    first, second, last = take(shard, b"g")
+    for done, left in ((last, [first, second]), (first, [second]), (second, [])):
+        assert shard.do(BusAck(KEY, b"g", (done,))) == 1
+        assert [message.id for message in content(shard)] == left

@@ -25,7 +25,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.groups import Place, find_group, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, count_below, delete, drop, is_referenced
-from riverbus.messages import ID_MIN, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
 
 # A command drops at most one chunk for each id, as a message fills no more than one. It also drops so many chunks that
 # a slow group had held up. An entry may have thousands of such commands, and a chunk takes 5 us.
@@ -42,7 +42,8 @@ def bus_ack(space: Keyspace, noun: BusAck) -> Reply:
     found = Found(place.key, place.channel)
     if _has_left_behind(found.channel):
         _look_behind(space, found, noun.ids)
-    _drop_done(space, found, len(noun.ids) + MORE_CHUNKS if noun.ids else CHUNKS_WITHOUT_IDS)
+    if found.channel.dropped_id != ID_MAX:  # there is no id above it
+        _drop_done(space, found, len(noun.ids) + MORE_CHUNKS if noun.ids else CHUNKS_WITHOUT_IDS)
     return count
 
 
