@@ -48,6 +48,7 @@ SCRIPTS_BYTES_MAX = 8 * MIB  # the scripts known for EVALSHA; the longest unused
 SCRIPT_CPU_S = 0.25  # the processor time of one script; only the node's other scripts wait meanwhile
 SCRIPT_SILENT_S = 5.0  # by the clock, for an interpreter that hangs: its process is stopped, or gets no processor
 SCRIPT_MEMORY_BYTES = 64 * MIB  # the memory of all scripts, with garbage that is not collected yet
+SCRIPT_COMMANDS_BYTES_MAX = 12 * MIB  # the commands of one script: they are one operation, with the watched keys
 SCRIPT_TRIES = 32  # a script whose keys others change all the time is run so many times
 CLIENT_NAME_BYTES_MAX = 256
 SESSIONS_MAX = 50_000  # connections of a node; each costs some 10 KiB with its buffers
@@ -127,6 +128,7 @@ EXPLAIN_RUNS = 512  # so many runs of messages are judged for one subscriber in 
 
 # --- entries, snapshots and the log -----------------------------------------------------------------------------------
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
+OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys
 GATHER_S = 0.001  # publishes that keep arriving wait that long to share an entry; a lone one waits for one empty turn
 ROUND_S = 0.005  # publishes wait so long for earlier proposals to be committed; then they share another round
 RAFT_MESSAGE_BYTES_MAX = 1 * MIB  # raft-rs max_size_per_msg
@@ -336,7 +338,8 @@ HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
 assert PAGE_SILENT_S + PAGE_LOOK_S < PROXY_PATIENCE_S  # a page may have been looked at just before
 assert EVENTS_PER_REQUEST_MAX * 6 * PAGE_EVENT_BYTES_MAX < EDGE_BODY_BYTES_MAX  # JSON may write a byte as 6
-assert MESSAGE_BYTES_MAX + MIB < PEER_FRAME_BYTES_MAX
+assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
+assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_MAX * (CHANNEL_BYTES_MAX + 64)
 assert PUBLISH_RUN_BYTES_MAX <= ENTRY_BYTES_TARGET <= RAFT_MESSAGE_BYTES_MAX <= RAFT_UNCOMMITTED_BYTES_MAX
 assert ENTRY_BYTES_TARGET < RAFT_COMMITTED_BYTES_PER_READY
 assert MESSAGE_BYTES_MAX < RAFT_UNCOMMITTED_BYTES_MAX <= PEER_OUTBOX_BYTES_MAX

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,
+    SCRIPT_COMMANDS_BYTES_MAX,
     SUBSCRIBE_STEPS_MAX,
     SUBSCRIPTIONS_PER_SESSION_MAX,
     TRANSACTION_BYTES_MAX,
@@ -52,6 +53,7 @@ SCRIPT_TOO_LONG = ErrorReply(
     f"ERR a script can do as much work as {TRANSACTION_WORK_MAX} small writes. Each key, id and entry that its "
     "commands name or read counts"
 )
+SCRIPT_TOO_LARGE = ErrorReply(f"ERR the commands of a script can have {SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together")
 NO_INTERPRETER = ErrorReply("ERR this node can't run scripts: they need the Python package lupa")
 
 MULTI_NESTED = ErrorReply("ERR MULTI calls can not be nested")

@@ -14,7 +14,7 @@ from riverbus.core.journal.journal import Journal
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import Rules
-from riverbus.limits import KIB, MIB
+from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB
 from riverbus.messages import ID_MIN, BusError, Kind, MessageId, NotAccepted, OutcomeUnknown, Overloaded, Status
 
 ORIGIN = 77
@@ -394,3 +394,10 @@ def test_heavy_commands_share_no_entry_with_many_others() -> None:
         log.apply(*batches)
         assert sum(bool(each.outcomes) for each in waiters) - before < 20
     assert all(len(each.outcomes) == 1 for each in waiters)
+
+
+def test_a_write_that_no_frame_between_nodes_carries_is_refused() -> None:
+    route, waiter = new_route(), Waiter()
+    assert not route.submit_write(Transaction((), (SetString(b"k", bytes(MESSAGE_BYTES_MAX)),) * 3), waiter, 1.0)
+    assert "cannot be replicated" in str(waiter.outcomes)
+    assert not route.is_waiting

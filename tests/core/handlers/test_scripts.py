@@ -275,6 +275,18 @@ def test_a_script_has_a_bound_of_work(node: FakeNode, client: FakeClient) -> Non
     assert error_text(client.do(call("script", b"k"))).startswith("ERR a script can do as much work as 4096")
 
 
+@pytest.mark.parametrize("make", [SetString, publish])
+def test_a_script_can_not_write_more_than_a_frame_between_nodes_carries(
+    node: FakeNode, client: FakeClient, make: Callable[[bytes, bytes], object]
+) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        yield make(b"k", bytes(limits.MESSAGE_BYTES_MAX))
+        return (yield make(b"k", bytes(limits.MESSAGE_BYTES_MAX)))
+
+    with_scripts(node, script=script)
+    assert error_text(client.do(call("script"))) == "ERR the commands of a script can have 12 MiB together"
+
+
 def test_commands_without_keys_are_work_too(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

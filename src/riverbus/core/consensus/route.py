@@ -152,6 +152,8 @@ class Route:
             return self._refuse(waiter, *_published_by(noun))
         code, fields = encode_noun(noun)
         try:
+            if len(fields) > limits.OPERATION_BYTES_MAX:
+                raise ValueError(f"it has {len(fields)} bytes, the limit is {limits.OPERATION_BYTES_MAX}")
             decode_noun(code, fields)
         except ValueError as error:
             waiter.failed(BusError(f"the command cannot be replicated: {error}"))

@@ -55,6 +55,7 @@ from riverbus.core.refusals import (
     NOT_IN_SCRIPT,
     SCRIPT_BLOCKS,
     SCRIPT_CONFLICT,
+    SCRIPT_TOO_LARGE,
     SCRIPT_TOO_LONG,
 )
 from riverbus.core.sessions.inflight import command_bytes
@@ -107,6 +108,7 @@ class ScriptedExecution(Execution):
 
     __slots__ = (
         "_answer",
+        "_called_bytes",
         "_commands",
         "_database",
         "_fleeting",
@@ -174,6 +176,7 @@ class ScriptedExecution(Execution):
         self._published: set[bytes] = set()
         self._writing: frozenset[bytes] = frozenset()  # keys
         self._load = Workload(self._session)
+        self._called_bytes = 0
         self._fleeting: list[Publish] = []
         self._later: list[tuple[int, Transaction]] = []  # parts behind the one that depends on versions
 
@@ -327,10 +330,17 @@ class ScriptedExecution(Execution):
         if self._answer is not None:
             self.answer(NO_SCRIPT_RUNS)  # the interpreter waits for it
 
-    def _publish(self, command: Publish, answer: Answer) -> None:
+    def _weigh(self, command: Command) -> ErrorReply | None:
+        """Counts a command that has a part in the operation. Returns its refusal if that gets too long or too large."""
         self._load.add(command)
+        self._called_bytes += command_bytes(command)
         if self._load.is_too_much:
-            answer(SCRIPT_TOO_LONG)
+            return SCRIPT_TOO_LONG
+        return SCRIPT_TOO_LARGE if self._called_bytes > limits.SCRIPT_COMMANDS_BYTES_MAX else None
+
+    def _publish(self, command: Publish, answer: Answer) -> None:
+        if (refusal := self._weigh(command)) is not None:
+            answer(refusal)
             return
         self._session.counters.commands[name_of(command)] += 1
         self._published.add(command.channel)
@@ -362,9 +372,8 @@ class ScriptedExecution(Execution):
     def _rehearse(self, command: Any) -> Reply:
         session, backend = self._session, self._session.backend
         command = prepared_for_log(session, command, 1)
-        self._load.add(command)
-        if self._load.is_too_much:
-            return SCRIPT_TOO_LONG
+        if (refusal := self._weigh(command)) is not None:
+            return refusal
         session.counters.commands[name_of(command)] += 1
         for key in touched_by(command):
             if key not in self._used:
