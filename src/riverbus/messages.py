@@ -223,3 +223,20 @@ NULL_ARRAY = object()  # RESP2's `*-1` (XREAD that timed out, an aborted EXEC); 
 
 # bytes and str are bulk strings, None the null bulk string; a dict is a map in RESP3 and a flat array in RESP2.
 Reply: TypeAlias = object
+
+
+def reply_bytes(reply: Reply) -> int:
+    """About how many bytes a reply takes on the wire."""
+    if isinstance(reply, bytes | str):
+        return len(reply) + 16
+    if isinstance(reply, Verbatim):
+        return len(reply.text) + 16
+    if isinstance(reply, Encoded):
+        return len(reply.data)
+    if isinstance(reply, EncodedArray):
+        return 16 + sum(map(len, reply.parts))
+    if isinstance(reply, dict):
+        return sum(reply_bytes(key) + reply_bytes(value) for key, value in reply.items())
+    if isinstance(reply, tuple | list):
+        return 16 + sum(map(reply_bytes, reply))
+    return 16

@@ -21,6 +21,7 @@ from riverbus.commands import (
     Expire,
     GetString,
     Keys,
+    MGet,
     Multi,
     ScriptExists,
     ScriptFlush,
@@ -285,6 +286,16 @@ def test_a_script_can_not_write_more_than_a_frame_between_nodes_carries(
 
     with_scripts(node, script=script)
     assert error_text(client.do(call("script"))) == "ERR the commands of a script can have 12 MiB together"
+
+
+def test_a_script_gets_no_larger_reply_than_a_client_does(node: FakeNode, client: FakeClient) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        yield SetString(b"k", bytes(limits.MIB))
+        reply = yield MGet((b"k",) * 1000)
+        return reply if isinstance(reply, ErrorReply) else len(reply)
+
+    with_scripts(node, script=script)
+    assert "too large" in error_text(client.do(call("script")))
 
 
 def test_commands_without_keys_are_work_too(

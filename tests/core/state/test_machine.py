@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus.commands import Del, MemoryShare, RuleSet
+from riverbus.commands import Append, Del, GetString, MemoryShare, RuleSet, SetString, StrLen, Transaction
+from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import BatchBuilder, DamagedEntry, Run, UnknownEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
@@ -362,3 +363,14 @@ def test_a_run_takes_the_next_millisecond_if_a_deleted_stream_has_used_up_this_o
     shard.add(b"c", f"{shard.at_ms}-{SEQ_MAX - left}")
     shard.do(Del((b"c",)))
     assert shard.publish(b"c", b"a", b"b") == ((shard.at_ms, SEQ_MAX - 1) if left == 2 else (shard.at_ms + 1, 0))
+
+
+def test_a_transaction_keeps_no_more_replies_than_a_client_may_get_and_does_all_its_writes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("riverbus.limits.OUTBOX_REPLIES_BYTES_MAX", 1500)
+    shard = Shard()
+    shard.do(SetString(b"k", bytes(1000)))
+    replies = shard.do(Transaction((), (Append(b"k", b"\0"), GetString(b"k")) * 4))
+    assert replies == [1001, bytes(1001), 1002, bytes(1002), *[REPLY_TOO_LARGE.text] * 4]
+    assert shard.ask(StrLen(b"k")) == 1004

@@ -53,6 +53,7 @@ from riverbus.core.refusals import (
     NO_SCRIPT,
     NO_SCRIPT_RUNS,
     NOT_IN_SCRIPT,
+    REPLY_TOO_LARGE,
     SCRIPT_BLOCKS,
     SCRIPT_CONFLICT,
     SCRIPT_TOO_LARGE,
@@ -63,7 +64,7 @@ from riverbus.core.sessions.transaction import Execution
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING
-from riverbus.messages import NULL_ARRAY, OK, XADD, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
+from riverbus.messages import NULL_ARRAY, OK, XADD, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply, reply_bytes
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -380,7 +381,8 @@ class ScriptedExecution(Execution):
                 self._used[key] = version_of(self._session, key)
             backend.machine(key).lend(key, self._rehearsal, backend.time_ms(backend.shard_of(key)))
         if FACTS[type(command)].order is not Order.WRITE:
-            return self._rehearsal.read(command)
+            found = self._rehearsal.read(command)
+            return found if reply_bytes(found) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
         reply = self._rehearsal.write(command)
         if not isinstance(reply, ErrorReply):
             if isinstance(command, XAdd) and isinstance(reply, bytes) and command.key not in self._published:

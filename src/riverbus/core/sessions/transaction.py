@@ -27,15 +27,13 @@ from riverbus.core.sessions.inflight import InFlight, names_of
 from riverbus.limits import OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import (
     BusError,
-    Encoded,
-    EncodedArray,
     ErrorReply,
     Repeated,
     Reply,
     RunIds,
     Several,
     Status,
-    Verbatim,
+    reply_bytes,
 )
 
 if TYPE_CHECKING:
@@ -172,7 +170,7 @@ class Execution:
             self._maybe_finish()
 
     def _bounded(self, reply: Reply) -> Reply:
-        self._reply_bytes += _reply_bytes(reply)
+        self._reply_bytes += reply_bytes(reply)
         return reply if self._reply_bytes <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
 
     def _maybe_finish(self) -> None:
@@ -240,7 +238,7 @@ def checked_array(session: Session, reply: Reply) -> Reply:
     for one in reply:
         if type(one) is ErrorReply:
             session.counters.count_error(one)
-    return reply if _reply_bytes(reply) <= OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
+    return reply if reply_bytes(reply) <= OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
 
 
 class AtomicWrite:
@@ -268,23 +266,6 @@ class AtomicWrite:
 
     def is_abandoned(self) -> bool:
         return self._session.is_closed
-
-
-def _reply_bytes(reply: Reply) -> int:
-    """About how many bytes a reply takes on the wire."""
-    if isinstance(reply, bytes | str):
-        return len(reply) + 16
-    if isinstance(reply, Verbatim):
-        return len(reply.text) + 16
-    if isinstance(reply, Encoded):
-        return len(reply.data)
-    if isinstance(reply, EncodedArray):
-        return 16 + sum(map(len, reply.parts))
-    if isinstance(reply, dict):
-        return sum(_reply_bytes(key) + _reply_bytes(value) for key, value in reply.items())
-    if isinstance(reply, tuple | list):
-        return 16 + sum(map(_reply_bytes, reply))
-    return 16
 
 
 def exec_refused(session: Session, refusal: str) -> ErrorReply:

@@ -14,7 +14,9 @@ from inspect import isfunction
 from types import UnionType
 from typing import Any, NamedTuple, get_type_hints
 
+from riverbus import limits
 from riverbus.commands import Publish, PublishOnce, PublishRun, Receivers, Transaction
+from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, replies, rule_changes
 from riverbus.core.state.entries import Run
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
@@ -26,7 +28,7 @@ from riverbus.core.state.operations import CODES, Noun
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.streams import append, deliveries, done, erasing, groups, inspection, stream, trimming
 from riverbus.core.steps import Steps, in_steps, whole
-from riverbus.messages import NULL_ARRAY, PUBLISH, BusError, ErrorReply, MessageId, Reply
+from riverbus.messages import NULL_ARRAY, PUBLISH, BusError, ErrorReply, MessageId, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
 _PLACES = (*_STREAMS, cluster, key_commands, strings, rule_changes, Keyspace)
@@ -164,11 +166,16 @@ def _transaction(space: Keyspace, noun: Transaction, append_run: Append, runs: l
         if space.version(name, space.time_ms) != version:
             return NULL_ARRAY
     outcomes: list[Outcome] = []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX  # each reply may be a copy of 8 MiB, and every replica makes them
     for command in noun.commands:
         if isinstance(command, Publish):
             outcomes += _publish(command, append_run, runs)
+        elif room < 0 and type(command) in _READS:
+            outcomes.append(REPLY_TOO_LARGE)
         else:
-            outcomes.append(_carry_out(space, command, append_run, runs))
+            outcome = _carry_out(space, command, append_run, runs)
+            outcomes.append(outcome if room >= 0 or isinstance(outcome, Deferred) else REPLY_TOO_LARGE)
+            room -= reply_bytes(outcome)
     effect = [len(outcomes)]
     for outcome in outcomes:
         if isinstance(outcome, Deferred):
@@ -177,4 +184,12 @@ def _transaction(space: Keyspace, noun: Transaction, append_run: Append, runs: l
 
 
 def _render(outcomes: Sequence[Outcome]) -> Reply:
-    return [outcome.render() if isinstance(outcome, Deferred) else outcome for outcome in outcomes]
+    found: list[Reply] = []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    for outcome in outcomes:
+        if isinstance(outcome, Deferred):
+            found.append(outcome.render() if room >= 0 else REPLY_TOO_LARGE)
+            room -= reply_bytes(found[-1])
+        else:
+            found.append(outcome)
+    return found
