@@ -23,7 +23,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.messages import ID_MIN, Kind, NotAccepted, OutcomeUnknown
-from tests.core.fakes import FakeClient, FakeNode, error_text, xadd
+from tests.core.fakes import FakeClient, FakeNode, ask, error_text, xadd
 
 ENTRY = [b"f", b"v"]
 
@@ -199,3 +199,10 @@ def test_a_blocked_read_over_two_shards(node: FakeNode, client: FakeClient) -> N
     id_ = client.do(xadd(b"b"))
     assert reader.read() == [[[b"b", [[id_, ENTRY]]]]]
     assert client.do(XAck(b"b", b"g", ())) == 0
+
+
+@pytest.mark.parametrize("line", ["XCLAIM s g c 0 {ids}", "XREADGROUP GROUP g c STREAMS {keys} {ids}"])
+def test_a_command_can_not_ask_for_the_same_entry_again_and_again(client: FakeClient, line: str) -> None:
+    ask(client, "XGROUP CREATE s g 0 MKSTREAM")
+    assert isinstance(ask(client, line.format(keys="s " * 9, ids="1-1 " * 9)), list)
+    assert "repeats" in error_text(ask(client, line.format(keys="s " * 10, ids="1-1 " * 10)))

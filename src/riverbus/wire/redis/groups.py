@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable, Sequence
 from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Command
+from riverbus.limits import REPEATS_MAX
 from riverbus.messages import MessageId
 from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row
 from riverbus.wire.redis.parsing import (
@@ -128,7 +130,13 @@ def parse_xreadgroup(args: list[bytes]) -> Command:
     after = tuple(map(_group_position, names[half:]))
     keys = tuple(map(checked_channel, names[:half]))
     group, consumer = checked_channel(group), checked_channel(consumer)
+    _check_repeats(keys)
     return commands.XReadGroup(group, consumer, keys, after, limit, block_ms, no_ack, claim_ms)
+
+
+def _check_repeats(names: Sequence[Hashable]) -> None:
+    if len(names) - len(set(names)) > REPEATS_MAX:
+        raise CommandError(f"ERR the command repeats keys or ids more than {REPEATS_MAX} times")
 
 
 def _group_position(argument: bytes) -> MessageId | None:
@@ -226,6 +234,7 @@ def parse_xclaim(args: list[bytes]) -> Command:
             break
         at += 1
     key, group, consumer = map(checked_channel, args[1:4])
+    _check_repeats(ids)
     noun = commands.XClaim(key, group, consumer, min_idle_ms, tuple(ids))
     while at < len(args):
         option = args[at].upper()
