@@ -19,6 +19,7 @@ from riverbus.commands import (
     Exec,
     Exists,
     Expire,
+    GetDel,
     GetString,
     Keys,
     MGet,
@@ -296,6 +297,20 @@ def test_a_script_gets_no_larger_reply_than_a_client_does(node: FakeNode, client
 
     with_scripts(node, script=script)
     assert "too large" in error_text(client.do(call("script")))
+
+
+def test_a_script_succeeds_though_the_replies_of_its_writes_are_too_large_together(
+    node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        for _ in range(3):
+            yield SetString(b"k", bytes(1000))
+            yield GetDel(b"k")
+        return 1
+
+    with_scripts(node, script=script)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 1500)
+    assert client.do(call("script")) == 1
 
 
 def test_commands_without_keys_are_work_too(

@@ -442,7 +442,8 @@ class ScriptedExecution(Execution):
             self._try_again()
             return
         # The shard may have had no memory for a write that the script was told is done.
-        refused = [one for one in reply if type(one) is ErrorReply] if isinstance(reply, list) else []
+        replies = reply if isinstance(reply, list) else []
+        refused = [one for one in replies if type(one) is ErrorReply and one is not REPLY_TOO_LARGE]
         later, self._later = self._later, []
         if type(reply) is ErrorReply or refused:
             self._finish(reply if type(reply) is ErrorReply else refused[0])
