@@ -2,15 +2,19 @@
 
 import pytest
 
-from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB, PEER_FRAME_BYTES_MAX, PEER_OUTBOX_BYTES_MAX
+from riverbus.limits import COMMAND_BYTES_MAX, KIB, MESSAGE_BYTES_MAX, MIB, PEER_FRAME_BYTES_MAX, PEER_OUTBOX_BYTES_MAX
 from tests.native.raft.cluster import Cluster
 
 
 @pytest.mark.parametrize("is_link_lost", [True, False])
 @pytest.mark.parametrize(
     ("sizes", "burst_bytes_max"),
-    [([200 * KIB] * 200, 8 * MIB), ([1] * 70 + [MESSAGE_BYTES_MAX] * 10, PEER_OUTBOX_BYTES_MAX)],
-    ids=["many", "large"],
+    [
+        ([200 * KIB] * 200, 8 * MIB),
+        ([1] * 70 + [MESSAGE_BYTES_MAX] * 10, 64 * MIB),
+        ([1] * 70 + [COMMAND_BYTES_MAX] * 6, PEER_OUTBOX_BYTES_MAX),
+    ],
+    ids=["many", "large", "longest commands"],
 )
 def test_a_follower_that_was_away_catches_up_piece_by_piece(
     sizes: list[int], burst_bytes_max: int, is_link_lost: bool
