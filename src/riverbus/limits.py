@@ -138,6 +138,7 @@ RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
 PEER_FRAME_BYTES_MAX = 24 * MIB  # a raft message may carry one entry of a message of the largest size, twice framed
 RELAY_BYTES_TARGET = 1 * MIB  # the size of a frame with messages of durability none, which are not kept
 RELAY_BACKLOG_BYTES_MAX = 8 * MIB  # if so much waits for a peer, no more are added, so that Raft's messages still pass
+ASK_BACKLOG_BYTES_MAX = 64 * MIB  # if so much waits for a peer, it gets no questions, and empty answers
 PEER_OUTBOX_BYTES_MAX = 128 * MIB  # the unsent bytes for a peer that does not read; then its link is made anew
 APPLIED_PER_TURN = 1024  # publishes and writes that a node applies in one turn, and what is left of the last entry
 UNAPPLIED_BYTES_MAX = 32 * MIB  # committed entries of a shard that wait for their turn
@@ -346,6 +347,7 @@ assert ENTRY_BYTES_TARGET < RAFT_COMMITTED_BYTES_PER_READY
 assert MESSAGE_BYTES_MAX < RAFT_UNCOMMITTED_BYTES_MAX <= PEER_OUTBOX_BYTES_MAX
 assert RELAY_BYTES_TARGET + MESSAGE_BYTES_MAX < PEER_FRAME_BYTES_MAX
 assert RELAY_BACKLOG_BYTES_MAX + PEER_FRAME_BYTES_MAX < PEER_OUTBOX_BYTES_MAX
+assert ASK_BACKLOG_BYTES_MAX + PEER_FRAME_BYTES_MAX + RAFT_UNCOMMITTED_BYTES_MAX < PEER_OUTBOX_BYTES_MAX
 assert 6 * OPERATION_BYTES_MAX < PEER_OUTBOX_BYTES_MAX, "a follower that is far behind gets six appends at a time"
 assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES

@@ -212,7 +212,7 @@ class Engine:
                 elif (statement := self.upkeep.agreement.on_question(peer, question)) is not None:
                     self.links.send(peer, Answer(asked, statement))
                 else:
-                    self.registry.answer(question, lambda answer: self.links.send(peer, Answer(asked, answer)))
+                    self.registry.answer(question, lambda answer: self.questions.answer(peer, asked, answer))
             case Answer(asked, answer) if asked == CLOCK_ASK:
                 self.clocks.on_answer(peer, answer)
             case Answer():

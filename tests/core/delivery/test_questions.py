@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from riverbus.core.delivery.questions import Questions
 from riverbus.core.timers import Timers
+from riverbus.limits import PEER_OUTBOX_BYTES_MAX
 from riverbus.peer_messages import Answer, Ask
 from tests.core.delivery.links import FakeLinks
 
@@ -56,3 +57,14 @@ def test_an_answer_that_nobody_asked_for_or_that_comes_twice_changes_nothing() -
     assert told == []
     questions.on_peer_down(3)
     assert told == [[b"two"]]
+
+
+def test_neither_questions_nor_answers_fill_a_link_until_it_is_dropped() -> None:
+    links = FakeLinks(2, 3)
+    links.backlogs[3] = PEER_OUTBOX_BYTES_MAX // 2
+    questions = Questions(links, Timers())
+    questions.ask((2, 3), b"?", 1.0, lambda _: None)
+    assert [peer for peer, _ in links.sent] == [2]
+    for peer in (2, 3):
+        questions.answer(peer, 7, b"long")
+    assert links.sent[1:] == [(2, Answer(7, b"long")), (3, Answer(7, b""))]

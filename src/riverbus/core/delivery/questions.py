@@ -1,6 +1,7 @@
 """Asks all other nodes about what only they know (their sessions), and gathers the answers until a deadline.
 
-An unreachable node is not waited for; a node that does not answer in time is left out.
+An unreachable node is not waited for; a node that does not answer in time is left out. So is a node whose link is
+nearly full: many long questions or answers would break the link, which Raft needs.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from collections.abc import Callable, Iterable
 
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
+from riverbus.limits import ASK_BACKLOG_BYTES_MAX
 from riverbus.peer_messages import Answer, Ask
 
 
@@ -30,7 +32,7 @@ class Questions:
         self._last_id = 0
 
     def ask(self, peers: Iterable[int], question: bytes, deadline: float, done: Callable[[list[bytes]], None]) -> None:
-        reachable = [peer for peer in peers if self._links.is_up(peer)]
+        reachable = [peer for peer in peers if self._links.is_up(peer) and self._has_room(peer)]
         if not reachable:
             done([])
             return
@@ -40,6 +42,12 @@ class Questions:
         asked.timer = self._timers.schedule(deadline, lambda: self._finish(asked_id))
         for peer in reachable:
             self._links.send(peer, Ask(asked_id, question))
+
+    def answer(self, peer: int, asked_id: int, answer: bytes) -> None:
+        self._links.send(peer, Answer(asked_id, answer if self._has_room(peer) else b""))
+
+    def _has_room(self, peer: int) -> bool:
+        return self._links.backlog_bytes(peer) < ASK_BACKLOG_BYTES_MAX
 
     def on_answer(self, peer: int, answer: Answer) -> None:
         asked = self._asked.get(answer.id)
