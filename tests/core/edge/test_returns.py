@@ -272,3 +272,22 @@ def test_a_page_that_resumes_by_its_name_misses_nothing(steps: list[str]) -> Non
         assert number <= known + 1, f"{known + 1} is missing"
         known = max(known, number)
     assert known == count - 1
+
+
+def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with_other_channels(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PAGE_CHANNELS_MAX", 2)
+    page = Named(attending.edge_of(node), "news")
+    for number in range(10):
+        let(node, page)
+        page.channels = (f"other-{number}",)
+        page.cut()
+    let(node, page)
+    [place] = node.machines[0].pages.places.values()
+    assert len(place.digests or ()) <= 4
+    say(node, "news", "missed")
+    let(node, page)
+    page.subscribe("news")
+    let(node, page)
+    assert heard(page) == ["missed"]

@@ -83,7 +83,7 @@ class NamedSession(EdgeSession):
         """The digests of the page's channels, and of those that it may still come back to."""
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
         if self.is_returning:
-            if self.digests is None:
+            if self.digests is None or len(self.digests) > limits.PAGE_CHANNELS_MAX:  # or each return would add some
                 return None
             digests |= self.digests
         return tuple(sorted(digests))
