@@ -48,6 +48,7 @@ SCRIPTS_BYTES_MAX = 8 * MIB  # the scripts known for EVALSHA; the longest unused
 SCRIPT_CPU_S = 0.25  # the processor time of one script; only the node's other scripts wait meanwhile
 SCRIPT_SILENT_S = 5.0  # by the clock, for an interpreter that hangs: its process is stopped, or gets no processor
 SCRIPT_MEMORY_BYTES = 64 * MIB  # the memory of all scripts, with garbage that is not collected yet
+SCRIPT_COMMANDS_BYTES_MAX = 12 * MIB  # the commands of one script: they are one operation, with the watched keys
 SCRIPT_TRIES = 32  # a script whose keys others change all the time is run so many times
 CLIENT_NAME_BYTES_MAX = 256
 SESSIONS_MAX = 50_000  # connections of a node; each costs some 10 KiB with its buffers
@@ -127,6 +128,7 @@ EXPLAIN_RUNS = 512  # so many runs of messages are judged for one subscriber in 
 
 # --- entries, snapshots and the log -----------------------------------------------------------------------------------
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
+OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys
 GATHER_S = 0.001  # publishes that keep arriving wait that long to share an entry; a lone one waits for one empty turn
 ROUND_S = 0.005  # publishes wait so long for earlier proposals to be committed; then they share another round
 RAFT_MESSAGE_BYTES_MAX = 1 * MIB  # raft-rs max_size_per_msg
@@ -136,7 +138,8 @@ RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
 PEER_FRAME_BYTES_MAX = 24 * MIB  # a raft message may carry one entry of a message of the largest size, twice framed
 RELAY_BYTES_TARGET = 1 * MIB  # the size of a frame with messages of durability none, which are not kept
 RELAY_BACKLOG_BYTES_MAX = 8 * MIB  # if so much waits for a peer, no more are added, so that Raft's messages still pass
-PEER_OUTBOX_BYTES_MAX = 64 * MIB  # the unsent bytes for a peer that does not read; then its link is made anew
+ASK_BACKLOG_BYTES_MAX = 64 * MIB  # if so much waits for a peer, it gets no questions, and empty answers
+PEER_OUTBOX_BYTES_MAX = 128 * MIB  # the unsent bytes for a peer that does not read; then its link is made anew
 APPLIED_PER_TURN = 1024  # publishes and writes that a node applies in one turn, and what is left of the last entry
 UNAPPLIED_BYTES_MAX = 32 * MIB  # committed entries of a shard that wait for their turn
 WRITE_ITEMS_MAX = 1024  # keys or ids of one operation outside of transactions; a command with more is several
@@ -184,7 +187,8 @@ PENDING_SHOWN_MAX = 100  # entries of a group
 # --- keys -------------------------------------------------------------------------------------------------------------
 GROUPS_PER_STREAM_MAX = 1024  # each is looked at when an entry is deleted by ACKED or DELREF
 CONSUMERS_PER_GROUP_MAX = 65_536  # kept until XGROUP DELCONSUMER; a snapshot copies those of a group at once
-READ_GROUP_BYTES_MAX = 16 * MIB  # handed out by one XREADGROUP, XCLAIM or XAUTOCLAIM, unless one entry is larger
+READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP or XAUTOCLAIM, unless one entry is larger
+REPEATS_MAX = 8  # keys of XREADGROUP, or ids of XCLAIM, that are given again: every replica copies entries for each
 READ_GROUP_ENTRIES_MAX = 65_536  # the new entries that one command hands out: 10 ms to apply, 100 ms to reply
 READ_GROUP_NEW_MAX = 4096  # one XREADGROUP asks for so many new entries: the encoding of more takes too long
 READ_GROUP_PENDING_MAX = 4096  # the pending entries of one command, which are moved one by one: some 50 ms to apply
@@ -336,12 +340,15 @@ HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
 assert PAGE_SILENT_S + PAGE_LOOK_S < PROXY_PATIENCE_S  # a page may have been looked at just before
 assert EVENTS_PER_REQUEST_MAX * 6 * PAGE_EVENT_BYTES_MAX < EDGE_BODY_BYTES_MAX  # JSON may write a byte as 6
-assert MESSAGE_BYTES_MAX + MIB < PEER_FRAME_BYTES_MAX
+assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
+assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_MAX * (CHANNEL_BYTES_MAX + 64)
 assert PUBLISH_RUN_BYTES_MAX <= ENTRY_BYTES_TARGET <= RAFT_MESSAGE_BYTES_MAX <= RAFT_UNCOMMITTED_BYTES_MAX
 assert ENTRY_BYTES_TARGET < RAFT_COMMITTED_BYTES_PER_READY
 assert MESSAGE_BYTES_MAX < RAFT_UNCOMMITTED_BYTES_MAX <= PEER_OUTBOX_BYTES_MAX
 assert RELAY_BYTES_TARGET + MESSAGE_BYTES_MAX < PEER_FRAME_BYTES_MAX
 assert RELAY_BACKLOG_BYTES_MAX + PEER_FRAME_BYTES_MAX < PEER_OUTBOX_BYTES_MAX
+assert ASK_BACKLOG_BYTES_MAX + PEER_FRAME_BYTES_MAX + RAFT_UNCOMMITTED_BYTES_MAX < PEER_OUTBOX_BYTES_MAX
+assert 6 * OPERATION_BYTES_MAX < PEER_OUTBOX_BYTES_MAX, "a follower that is far behind gets six appends at a time"
 assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES
 assert ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX

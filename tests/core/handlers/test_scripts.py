@@ -19,8 +19,10 @@ from riverbus.commands import (
     Exec,
     Exists,
     Expire,
+    GetDel,
     GetString,
     Keys,
+    MGet,
     Multi,
     ScriptExists,
     ScriptFlush,
@@ -273,6 +275,42 @@ def test_a_script_has_a_bound_of_work(node: FakeNode, client: FakeClient) -> Non
 
     with_scripts(node, script=script)
     assert error_text(client.do(call("script", b"k"))).startswith("ERR a script can do as much work as 4096")
+
+
+@pytest.mark.parametrize("make", [SetString, publish])
+def test_a_script_can_not_write_more_than_a_frame_between_nodes_carries(
+    node: FakeNode, client: FakeClient, make: Callable[[bytes, bytes], object]
+) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        yield make(b"k", bytes(limits.MESSAGE_BYTES_MAX))
+        return (yield make(b"k", bytes(limits.MESSAGE_BYTES_MAX)))
+
+    with_scripts(node, script=script)
+    assert error_text(client.do(call("script"))) == "ERR the commands of a script can have 12 MiB together"
+
+
+def test_a_script_gets_no_larger_reply_than_a_client_does(node: FakeNode, client: FakeClient) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        yield SetString(b"k", bytes(limits.MIB))
+        reply = yield MGet((b"k",) * 1000)
+        return reply if isinstance(reply, ErrorReply) else len(reply)
+
+    with_scripts(node, script=script)
+    assert "too large" in error_text(client.do(call("script")))
+
+
+def test_a_script_succeeds_though_the_replies_of_its_writes_are_too_large_together(
+    node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        for _ in range(3):
+            yield SetString(b"k", bytes(1000))
+            yield GetDel(b"k")
+        return 1
+
+    with_scripts(node, script=script)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 1500)
+    assert client.do(call("script")) == 1
 
 
 def test_commands_without_keys_are_work_too(

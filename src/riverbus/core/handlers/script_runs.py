@@ -53,8 +53,10 @@ from riverbus.core.refusals import (
     NO_SCRIPT,
     NO_SCRIPT_RUNS,
     NOT_IN_SCRIPT,
+    REPLY_TOO_LARGE,
     SCRIPT_BLOCKS,
     SCRIPT_CONFLICT,
+    SCRIPT_TOO_LARGE,
     SCRIPT_TOO_LONG,
 )
 from riverbus.core.sessions.inflight import command_bytes
@@ -62,7 +64,7 @@ from riverbus.core.sessions.transaction import Execution
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING
-from riverbus.messages import NULL_ARRAY, OK, XADD, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
+from riverbus.messages import NULL_ARRAY, OK, XADD, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply, reply_bytes
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -107,6 +109,7 @@ class ScriptedExecution(Execution):
 
     __slots__ = (
         "_answer",
+        "_called_bytes",
         "_commands",
         "_database",
         "_fleeting",
@@ -174,6 +177,7 @@ class ScriptedExecution(Execution):
         self._published: set[bytes] = set()
         self._writing: frozenset[bytes] = frozenset()  # keys
         self._load = Workload(self._session)
+        self._called_bytes = 0
         self._fleeting: list[Publish] = []
         self._later: list[tuple[int, Transaction]] = []  # parts behind the one that depends on versions
 
@@ -327,10 +331,17 @@ class ScriptedExecution(Execution):
         if self._answer is not None:
             self.answer(NO_SCRIPT_RUNS)  # the interpreter waits for it
 
-    def _publish(self, command: Publish, answer: Answer) -> None:
+    def _weigh(self, command: Command) -> ErrorReply | None:
+        """Counts a command that has a part in the operation. Returns its refusal if that gets too long or too large."""
         self._load.add(command)
+        self._called_bytes += command_bytes(command)
         if self._load.is_too_much:
-            answer(SCRIPT_TOO_LONG)
+            return SCRIPT_TOO_LONG
+        return SCRIPT_TOO_LARGE if self._called_bytes > limits.SCRIPT_COMMANDS_BYTES_MAX else None
+
+    def _publish(self, command: Publish, answer: Answer) -> None:
+        if (refusal := self._weigh(command)) is not None:
+            answer(refusal)
             return
         self._session.counters.commands[name_of(command)] += 1
         self._published.add(command.channel)
@@ -362,16 +373,16 @@ class ScriptedExecution(Execution):
     def _rehearse(self, command: Any) -> Reply:
         session, backend = self._session, self._session.backend
         command = prepared_for_log(session, command, 1)
-        self._load.add(command)
-        if self._load.is_too_much:
-            return SCRIPT_TOO_LONG
+        if (refusal := self._weigh(command)) is not None:
+            return refusal
         session.counters.commands[name_of(command)] += 1
         for key in touched_by(command):
             if key not in self._used:
                 self._used[key] = version_of(self._session, key)
             backend.machine(key).lend(key, self._rehearsal, backend.time_ms(backend.shard_of(key)))
         if FACTS[type(command)].order is not Order.WRITE:
-            return self._rehearsal.read(command)
+            found = self._rehearsal.read(command)
+            return found if reply_bytes(found) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
         reply = self._rehearsal.write(command)
         if not isinstance(reply, ErrorReply):
             if isinstance(command, XAdd) and isinstance(reply, bytes) and command.key not in self._published:
@@ -431,7 +442,8 @@ class ScriptedExecution(Execution):
             self._try_again()
             return
         # The shard may have had no memory for a write that the script was told is done.
-        refused = [one for one in reply if type(one) is ErrorReply] if isinstance(reply, list) else []
+        replies = reply if isinstance(reply, list) else []
+        refused = [one for one in replies if type(one) is ErrorReply and one is not REPLY_TOO_LARGE]
         later, self._later = self._later, []
         if type(reply) is ErrorReply or refused:
             self._finish(reply if type(reply) is ErrorReply else refused[0])
