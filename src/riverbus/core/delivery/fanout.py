@@ -24,7 +24,7 @@ from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.journal.notes import Key
-from riverbus.limits import PATTERN_CACHE_CHANNELS_MAX
+from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX
 from riverbus.messages import ID_MIN, PUBLISH, SPUBLISH, MessageId
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ class Fanout:
         self._shards: Table = {}
         self._bus: Table = {}
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
+        self.pattern_room = PATTERN_BYTES_PER_TURN  # the bytes that this turn may still make for patterns
         self._globs = GlobIndex()  # the index of `_patterns`
         self._matched = 0  # how many patterns runs have matched since `take_pattern_work`
         # Matching patterns by channel, in two generations: a cheap stand-in for least recently used.
@@ -222,8 +223,13 @@ class Fanout:
         for subscribers in matched:
             assert subscribers.glob is not None
             pattern = subscribers.glob.pattern
+            if self.pattern_room <= 0:
+                _leave_to_cursors(subscribers, ("pattern", channel, pattern), first.previous())
+                continue
             for encoder, members in subscribers.groups:
-                self._hand_out(members, encoder.deliver("pattern", channel, pattern, first, payloads), len(payloads))
+                data = encoder.deliver("pattern", channel, pattern, first, payloads)
+                self.pattern_room -= len(data)
+                self._hand_out(members, data, len(payloads))
             self._settle(("pattern", channel, pattern), runs, len(payloads))
         if with_ids is not None:
             for encoder, members in with_ids.groups:
@@ -253,8 +259,12 @@ class Fanout:
         for subscribers in matched:
             assert subscribers.glob is not None
             pattern = subscribers.glob.pattern
+            if self.pattern_room <= 0:
+                self._counters.dropped[unread] += subscribers.count * len(payloads)
+                continue
             for encoder, members in subscribers.groups:
                 data = encoder.deliver("pattern", channel, pattern, ID_MIN, payloads)
+                self.pattern_room -= len(data)
                 self._hand_out_now(members, data, len(payloads), unread)
         with_ids = self._bus.get(channel) if self._bus and unread is FLEETING_UNREAD else None
         if with_ids is not None:
@@ -343,6 +353,14 @@ class Fanout:
                     assert all(name in outbox.session.subscribed[space] for outbox in members)
         self._globs.invariants()
         assert len(self._young) <= PATTERN_CACHE_CHANNELS_MAX
+
+
+def _leave_to_cursors(subscribers: Subscribers, key: Key, after: MessageId) -> None:
+    """They read these messages from the window in later turns, as slow subscribers do."""
+    for outbox in subscribers:
+        if not (session := outbox.session).is_closed:
+            session.need_catch_up().fall_behind(key, after)
+            session.want_turn()
 
 
 def _cost(space: str, name: bytes) -> int:

@@ -158,6 +158,7 @@ class Registry(Delivery):
         if self.resumable or self.late or self._asked:
             self.ask_for_turn()
         self.steps_left = limits.STEPS_PER_TURN
+        self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN
 
     def _count_delivery(self, channel: bytes, first: MessageId) -> None:
         """An id has the time at which the shard's leader put the message into the log."""
