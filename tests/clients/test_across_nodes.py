@@ -10,7 +10,6 @@ import pytest
 import redis.asyncio as redis
 
 from riverbus.client.embedded_cluster import EmbeddedCluster
-from tests.faults.cluster import until
 
 CHANNEL = "__keyevent@3__:set"
 
@@ -36,11 +35,7 @@ def test_a_setting_made_at_one_node_holds_on_all_and_after_their_restarts() -> N
             async with two.pubsub() as listener:
                 await listener.subscribe(CHANNEL)
                 assert (await listener.get_message(timeout=5))["type"] == "subscribe"
-
-                async def follows() -> bool:
-                    return await two.config_get("notify-keyspace-events") == {"notify-keyspace-events": "g$xE"}
-
-                await until(follows, "the other nodes know the setting")
+                assert await two.config_get("notify-keyspace-events") == {"notify-keyspace-events": "g$xE"}
                 await three.set("k", "v")
                 message = await listener.get_message(timeout=5)
                 assert (message["channel"], message["data"]) == (CHANNEL.encode(), b"k")

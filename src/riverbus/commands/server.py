@@ -16,7 +16,7 @@ class Info(NamedTuple):
     sections: tuple[bytes, ...]  # lower case
 
 
-@command("config|get", is_long=True)
+@command("config|get", Order.READ, is_long=True)
 class ConfigGet(NamedTuple):
     patterns: tuple[bytes, ...]
 

@@ -7,7 +7,9 @@ import pytest
 from riverbus.commands import (
     ClientPause,
     ClientUnpause,
+    ConfigGet,
     ConfigResetStat,
+    ConfigSet,
     Exec,
     GetString,
     Info,
@@ -21,7 +23,7 @@ from riverbus.commands import (
 from riverbus.core.sessions.monitors import quoted
 from riverbus.core.sessions.settings import BadSetting, NodeSettings, read_flags, show_flags
 from riverbus.core.state.entries import Run
-from riverbus.messages import Kind, MessageId
+from riverbus.messages import Kind, MessageId, NotAccepted
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 
@@ -183,3 +185,20 @@ def test_the_slowlog_is_as_long_as_it_is_told_and_may_have_everything_or_nothing
     ask(client, "PING")
     assert ask(client, "SLOWLOG LEN") == 0
     assert "between 0 and 10000" in error_text(ask(client, "CONFIG SET slowlog-max-len 10001"))
+
+
+def test_config_get_sees_a_change_that_this_node_has_not_applied_yet(node: FakeNode, client: FakeClient) -> None:
+    node.finish_upgrade()
+    node.connect().send(ConfigSet(((b"slowlog-max-len", b"7"),)))
+    client.send(ConfigGet((b"slowlog-max-len",)))
+    node.commit()
+    node.release_reads()
+    node.settle()
+    assert client.read() == [[b"slowlog-max-len", b"7"]]
+    assert client.do(ConfigSet(((b"slowlog-max-len", b"8"),)), ConfigGet((b"slowlog-max-len",)))[1][1] == b"8"
+    assert client.do(Multi(), ConfigGet((b"slowlog-max-len",)), Exec())[2] == [[b"slowlog-max-len", b"8"]]
+
+
+def test_config_get_is_answered_without_a_majority(node: FakeNode, client: FakeClient) -> None:
+    node.refusal = NotAccepted("no leader in reach")
+    assert client.do(ConfigGet((b"slowlog-max-len",))) == [b"slowlog-max-len", b"128"]

@@ -1,4 +1,4 @@
-"""The commands about the connection and the node: HELLO, AUTH, PING, RESET, CLIENT, INFO, CONFIG GET, TIME."""
+"""The commands about the connection and the node: HELLO, AUTH, PING, RESET, CLIENT, INFO, TIME."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from riverbus.commands import (
     ClientSetName,
     ClientTracking,
     ClientTrackingInfo,
-    ConfigGet,
     Described,
     Hello,
     Info,
@@ -146,10 +145,6 @@ def time(session: Session, _: Time) -> Reply:
 
 def info(session: Session, command: Info) -> Reply:
     return Verbatim(introspection.info_text(session.registry, command.sections))
-
-
-def config_get(session: Session, command: ConfigGet) -> Reply:
-    return introspection.config_matching(introspection.settings_of(session.registry), command.patterns)
 
 
 # --- CLIENT -----------------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""The commands about this node as a whole: CONFIG SET and RESETSTAT, MONITOR, WAIT, CLIENT PAUSE, UNPAUSE and UNBLOCK.
+"""The commands about this node as a whole: CONFIG, MONITOR, WAIT, CLIENT PAUSE, UNPAUSE and UNBLOCK.
 
 WAIT asks the other nodes whether their replicas have applied all that this node's replicas have when it is asked, which
 includes whatever its connection was answered. It does not count this node, nor a node that is out of reach.
@@ -12,6 +12,7 @@ from riverbus.commands import (
     ClientPause,
     ClientUnblock,
     ClientUnpause,
+    ConfigGet,
     ConfigResetStat,
     ConfigSet,
     LatencyHistogram,
@@ -34,13 +35,33 @@ from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
 from riverbus.core.sessions.settings import SETTINGS_SHARD, BadSetting
 from riverbus.core.state.levels import AT_HOME
 from riverbus.core.steps import NOTHING
-from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
+from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.ports import Cancellable
     from riverbus.core.sessions.session import Session
 
 _ASK_AGAIN_S = 0.05
+
+
+def config_get(session: Session, command: ConfigGet) -> Reply:
+    """Waits for a read barrier if it asks for what CONFIG SET changes. If that fails, the node says what it knows."""
+    registry, backend = session.registry, session.backend
+
+    def produce() -> Reply:
+        registry.settings.follow(backend.machines[SETTINGS_SHARD].settings)  # the change may be of this very turn
+        return introspection.config_matching(introspection.settings_of(registry), command.patterns)
+
+    def done(_: BusError | None) -> None:
+        if not session.is_closed:
+            session.pipeline.answer_in_steps(pending, produce)
+
+    if not introspection.config_matching(registry.settings.shown, command.patterns):
+        return produce()
+    pending = PendingReply(session.pipeline.owner, Order.READ)
+    session.pipeline.expect(pending)
+    backend.fresh_shards((SETTINGS_SHARD,), done)
+    return NOTHING
 
 
 def config_set(session: Session, command: ConfigSet) -> Reply:
