@@ -11,6 +11,10 @@ from riverbus.commands.facts import EXISTS, Order, command
 class Time(NamedTuple): ...
 
 
+@command("lastsave")
+class LastSave(NamedTuple): ...
+
+
 @command("info", is_long=True)
 class Info(NamedTuple):
     sections: tuple[bytes, ...]  # lower case

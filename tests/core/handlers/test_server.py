@@ -202,3 +202,8 @@ def test_config_get_sees_a_change_that_this_node_has_not_applied_yet(node: FakeN
 def test_config_get_is_answered_without_a_majority(node: FakeNode, client: FakeClient) -> None:
     node.refusal = NotAccepted("no leader in reach")
     assert client.do(ConfigGet((b"slowlog-max-len",))) == [b"slowlog-max-len", b"128"]
+
+
+def test_tools_learn_that_all_is_saved_and_that_there_are_no_functions(node: FakeNode, client: FakeClient) -> None:
+    assert ask(client, "LASTSAVE") == node.wall_ms() // 1000
+    assert ask(client, "FUNCTION LIST WITHCODE") == []

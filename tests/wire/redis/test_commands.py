@@ -76,6 +76,8 @@ def reply(line: str) -> object:
         ("BUS.ERASED", commands.BusErased()),
         ("SLOWLOG GET 5", commands.SlowlogGet(5)),
         ("SLOWLOG GET", commands.SlowlogGet(10)),
+        ("FUNCTION LIST", Answered([], "function|list")),
+        ("LASTSAVE", commands.LastSave()),
         ("SLOWLOG LEN", commands.SlowlogLen()),
         ("SLOWLOG RESET", commands.SlowlogReset()),
         ("LATENCY DOCTOR", Answered(Verbatim(HEALTH), "latency|doctor")),

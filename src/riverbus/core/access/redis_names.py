@@ -8,10 +8,10 @@ bgrewriteaof bgsave bitcount bitfield bitfield_ro bitop bitpos blmove blmpop blp
 bzpopmin cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots
 cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|meet cluster|replicate cluster|reset
 cluster|saveconfig cluster|set-config-epoch cluster|setslot copy debug dump failover fcall fcall_ro function|delete
-function|dump function|kill function|list function|load function|restore function|stats geoadd geodist geohash geopos
+function|dump function|kill function|load function|restore function|stats geoadd geodist geohash geopos
 georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore getbit hdel hexists
 hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals
-lastsave lcs lindex linsert llen lmove lmpop lolwut lpop lpos lpush lpushx lrange lrem lset ltrim migrate module|load
+lcs lindex linsert llen lmove lmpop lolwut lpop lpos lpush lpushx lrange lrem lset ltrim migrate module|load
 module|loadex module|unload pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore
 restore-asking rpop rpoplpush rpush rpushx sadd save scard script|debug sdiff sdiffstore setbit setrange shutdown
 sinter sintercard sinterstore sismember slaveof smembers smismember smove sort sort_ro spop srandmember srem sscan

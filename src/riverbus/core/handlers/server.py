@@ -15,6 +15,7 @@ from riverbus.commands import (
     ConfigGet,
     ConfigResetStat,
     ConfigSet,
+    LastSave,
     LatencyHistogram,
     MemoryStats,
     MemoryUsage,
@@ -117,6 +118,10 @@ def monitor(session: Session, _: Monitor) -> Reply:
 
 
 # --- figures ----------------------------------------------------------------------------------------------------------
+
+
+def last_save(session: Session, _: LastSave) -> Reply:
+    return session.backend.wall_ms() // 1000
 
 
 def slowlog_get(session: Session, command: SlowlogGet) -> Reply:

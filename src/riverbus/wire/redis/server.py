@@ -73,11 +73,17 @@ SERVER: list[CommandRow] = [
             tips="nondeterministic_output request_policy:all_shards response_policy:special"),
     _server("time", 1, "loading stale fast", always(commands.Time()), "2.6.0", "O(1)", "The node's clock.",
             tips="nondeterministic_output"),
+    _server("lastsave", 1, "loading stale fast", always(commands.LastSave()), "1.0.0", "O(1)",
+            "The present time, because each write is saved as it comes.", categories="admin dangerous",
+            tips="nondeterministic_output"),
     container(_scripting("function", -2, "", NO_CONTAINER, "7.0.0", "", "There are no functions here."),
                "scripting", [
         _scripting("function|flush", -2, "write noscript", parse_function_flush, "7.0.0", "O(1)",
                    "Accepted; there is nothing to flush.", "[ASYNC|SYNC]", categories="scripting",
                    tips="request_policy:all_shards response_policy:all_succeeded"),
+        _scripting("function|list", -2, "noscript", always(Answered([], "function|list")), "7.0.0", "O(1)",
+                   "Always empty.", "[LIBRARYNAME <pattern>] [WITHCODE]", categories="scripting",
+                   tips="nondeterministic_output_order"),
     ]),
 ]
 
