@@ -18,5 +18,9 @@ EXPOSE 6380 7380 9601
 ENTRYPOINT ["riverbus"]
 CMD ["serve"]
 
-# Docker may give containers a proxy for HTTP, which urllib would ask. So this is http.client.
-HEALTHCHECK --interval=30s --timeout=5s --start-period=1h CMD ["python", "-Ic", "from http.client import *; c = HTTPConnection('127.0.0.1', 9601, timeout=4); c.request('GET', '/livez'); exit(c.getresponse().status != 200)"]
+# Docker may give containers a proxy for HTTP, which urllib would ask. So this is http.client. It asks the socket in the
+# data directory, which needs no TLS, and the admin port if the volume can't hold a socket.
+HEALTHCHECK --interval=30s --timeout=5s --start-period=1h CMD ["python", "-Ic", "import http.client, os, socket; \
+    socket.setdefaulttimeout(4); s = socket.socket(socket.AF_UNIX); c = http.client.HTTPConnection('127.0.0.1', 9601); \
+    c.sock = None if s.connect_ex(os.environ['RIVERBUS_NODE_DATA'] + '/admin.sock') else s; \
+    c.request('GET', '/livez'); exit(c.getresponse().status != 200)"]

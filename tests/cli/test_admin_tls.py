@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from riverbus.cli.admin_client import TlsFiles, ask
 from riverbus.runtime.config.units import Address
 from tests.cli.processes import free_ports, read_line, riverbus, started
+from tests.deploy import image
 from tests.runtime.certificates import Authority
 
 
@@ -18,9 +22,14 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.fixture(scope="module")
-def places(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Address, Address]]:
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("node")
+
+
+@pytest.fixture(scope="module")
+def places(authority: Authority, folder: Path) -> Iterator[tuple[Address, Address]]:
     """The port for clients, which speaks no TLS, and the admin port of a node that wants certificates there."""
-    folder, first = tmp_path_factory.mktemp("node"), free_ports(4)
+    first = free_ports(4)
     cert, key = authority.issue("server")
     config = folder / "riverbus.toml"
     config.write_text(f'[admin.tls]\ncert = "{cert}"\nkey = "{key}"\nca = "{authority.ca}"\n')
@@ -53,3 +62,9 @@ def test_a_command_says_what_it_lacks(authority: Authority, places: tuple[Addres
     ):
         with pytest.raises(OSError, match=reason):
             ask(place, "/livez", tls=TlsFiles(ca, None, None).context())
+
+
+@pytest.mark.usefixtures("places")
+def test_the_health_check_of_the_image_needs_no_certificate(folder: Path) -> None:
+    _, *arguments = image.health_check()
+    subprocess.run([sys.executable, *arguments], cwd=folder, env={"RIVERBUS_NODE_DATA": "data"}, check=True)

@@ -69,7 +69,7 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
             if name == "settings":
                 assert container.ended() == 0
         check_what_the_page_shows(lan, "docker compose")
-        lan.run("node-2", image.health_check())
+        lan.run("node-2", image.health_check(), image.environment())
         nodes = lan.containers[1:4]
         for node in nodes:  # at once, as `docker compose down` does it
             node.stop()
