@@ -43,6 +43,8 @@ class Node:
             yield b"every "
             yield b"message"
 
+        if len(self.linked) < 2:
+            raise NotAccepted("no leader in reach")
         return parts()
 
     def warnings(self) -> list[str]:
@@ -329,8 +331,12 @@ def test_an_upgrade_is_finished_or_refused_with_the_reason(asked: dict[str, obje
 def test_without_a_majority_the_missing_nodes_are_named_and_the_last_resort() -> None:
     async def story(node: Node, client: httpx.AsyncClient) -> None:
         node.linked = {1}
-        for path, asked in (("/members/add", {"nodes": [4]}), ("/upgrade", {})):
-            answer = await client.post(path, json=asked, headers=bearer("to operate"))
+        for method, path, asked in (
+            ("POST", "/members/add", {"nodes": [4]}),
+            ("POST", "/upgrade", {}),
+            ("GET", "/backup", {}),
+        ):
+            answer = await client.request(method, path, json=asked, headers=bearer("to operate"))
             [reason] = answer.json()["reasons"]
             assert (answer.status_code, reason[:62]) == (
                 503,

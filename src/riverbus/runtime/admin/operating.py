@@ -143,7 +143,10 @@ async def _finalize(node: Operated, given: Given) -> object:
 
 async def _backup(node: Operated, given: Given) -> object:
     """Streams a backup. It has every message, and the digests of all passwords."""
-    return StreamingResponse(await node.backup(), media_type="application/octet-stream")
+    try:
+        return StreamingResponse(await node.backup(), media_type="application/octet-stream")
+    except NotAccepted as error:
+        raise Refusal(no_majority(node.members()) or str(error), status=503) from None
 
 
 def told(
