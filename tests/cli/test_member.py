@@ -121,6 +121,18 @@ def test_a_node_that_is_asked_to_remove_itself_may_stop_before_it_has_told_that_
     assert "the node that was asked is no member any more" in done.output
 
 
+@pytest.mark.parametrize(("third", "is_warned"), [("learner", True), ("invited", False)])
+def test_an_even_number_of_voters_is_named_unless_a_node_is_still_to_come(
+    third: str, is_warned: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    row = {"node": 3, "name": "3", "votes_in": 1, "learns_in": 0, "leads": [], "is_linked": True, "trouble": ""}
+    row |= {"is_drained": False, "is_away": False, "address": "", "release": ""}
+    seen = {"shards": 1, "shards_done": 1, "members": [row | {"wants": each} for each in ("voter", "voter", third)]}
+    monkeypatch.setattr("riverbus.cli.admin_client.ask", lambda *_: (200, seen))
+    said = CliRunner().invoke(app, ["member", "replace", "3", "--wait", "0s"]).output
+    assert ("2 voters survive the loss of 0" in said) == is_warned, said
+
+
 def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.MonkeyPatch) -> None:
     answer = 401, "give admin.token as a bearer token"
     monkeypatch.setattr("riverbus.cli.admin_client.ask", lambda *_: answer)

@@ -63,9 +63,9 @@ def member(
     given = {"nodes": numbers, "learner": learner} if change is Change.ADD else {"nodes": numbers}
     found, left = cluster.change(f"/members/{change}", given, wait, "/members", partial(_progress, numbers))
     _show(found, json)
-    voters = sum(row["wants"] == "voter" for row in found["members"])
-    if voters % 2 == 0:
-        output.errors.print(f"{voters} voters survive the loss of {voters // 2 - 1}, as {voters - 1} do")
+    wishes = [row["wants"] for row in found["members"]]
+    if (voters := wishes.count("voter")) % 2 == 0 and "invited" not in wishes:
+        output.errors.print(f"{voters} voters survive the loss of {voters // 2 - 1}, no more than {voters - 1} would")
     end_with(left, "member list")
 
 
