@@ -12,8 +12,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from riverbus.cli.admin_client import ask
+from riverbus.cli.main import app
+from riverbus.limits import SHARDS_DEFAULT
 from riverbus.runtime.config.units import Address, parse_address
 from tests.cli.processes import DEADLINE_S, free_ports, node, read_line, read_until, riverbus, started, stop
 
@@ -177,3 +180,8 @@ def test_a_wrong_flag_is_named_as_it_was_written(tmp_path: Path) -> None:
         b"riverbus: --node-id (node.id): input should be greater than or equal to 1",
         b"riverbus: --resp (resp.listen): 'nowhere' is not HOST:PORT",
     ]
+
+
+def test_the_help_names_the_number_of_shards_that_a_new_cluster_gets() -> None:
+    _, _, shards = CliRunner().invoke(app, ["serve", "--help"]).output.partition("--shards")
+    assert f"[default: ({SHARDS_DEFAULT})]" in shards.partition("--config")[0]

@@ -20,6 +20,7 @@ import typer
 import uvloop
 
 from riverbus.cli import output
+from riverbus.limits import SHARDS_DEFAULT
 
 if TYPE_CHECKING:
     from riverbus.runtime.config.config import Config
@@ -63,7 +64,8 @@ def serve(
     tls_key: Annotated[Path | None, typer.Option(help="The certificate's private key.")] = None,
     tls_ca: Annotated[Path | None, typer.Option(help="Authorities from which clients need a certificate.")] = None,
     shards: Annotated[
-        int | None, typer.Option(help="Number of Raft groups. It can't be changed later.", show_default="8")
+        int | None,
+        typer.Option(help="Number of Raft groups. It can't be changed later.", show_default=str(SHARDS_DEFAULT)),
     ] = None,
     config: Annotated[
         Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
