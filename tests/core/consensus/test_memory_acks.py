@@ -78,6 +78,19 @@ def test_a_leader_counts_itself_and_the_majority_index_is_held() -> None:
     assert node.held == [(7, 12), (7, 13)]  # told once
 
 
+def test_while_members_change_each_half_needs_its_majority_and_learners_do_not_count() -> None:
+    node = Node()
+    node.replica.electorate = Electorate(((1, 2, 3), (1, 4, 5)), learners=(6, 7))
+    node.append()
+    for peer in (2, 3, 6, 7):
+        node.acks.on_received(peer, 7, 11)
+    node.acks.on_turn()
+    assert node.held == []
+    node.acks.on_received(4, 7, 11)
+    node.acks.on_turn()
+    assert node.held == [(7, 11)]
+
+
 def test_a_node_alone_is_a_majority() -> None:
     node = Node(size=1)
     node.append()
