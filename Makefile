@@ -175,7 +175,7 @@ $(PREVIOUS)/.built: | $(VENV)/.python
 upgrade: setup $(PREVIOUS)/.built
 	RIVERBUS_UPGRADE=long $(BIN)/python -m pytest -s tests/upgrade
 
-# Longer than the tests' slices: 2,000 simulated clusters; everything, an hour in all on two cores; thousands of power cuts and flipped
+# Longer than the tests' slices: 2,000 simulated clusters; everything, over an hour on two cores; thousands of power cuts and flipped
 # bits; a million malformed inputs to each edge; the interface fuzzer's own uses.
 sim: setup
 	$(BIN)/riverbus sim --seed 1 --seeds 2000 --chaos 90
@@ -185,10 +185,13 @@ storm: setup
 	$(MAKE) --jobs 2 storage malformed
 	RIVERBUS_FAULTS=long $(BIN)/python -m pytest -s tests/faults/test_scenarios.py tests/faults/test_rolling_restart.py \
 		tests/faults/test_backup.py
+	RIVERBUS_MEMBERS=long RIVERBUS_BRIDGE=long RIVERBUS_DOCTOR=long $(BIN)/python -m pytest -s --timeout 1800 \
+		tests/core/consensus/test_membership.py tests/bridge/test_moving.py tests/cli/test_watching.py
 
 # Members change, and a backup is restored, with a GiB of messages. Up to five nodes hold it in memory.
 full-size: setup
 	$(BIN)/python -m tests.faults.full_size
+	$(BIN)/python -m benchmarks.backup
 
 # A quarter of an hour of churn at one node: nothing may creep.
 soak: setup
