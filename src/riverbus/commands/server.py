@@ -11,12 +11,16 @@ from riverbus.commands.facts import EXISTS, Order, command
 class Time(NamedTuple): ...
 
 
+@command("lastsave")
+class LastSave(NamedTuple): ...
+
+
 @command("info", is_long=True)
 class Info(NamedTuple):
     sections: tuple[bytes, ...]  # lower case
 
 
-@command("config|get", is_long=True)
+@command("config|get", Order.READ, is_long=True)
 class ConfigGet(NamedTuple):
     patterns: tuple[bytes, ...]
 
