@@ -124,10 +124,11 @@ def object_(space: Keyspace, noun: Object, now_ms: int) -> Reply:
         return 0  # reads are not replicated, so the time of the last read is not known
     if noun.subcommand == "freq":
         return replies.NO_FREQUENCY
-    return b"stream" if isinstance(key, StreamKey) else encoding_of(key.value)
+    return b"stream" if isinstance(key, StreamKey) else encoding_of(key)
 
 
-def encoding_of(value: bytes) -> bytes:
+def encoding_of(key: StringKey) -> bytes:
+    value = key.part(0, _EMBEDDED_BYTES_MAX + 1)
     digits = value[1:] if value[:1] == b"-" else value
     is_number = len(value) <= _INTEGER_BYTES_MAX and digits.isdigit() and (digits[:1] != b"0" or value == b"0")
     if is_number and -I64_MAX - 1 <= int(value) <= I64_MAX:
@@ -156,7 +157,7 @@ def strlen(space: Keyspace, noun: StrLen, now_ms: int) -> Reply:
     key = space.see(noun.key, now_ms)
     if key is None:
         return 0
-    return len(key.value) if isinstance(key, StringKey) else replies.WRONG_TYPE
+    return key.size if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
 def getrange(space: Keyspace, noun: GetRange, now_ms: int) -> Reply:
@@ -165,8 +166,8 @@ def getrange(space: Keyspace, noun: GetRange, now_ms: int) -> Reply:
         return b""
     if not isinstance(key, StringKey):
         return replies.WRONG_TYPE
-    start, end = (max(0, at + len(key.value)) if at < 0 else at for at in (noun.start, noun.end))
-    return key.value[start : end + 1]
+    start, end = (max(0, at + key.size) if at < 0 else at for at in (noun.start, noun.end))
+    return key.part(start, end + 1)
 
 
 # --- keys of any type -------------------------------------------------------------------------------------------------
@@ -247,7 +248,9 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     """The new name has no key. If it has an ordinary channel, its messages go, and its ids are not used again."""
     if isinstance(key, StringKey):
         space.leave(key)
-        space.adopt(StringKey(new_name, space.store.epoch, space.index, key.value, key.expire_ms))
+        space.adopt(
+            StringKey(new_name, space.store.epoch, space.index, key.first, key.expire_ms, appended=key.appended)
+        )
         return
     store = space.store
     source = store.get(key.name)
@@ -334,7 +337,7 @@ def _set(space: Keyspace, noun: SetString) -> Reply:
     key = space.take(noun.key)
     if noun.get and isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    before = key.value if isinstance(key, StringKey) else None
+    before = key.value if noun.get and isinstance(key, StringKey) else None
     if (noun.nx and key is not None) or (noun.xx and key is None):
         return before if noun.get else None
     if not space.store.admits(KEY_COST + len(noun.key) + len(noun.value)):

@@ -19,22 +19,57 @@ KEY_COST = 200  # memory of a key's object, its name, and its place in the keysp
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
 GROUP_COST = 500
 CONSUMER_COST = 250
+PIECE_BYTES = 64 * 1024  # a piece of a string grows until it has this size: to copy it takes some microseconds
 NO_EXPIRY = -1
 UNKNOWN = -1  # `entries_read` of a group that cannot know it
 
 
 class StringKey(msgspec.Struct, gc=False):
+    """Its value is `first`, and then the pieces of `appended`. So APPEND copies one small piece at most."""
+
     name: bytes
     epoch: int  # number of the last snapshot that has it
     version: int  # index of the entry that changed it last
-    value: bytes
+    first: bytes
     expire_ms: int = NO_EXPIRY
     queued_ms: int = NO_EXPIRY  # its place in a heap of expiries.py, at or below `expire_ms`
     queued_in: int = 0  # the number of that heap
+    appended: tuple[bytes, ...] = ()  # a tuple, since copies of the key share it
+
+    @property
+    def value(self) -> bytes:
+        """The whole string. The pieces are joined only once."""
+        if self.appended:
+            self.first, self.appended = b"".join((self.first, *self.appended)), ()
+        return self.first
+
+    @property
+    def size(self) -> int:
+        return len(self.first) + sum(map(len, self.appended)) if self.appended else len(self.first)
 
     @property
     def memory(self) -> int:
-        return KEY_COST + len(self.name) + len(self.value)
+        return KEY_COST + len(self.name) + self.size
+
+    def part(self, start: int, stop: int) -> bytes:
+        """`value[start:stop]`, without a copy of the rest. Neither number is negative."""
+        found = self.first[start:stop]
+        if not self.appended:
+            return found
+        parts, at = [found], len(self.first)
+        for piece in self.appended:
+            if start - len(piece) < at < stop:
+                parts.append(piece[max(0, start - at) : stop - at])
+            at += len(piece)
+        return b"".join(parts)
+
+    def append(self, more: bytes) -> None:
+        if self.appended and len(self.appended[-1]) < PIECE_BYTES:
+            self.appended = (*self.appended[:-1], self.appended[-1] + more)
+        elif len(self.first) < PIECE_BYTES:
+            self.first += more
+        else:
+            self.appended += (more,)
 
     def frozen(self) -> StringKey:
         return copy(self)

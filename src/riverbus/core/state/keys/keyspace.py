@@ -275,8 +275,8 @@ class Keyspace:
 
     def replace_value(self, key: StringKey, value: bytes) -> None:
         self.changed(key)
-        self.charge(len(value) - len(key.value))
-        key.value = value
+        self.charge(len(value) - key.size)
+        key.first, key.appended = value, ()
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 

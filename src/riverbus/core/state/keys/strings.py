@@ -39,7 +39,7 @@ def mset(space: Keyspace, noun: MSet) -> Reply:
 
 def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
     """Sets a string, and leaves its expiry."""
-    if not space.store.admits(len(value) + (KEY_COST + len(name) if key is None else -len(key.value))):
+    if not space.store.admits(len(value) + (KEY_COST + len(name) if key is None else -key.size)):
         return replies.OUT_OF_MEMORY
     if key is None:
         space.new_string(name, value)
@@ -53,7 +53,7 @@ def increase(space: Keyspace, noun: Increase) -> Reply:
     key = space.take(noun.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    if key is not None and encoding_of(key.value) != b"int":
+    if key is not None and encoding_of(key) != b"int":
         return replies.NOT_AN_INTEGER
     value = (0 if key is None else int(key.value)) + noun.by
     if not -I64_MAX - 1 <= value <= I64_MAX:
@@ -65,7 +65,7 @@ def increase_float(space: Keyspace, noun: IncreaseFloat) -> Reply:
     key = space.take(noun.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    terms = (b"0" if key is None else key.value, noun.by)
+    terms = (b"0" if key is None else key.part(0, _FLOAT_BYTES_MAX + 1), noun.by)
     if not all(len(term) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(term) for term in terms):
         return replies.NOT_A_FLOAT
     total = _FLOATS.add(*(Decimal(term.decode()) for term in terms))
@@ -80,7 +80,15 @@ def append(space: Keyspace, noun: Append) -> Reply:
     key = space.take(noun.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    value = noun.value if key is None else key.value + noun.value
-    if len(value) > MESSAGE_BYTES_MAX:
+    size = len(noun.value) + (0 if key is None else key.size)
+    if size > MESSAGE_BYTES_MAX:
         return replies.TOO_LONG
-    return _change(space, noun.key, key, value, "append") or len(value)
+    if key is None:
+        return _change(space, noun.key, None, noun.value, "append") or size
+    if not space.store.admits(len(noun.value)):
+        return replies.OUT_OF_MEMORY
+    space.changed(key)
+    space.charge(len(noun.value))
+    key.append(noun.value)
+    space.event("$", "append", noun.key)
+    return size

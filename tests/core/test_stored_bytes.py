@@ -1,0 +1,63 @@
+"""A small command does not hold up a node because the data that it touches is large."""
+
+from __future__ import annotations
+
+import tracemalloc
+from itertools import combinations
+
+import pytest
+
+from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
+from riverbus.limits import MIB
+from tests.core.churn import Client, Node
+from tests.faults.churn import request
+
+LARGE = "x" * MIB
+
+
+def send(node: Node, client: Client, data: bytes) -> None:
+    node.turn(lambda: client.send(data))
+    while client.session.pipeline.has_backlog or client.session.pipeline.inflight.commands:
+        node.turn()
+
+
+def node_with(*commands: bytes) -> tuple[Node, Client]:
+    node = Node(10**7, 10**6, shards=1)
+    client = Client(node)
+    for command in commands:
+        send(node, client, command)
+    assert not node.counts["errors"]
+    return node, client
+
+
+def peak_bytes(node: Node, client: Client, data: bytes) -> int:
+    """The most memory that these commands took at a time."""
+    tracemalloc.start()
+    try:
+        send(node, client, data)
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["APPEND k y", "GETRANGE k -3 -1", "STRLEN k", "INCR k", "INCRBYFLOAT k 1", "RENAME k l", "SET k v NX"],
+)
+def test_a_command_on_a_long_string_does_not_copy_it(command: str) -> None:
+    node, client = node_with(request("SET", "k", "-" + LARGE))
+    assert peak_bytes(node, client, request("APPEND", "k", "y") + request(*command.split())) < MIB / 2
+
+
+def test_a_string_in_pieces_reads_as_a_whole_and_its_copies_stay_as_they_were() -> None:
+    key, whole = StringKey(b"k", 0, 0, b""), b""
+    copies = []
+    for number, size in enumerate((3, PIECE_BYTES, 0, 2, PIECE_BYTES, PIECE_BYTES, 1, 1)):
+        copies.append((key.frozen(), whole))
+        key.append(bytes([number]) * size)
+        whole += bytes([number]) * size
+    places = sorted({max(0, len(value) + by) for _, value in copies for by in (-1, 0, 1, 9)})
+    for start, stop in combinations(places, 2):
+        assert (key.part(start, stop), key.part(stop, start)) == (whole[start:stop], b"")
+    for each, value in [(key, whole), *copies]:
+        assert (each.size, each.value, each.size) == (len(value), value, len(value))
