@@ -61,3 +61,26 @@ def test_a_string_in_pieces_reads_as_a_whole_and_its_copies_stay_as_they_were() 
         assert (key.part(start, stop), key.part(stop, start)) == (whole[start:stop], b"")
     for each, value in [(key, whole), *copies]:
         assert (each.size, each.value, each.size) == (len(value), value, len(value))
+
+
+def large_pending(ids: list[str]) -> tuple[Node, Client]:
+    return node_with(
+        request("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"),
+        *[request("XADD", "s", id_, "f", LARGE) for id_ in ids],
+        request("XCLAIM", "s", "g", "c", 0, *ids, "FORCE", "JUSTID"),
+    )
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "XCLAIM s g d 0 1-1 JUSTID",
+        "XCLAIM s g d 999999 1-1",
+        "XAUTOCLAIM s g d 999999 0",
+        "XAUTOCLAIM s g d 0 0 JUSTID",
+    ],
+)
+def test_a_claim_does_not_copy_entries_that_it_does_not_hand_out(command: str) -> None:
+    node, client = large_pending(["1-1"])
+    assert peak_bytes(node, client, request(*command.split())) < MIB / 2
+    assert not node.counts["errors"]

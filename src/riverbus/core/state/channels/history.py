@@ -13,15 +13,13 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from riverbus.core.state.channels.channel import Channel, Head
-from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, Piece, summarize, walk
-from riverbus.core.state.entries import split
+from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, Piece, lengths_of, summarize, walk
 from riverbus.messages import SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a noun in half the time
 
 PIECES_PER_READ_MAX = 4096  # one `read_after` looks at no more pieces, even if it skips many of unwanted kinds
 STEPS_TO_NEXT_ID_MAX = 32  # pieces that `read_ids` passes over before it searches again
-FEW_IDS = 16  # fewer messages than this are cut out of a piece one by one
 NOTHING = Head(0, 0, 0, 0)
 
 
@@ -32,6 +30,17 @@ class ReadResult(NamedTuple):
     runs: list[tuple[int, MessageId, list[bytes]]]
     cursor: MessageId
     more: bool
+
+
+class Stored(NamedTuple):
+    """A message whose body is still in its chunk: only who needs it pays for a copy."""
+
+    id: MessageId
+    kind: int
+    body: memoryview
+
+    def copied(self) -> Message:
+        return _new(Message, (self.id, self.kind, bytes(self.body)))
 
 
 class View(NamedTuple):
@@ -216,12 +225,12 @@ def read_after(
     return ReadResult(gap_until, runs, cursor, cursor < channel.last_id)
 
 
-def read_ids(channel: Channel, ids: Sequence[MessageId]) -> dict[MessageId, Message]:
+def read_ids(channel: Channel, ids: Sequence[MessageId]) -> dict[MessageId, Stored]:
     """The messages that exist among these ids, which must rise. An id far from the one before costs a search."""
-    found: dict[MessageId, Message] = {}
+    found: dict[MessageId, Stored] = {}
     pieces: Iterator[Piece] = iter(())
     piece: Piece | None = None
-    bodies: list[bytes] = []
+    ends: list[int] = []
     for id_ in ids:
         steps = 0
         while piece is None or (piece.ms, piece.last_seq) < id_:
@@ -232,15 +241,13 @@ def read_ids(channel: Channel, ids: Sequence[MessageId]) -> dict[MessageId, Mess
                 piece = next(pieces, None)
             if piece is None:
                 return found
-            bodies = []
+            ends = []
         at = id_.seq - piece.seq
         if piece.ms == id_.ms and piece.skip <= at:
-            if len(ids) < FEW_IDS:
-                [body] = split(piece.chunk, piece.offset + PIECE_BYTES, piece.count, at, 1)
-            else:
-                bodies = bodies or piece.payloads()
-                body = bodies[at - piece.skip]
-            found[id_] = Message(id_, piece.kind, body)
+            if not ends:
+                body_at = piece.offset + PIECE_BYTES + 4 * piece.count
+                ends = list(accumulate(lengths_of(piece.chunk, piece.offset, piece.count), initial=body_at))
+            found[id_] = _new(Stored, (id_, piece.kind, memoryview(piece.chunk)[ends[at] : ends[at + 1]]))
     return found
 
 

@@ -180,7 +180,7 @@ def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: Mess
         if message is None:
             found.append([entry.id.to_bytes(), NULL_ARRAY])
             continue
-        found.append(replies.entry(message))
+        found.append(replies.entry(message.copied()))
         budget.take(1, len(message.body))
         place.group.pending.put(
             entry._replace(time_ms=space.time_ms, deliveries=entry.deliveries + 1), space.store.epoch
@@ -228,7 +228,7 @@ def _claim_idle(space: Keyspace, place: Place, consumer: Consumer, claim_ms: int
         if message is None:
             acknowledge(space, place.key, place.group.name, [entry.id])
             continue
-        fields = [message.id.to_bytes(), message_fields(message.kind, message.body)]
+        fields = [message.id.to_bytes(), message_fields(message.kind, bytes(message.body))]
         found.append([*fields, now_ms - max(0, entry.time_ms), entry.deliveries])
         budget.take(1, len(message.body))
         _give(space, place, consumer, PendingEntry(entry.id, now_ms, entry.deliveries + 1, consumer.number))
@@ -322,7 +322,7 @@ def xclaim(space: Keyspace, noun: XClaim) -> Reply:
             count += 1
         _give(space, place, consumer, PendingEntry(id_, time_ms, count, consumer.number))
         consumer.active_ms = now_ms
-        found.append(id_.to_bytes() if noun.just_id else replies.entry(message))
+        found.append(id_.to_bytes() if noun.just_id else replies.entry(message.copied()))
     return found
 
 
@@ -358,7 +358,7 @@ def xautoclaim(space: Keyspace, noun: XAutoClaim) -> Reply:
         count = entry.deliveries + (not noun.just_id)
         _give(space, place, consumer, PendingEntry(entry.id, now_ms, count, consumer.number))
         consumer.active_ms = now_ms
-        found.append(entry.id.to_bytes() if noun.just_id else replies.entry(message))
+        found.append(entry.id.to_bytes() if noun.just_id else replies.entry(message.copied()))
         budget.take(1, 0 if noun.just_id else len(message.body))
     next_id = ID_MIN
     if at and attempts[at - 1].id < ID_MAX:
