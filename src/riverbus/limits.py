@@ -69,6 +69,7 @@ UNDER_WAY_BYTES_MIN = (
 LET_IN_COMMANDS = 4096  # so many held-back commands of all connections go on in one turn: some 20 ms
 LET_IN_COMMANDS_MIN = 64  # the least share of each connection
 HEAVY_WORK = 256  # the work of heavy writes under way; a client with so much waits until it is done
+COPIED_BYTES_OF_WRITE = 4 * KIB  # to copy and hash so many stored bytes for a reply takes as long as a small write
 WRITE_BYTES = 512  # what a write costs beside its payload, in memory and in work
 NODE_INFLIGHT_BYTES_MAX = 256 * MIB  # publishes waiting for a commit on one node; then -BUSY
 OUTBOX_HIGH_BYTES = 1 * MIB  # a subscriber's socket buffer above which it is served from its cursor

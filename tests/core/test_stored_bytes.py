@@ -84,3 +84,22 @@ def test_a_claim_does_not_copy_entries_that_it_does_not_hand_out(command: str) -
     node, client = large_pending(["1-1"])
     assert peak_bytes(node, client, request(*command.split())) < MIB / 2
     assert not node.counts["errors"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "GETEX k PERSIST",
+        "SET k v NX GET",
+        "XCLAIM s g c 0 1-1",
+        "XAUTOCLAIM s g c 0 0",
+        "XREADGROUP GROUP g c STREAMS s 0",
+    ],
+)
+def test_pipelined_writes_that_answer_with_large_data_get_an_entry_each(command: str) -> None:
+    node, client = large_pending(["1-1"])
+    send(node, client, request("SET", "k", LARGE))
+    before = node.engine.applied_entries
+    send(node, client, request(*command.split()) * 5)
+    assert node.engine.applied_entries - before >= 5
+    assert not node.counts["errors"]

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from riverbus import limits
 from riverbus._native import Log, LogDamaged, Raft
-from riverbus.commands import Command
+from riverbus.commands import Command, Transaction
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
@@ -28,6 +28,7 @@ from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.rules import Rules
+from riverbus.core.state.work import copied_keys
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5
@@ -69,9 +70,14 @@ class Shard:
 
     def submit_write(self, noun: Command, waiter: Written, deadline: float) -> bool:
         """Like `Route.submit_write`, but refuses a noun that would stop nodes of the release before."""
-        refusal = refusal_at(self.replica.machine.level, noun)
+        machine = self.replica.machine
+        refusal = refusal_at(machine.level, noun)
         if refusal is None:
-            return self.route.submit_write(noun, waiter, deadline)
+            copied = 0
+            for each in noun.commands if type(noun) is Transaction else (noun,):
+                for name in copied_keys(each):
+                    copied += machine.copied_bytes(each, name)
+            return self.route.submit_write(noun, waiter, deadline, copied)
         waiter.failed(refusal)
         return False
 

@@ -44,6 +44,7 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
+from riverbus.core.state.work import copied_bytes
 from riverbus.core.steps import Steps
 from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageId, Reply
 
@@ -289,6 +290,10 @@ class StateMachine:
     def entries_of_node(self, name: bytes, most: int, first_bytes: int) -> int:
         """See streams/nodes.py."""
         return entries_of_node(self._store.get(name), most, first_bytes)
+
+    def copied_bytes(self, noun: Noun, name: bytes) -> int:
+        """See work.py."""
+        return copied_bytes(self._keyspace, noun, name)
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""

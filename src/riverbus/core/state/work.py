@@ -5,23 +5,37 @@ An entry is applied without a pause, so it must not hold much heavy work. The es
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from riverbus.commands import (
     Attend,
     BusAck,
     CountSubscribers,
+    GetDel,
+    GetEx,
     HooksSeen,
     HooksSent,
     PagesLost,
     Publish,
     QueueHooks,
+    SetString,
     Transaction,
     XAck,
     XAdd,
     XAutoClaim,
+    XClaim,
     XReadGroup,
     XTrim,
 )
+from riverbus.core.state.channels.history import read_ids
+from riverbus.core.state.keys.key import StreamKey, StringKey
 from riverbus.core.state.operations import Noun
+from riverbus.limits import READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX, WRITE_ITEMS_MAX
+
+if TYPE_CHECKING:
+    from riverbus.core.state.keys.keyspace import Keyspace
+
+_MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries a consumer has pending is not known here
@@ -54,3 +68,40 @@ def work_of(noun: Noun) -> int:
             return 1 + (noun.trim.limit or 0) // 8
         case _:
             return max(1, len(getattr(noun, "keys", ())), len(getattr(noun, "ids", ())))
+
+
+def copied_keys(noun: Noun) -> tuple[bytes, ...]:
+    """The keys whose stored data a write answers with. Every replica copies that data, and hashes it."""
+    if type(noun) not in _MAY_COPY:
+        return ()
+    match noun:
+        case GetDel() | GetEx() | SetString(get=True) | XClaim(just_id=False) | XAutoClaim(just_id=False):
+            return (noun.key,)
+        case XReadGroup() if noun.claim_ms is not None or any(after is not None for after in noun.after):
+            return noun.keys
+        case _:
+            return ()
+
+
+def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:
+    """How many bytes the write would copy from one of its `copied_keys` now.
+
+    Entries count with their stream's average size, unless the command names them and they are not too many.
+    """
+    key, channel = space.find(name), space.store.get(name)
+    if isinstance(key, StringKey):
+        return key.size
+    if not isinstance(key, StreamKey) or channel is None or not channel.length:
+        return 0
+    average = channel.retained_bytes // channel.length
+    match noun:
+        case XClaim() if len(noun.ids) <= WRITE_ITEMS_MAX:
+            return sum([len(each.body) for each in read_ids(channel, sorted(noun.ids)).values()])
+        case XClaim():
+            return average * min(len(noun.ids), channel.length)
+        case XAutoClaim() | XReadGroup() if noun.group in key.groups:
+            is_pending_only = isinstance(noun, XAutoClaim) or noun.claim_ms is None
+            there = key.groups[noun.group].pending.length if is_pending_only else channel.length
+            return min(average * min(noun.limit or READ_GROUP_PENDING_MAX, there), READ_GROUP_BYTES_MAX)
+        case _:
+            return 0
