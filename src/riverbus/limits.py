@@ -189,7 +189,7 @@ PENDING_SHOWN_MAX = 100  # entries of a group
 # --- keys -------------------------------------------------------------------------------------------------------------
 GROUPS_PER_STREAM_MAX = 1024  # each is looked at when an entry is deleted by ACKED or DELREF
 CONSUMERS_PER_GROUP_MAX = 65_536  # kept until XGROUP DELCONSUMER; a snapshot copies those of a group at once
-READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP or XAUTOCLAIM, unless one entry is larger
+READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP, XCLAIM or XAUTOCLAIM, unless one entry is larger
 REPEATS_MAX = 8  # keys of XREADGROUP, or ids of XCLAIM, that are given again: every replica copies entries for each
 READ_GROUP_ENTRIES_MAX = 65_536  # the new entries that one command hands out: 10 ms to apply, 100 ms to reply
 READ_GROUP_NEW_MAX = 4096  # one XREADGROUP asks for so many new entries: the encoding of more takes too long

@@ -8,7 +8,7 @@ from itertools import combinations
 import pytest
 
 from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
-from riverbus.limits import MIB
+from riverbus.limits import MIB, READ_GROUP_BYTES_MAX
 from tests.core.churn import Client, Node
 from tests.faults.churn import request
 
@@ -103,3 +103,12 @@ def test_pipelined_writes_that_answer_with_large_data_get_an_entry_each(command:
     send(node, client, request(*command.split()) * 5)
     assert node.engine.applied_entries - before >= 5
     assert not node.counts["errors"]
+
+
+def test_xclaim_of_too_many_bytes_is_refused_unless_it_asks_only_for_ids() -> None:
+    ids = [f"1-{seq}" for seq in range(READ_GROUP_BYTES_MAX // MIB)]
+    node, client = large_pending(ids)
+    send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids[1:]))
+    assert not node.counts["errors"]
+    send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids))
+    assert node.counts["errors"] == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,
+    READ_GROUP_BYTES_MAX,
     SCRIPT_COMMANDS_BYTES_MAX,
     SUBSCRIBE_STEPS_MAX,
     SUBSCRIPTIONS_PER_SESSION_MAX,
@@ -85,6 +86,9 @@ SUBSCRIPTIONS_FULL = ErrorReply(
 TOO_MANY_WATCHED = ErrorReply(f"ERR a connection can WATCH at most {WATCHED_MAX} keys")
 TOO_MANY_SUBSCRIPTIONS = ErrorReply(f"ERR a connection can have at most {SUBSCRIPTIONS_PER_SESSION_MAX} subscriptions")
 REPLY_TOO_LARGE = ErrorReply("ERR the reply would be too large: ask for less, as with COUNT")
+CLAIM_TOO_LARGE = ErrorReply(
+    f"ERR the entries of one XCLAIM can have {READ_GROUP_BYTES_MAX >> 20} MiB together: name fewer ids, or use JUSTID"
+)
 ANSWER_TOO_LARGE = ErrorReply("ERR a node has too many names to list: ask with a pattern")
 
 

@@ -38,10 +38,11 @@ from riverbus.core.handlers.bounded import bounded
 from riverbus.core.handlers.parts import PartedWrite, by_shard, parts_of, put_together
 from riverbus.core.handlers.publish import refusal
 from riverbus.core.handlers.reads import read_in_steps, read_shards, room_bytes
-from riverbus.core.refusals import CROSS_SHARD, REPLY_TOO_LARGE
+from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.state.levels import AT_HOME
+from riverbus.core.state.work import copied_keys
 from riverbus.core.steps import NOTHING, Steps, in_steps
-from riverbus.limits import SCAN_KEYS_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
@@ -63,6 +64,9 @@ def write(session: Session, command: Any) -> Reply:
 
 def write_entries(session: Session, command: Any) -> Reply:
     """Carries out a write that names entries by their ids."""
+    for name in copied_keys(command):
+        if session.backend.machine(name).copied_bytes(command, name) > READ_GROUP_BYTES_MAX:
+            return CLAIM_TOO_LARGE
     if len(command.ids) <= WRITE_ITEMS_MAX or session.pipeline.execution is not None:
         return write(session, command)
     shard = session.backend.shard_of(command.key)
