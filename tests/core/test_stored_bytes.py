@@ -112,3 +112,13 @@ def test_xclaim_of_too_many_bytes_is_refused_unless_it_asks_only_for_ids() -> No
     assert not node.counts["errors"]
     send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids))
     assert node.counts["errors"] == 1
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_transaction_whose_writes_answer_with_too_many_bytes_is_refused(is_stored: bool) -> None:
+    write = request("SET", "k", LARGE)
+    node, client = node_with(write if is_stored else b"")
+    begin = request("MULTI") + (b"" if is_stored else write)
+    for count, errors in ((40, 1), (4, 1)):
+        send(node, client, begin + request("GETEX", "k", "PERSIST") * count + request("EXEC"))
+        assert node.counts["errors"] == errors

@@ -9,10 +9,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import (
+    Append,
     Command,
     Move,
+    MSet,
     Publish,
     Rename,
+    SetString,
     XAdd,
     XInfoGroups,
     XInfoStream,
@@ -24,8 +27,8 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import field_lengths
 from riverbus.core.handlers.reads import query
-from riverbus.core.state.work import work_of
-from riverbus.limits import TRANSACTION_WORK_MAX
+from riverbus.core.state.work import copied_keys, work_of
+from riverbus.limits import KIB, TRANSACTION_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 
 if TYPE_CHECKING:
@@ -33,19 +36,21 @@ if TYPE_CHECKING:
 
 _FIELDS = 32  # names and values that take as long to read as an entry
 _FEW_BYTES = 4 * _FIELDS  # a smaller entry has fewer fields
+_COPIED_BYTES = 8 * KIB  # stored bytes in the reply of a write that count as one: all of them may be 32 MiB
 _PAGE = 16  # entries that are looked at together: all may be large
 
 
 class Workload:
     """The work of one transaction or script."""
 
-    __slots__ = ("_added", "_first_names", "_pending", "_session", "_widest", "work")
+    __slots__ = ("_added", "_first_names", "_pending", "_session", "_widest", "_written", "work")
 
     def __init__(self, session: Session, work: int = 0) -> None:
         self.work = work
         self._session = session
         self._added = 0  # entries
         self._widest = 1  # the work to read the largest of them
+        self._written: dict[bytes, int] = {}  # the bytes that were written to each key, by its first name
         self._pending = 0  # entries that became pending
         self._first_names: dict[bytes, bytes] = {}  # the first name of each key that was renamed
 
@@ -77,17 +82,31 @@ class Workload:
 
     def _add_write(self, command: Command) -> None:
         self.work += work_of(command)
+        for name in map(self._first_name, copied_keys(command)):
+            stored = self._session.backend.machine(name).copied_bytes(command, name)
+            self.work += (stored + self._written.get(name, 0)) // _COPIED_BYTES
         match command:
+            case SetString() | Append():
+                self._wrote(command.key, len(command.value))
+            case MSet():
+                for name, value in zip(command.keys, command.values, strict=False):
+                    self._wrote(name, len(value))
             case XAdd():
+                self._wrote(command.key, len(command.body))
                 self._added += 1
                 self._widest = max(self._widest, _work_to_read(XADD, command.body))
             case Publish():
+                self._wrote(command.channel, sum(map(len, command.payloads)))
                 self._added += len(command.payloads)
             case XReadGroup():
                 self._pending += command.limit or TRANSACTION_WORK_MAX
             case Rename() | Move():
                 old, new = touched_by(command)
                 self._first_names[new] = self._first_name(old)
+
+    def _wrote(self, name: bytes, size: int) -> None:
+        name = self._first_name(name)
+        self._written[name] = self._written.get(name, 0) + size
 
     def _first_name(self, name: bytes) -> bytes:
         return self._first_names.get(name, name)
