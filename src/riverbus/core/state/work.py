@@ -100,8 +100,9 @@ def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:
         case XClaim():
             return average * min(len(noun.ids), channel.length)
         case XAutoClaim() | XReadGroup() if noun.group in key.groups:
-            is_pending_only = isinstance(noun, XAutoClaim) or noun.claim_ms is None
-            there = key.groups[noun.group].pending.length if is_pending_only else channel.length
+            group = key.groups[noun.group]
+            takes_new = isinstance(noun, XReadGroup) and noun.claim_ms is not None and group.last_id < channel.last_id
+            there = channel.length if takes_new else group.pending.length
             return min(average * min(noun.limit or READ_GROUP_PENDING_MAX, there), READ_GROUP_BYTES_MAX)
         case _:
             return 0
