@@ -122,3 +122,10 @@ def test_a_transaction_whose_writes_answer_with_too_many_bytes_is_refused(is_sto
     for count, errors in ((40, 1), (4, 1)):
         send(node, client, begin + request("GETEX", "k", "PERSIST") * count + request("EXEC"))
         assert node.counts["errors"] == errors
+
+
+def test_a_transaction_that_reads_too_many_bytes_of_entries_is_refused_as_a_whole() -> None:
+    node, client = large_pending(["1-1"])
+    reads = request("XINFO", "STREAM", "s") * 20
+    send(node, client, request("MULTI") + request("SET", "k", "v") + reads + request("EXEC"))
+    assert node.engine.machines[0].key_bytes(b"k", 0) is None

@@ -1,7 +1,7 @@
 """Weighs a transaction or a script before it is carried out, command by command, in small writes (state/work.py).
 
 Both hold up their node until they are done, and a transaction does so on every node. What a read will find is counted
-here: each entry, and the fields of one that has many. The writes before it may have made more of it.
+here: each entry, and the fields or bytes of a large one. The writes before it may have made more of it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 _FIELDS = 32  # names and values that take as long to read as an entry
 _FEW_BYTES = 4 * _FIELDS  # a smaller entry has fewer fields
-_COPIED_BYTES = 8 * KIB  # stored bytes in the reply of a write that count as one: all of them may be 32 MiB
+_COPIED_BYTES = 8 * KIB  # stored bytes in a reply that count as one: all of them may be 32 MiB
 _PAGE = 16  # entries that are looked at together: all may be large
 
 
@@ -139,4 +139,5 @@ class Workload:
 
 
 def _work_to_read(kind: int, body: bytes) -> int:
-    return 1 if kind != XADD or len(body) < _FEW_BYTES else 1 + len(field_lengths(body)) // _FIELDS
+    fields = 0 if kind != XADD or len(body) < _FEW_BYTES else len(field_lengths(body))
+    return 1 + max(fields // _FIELDS, len(body) // _COPIED_BYTES)
