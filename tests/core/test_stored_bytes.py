@@ -129,3 +129,10 @@ def test_a_transaction_that_reads_too_many_bytes_of_entries_is_refused_as_a_whol
     reads = request("XINFO", "STREAM", "s") * 20
     send(node, client, request("MULTI") + request("SET", "k", "v") + reads + request("EXEC"))
     assert node.engine.machines[0].key_bytes(b"k", 0) is None
+
+
+def test_xdel_of_an_id_that_does_not_exist_copies_nothing() -> None:
+    node, client = node_with(
+        request("XADD", "s", "1-1", "f", "v"), *[request("XADD", "s", id_, "f", LARGE) for id_ in ("2-1", "3-1")]
+    )
+    assert peak_bytes(node, client, request("XDEL", "s", "2-2")) < MIB / 2

@@ -113,9 +113,9 @@ Part = tuple[bytes, tuple[int, int, int, int]]  # a piece's bytes; its last id, 
 
 
 def _without(pieces: Sequence[Piece], ids: Sequence[Id]) -> tuple[list[Id], list[Part], int, int]:
-    """(the ids that existed, the pieces without them, the number of messages left, their bytes)."""
+    """(the ids that existed, the pieces without them, the number of messages left, their bytes), if any existed."""
     found: list[Id] = []
-    parts: list[Part] = []
+    kept: list[tuple[Piece, int, int]] = []
     at = 0
     for piece in pieces:
         last = piece.ms, piece.last_seq
@@ -126,9 +126,10 @@ def _without(pieces: Sequence[Piece], ids: Sequence[Id]) -> tuple[list[Id], list
             if ms != piece.ms or seq < piece.seq + piece.skip:
                 continue
             found.append((ms, seq))
-            parts += _parts(piece, start, seq - piece.seq)
+            kept.append((piece, start, seq - piece.seq))
             start = seq - piece.seq + 1
-        parts += _parts(piece, start, piece.count)
+        kept.append((piece, start, piece.count))
+    parts = [part for each in kept for part in _parts(*each)] if found else []  # a miss must not copy a large message
     return found, parts, sum(each[2] for _, each in parts), sum(each[3] for _, each in parts)
 
 
