@@ -1,0 +1,138 @@
+"""A small command does not hold up a node because the data that it touches is large."""
+
+from __future__ import annotations
+
+import tracemalloc
+from itertools import combinations
+
+import pytest
+
+from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
+from riverbus.limits import MIB, READ_GROUP_BYTES_MAX
+from tests.core.churn import Client, Node
+from tests.faults.churn import request
+
+LARGE = "x" * MIB
+
+
+def send(node: Node, client: Client, data: bytes) -> None:
+    node.turn(lambda: client.send(data))
+    while client.session.pipeline.has_backlog or client.session.pipeline.inflight.commands:
+        node.turn()
+
+
+def node_with(*commands: bytes) -> tuple[Node, Client]:
+    node = Node(10**7, 10**6, shards=1)
+    client = Client(node)
+    for command in commands:
+        send(node, client, command)
+    assert not node.counts["errors"]
+    return node, client
+
+
+def peak_bytes(node: Node, client: Client, data: bytes) -> int:
+    """The most memory that these commands took at a time."""
+    tracemalloc.start()
+    try:
+        send(node, client, data)
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["APPEND k y", "GETRANGE k -3 -1", "STRLEN k", "INCR k", "INCRBYFLOAT k 1", "RENAME k l", "SET k v NX"],
+)
+def test_a_command_on_a_long_string_does_not_copy_it(command: str) -> None:
+    node, client = node_with(request("SET", "k", "-" + LARGE))
+    assert peak_bytes(node, client, request("APPEND", "k", "y") + request(*command.split())) < MIB / 2
+
+
+def test_a_string_in_pieces_reads_as_a_whole_and_its_copies_stay_as_they_were() -> None:
+    key, whole = StringKey(b"k", 0, 0, b""), b""
+    copies = []
+    for number, size in enumerate((3, PIECE_BYTES, 0, 2, PIECE_BYTES, PIECE_BYTES, 1, 1)):
+        copies.append((key.frozen(), whole))
+        key.append(bytes([number]) * size)
+        whole += bytes([number]) * size
+    places = sorted({max(0, len(value) + by) for _, value in copies for by in (-1, 0, 1, 9)})
+    for start, stop in combinations(places, 2):
+        assert (key.part(start, stop), key.part(stop, start)) == (whole[start:stop], b"")
+    for each, value in [(key, whole), *copies]:
+        assert (each.size, each.value, each.size) == (len(value), value, len(value))
+
+
+def large_pending(ids: list[str]) -> tuple[Node, Client]:
+    return node_with(
+        request("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"),
+        *[request("XADD", "s", id_, "f", LARGE) for id_ in ids],
+        request("XCLAIM", "s", "g", "c", 0, *ids, "FORCE", "JUSTID"),
+    )
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "XCLAIM s g d 0 1-1 JUSTID",
+        "XCLAIM s g d 999999 1-1",
+        "XAUTOCLAIM s g d 999999 0",
+        "XAUTOCLAIM s g d 0 0 JUSTID",
+    ],
+)
+def test_a_claim_does_not_copy_entries_that_it_does_not_hand_out(command: str) -> None:
+    node, client = large_pending(["1-1"])
+    assert peak_bytes(node, client, request(*command.split())) < MIB / 2
+    assert not node.counts["errors"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "GETEX k PERSIST",
+        "SET k v NX GET",
+        "XCLAIM s g c 0 1-1",
+        "XAUTOCLAIM s g c 0 0",
+        "XREADGROUP GROUP g c STREAMS s 0",
+    ],
+)
+def test_pipelined_writes_that_answer_with_large_data_get_an_entry_each(command: str) -> None:
+    node, client = large_pending(["1-1"])
+    send(node, client, request("SET", "k", LARGE))
+    before = node.engine.applied_entries
+    send(node, client, request(*command.split()) * 5)
+    assert node.engine.applied_entries - before >= 5
+    assert not node.counts["errors"]
+
+
+def test_xclaim_of_too_many_bytes_is_refused_unless_it_asks_only_for_ids() -> None:
+    ids = [f"1-{seq}" for seq in range(READ_GROUP_BYTES_MAX // MIB)]
+    node, client = large_pending(ids)
+    send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids[1:]))
+    assert not node.counts["errors"]
+    send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids))
+    assert node.counts["errors"] == 1
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_transaction_whose_writes_answer_with_too_many_bytes_is_refused(is_stored: bool) -> None:
+    write = request("SET", "k", LARGE)
+    node, client = node_with(write if is_stored else b"")
+    begin = request("MULTI") + (b"" if is_stored else write)
+    for count, errors in ((40, 1), (4, 1)):
+        send(node, client, begin + request("GETEX", "k", "PERSIST") * count + request("EXEC"))
+        assert node.counts["errors"] == errors
+
+
+def test_a_transaction_that_reads_too_many_bytes_of_entries_is_refused_as_a_whole() -> None:
+    node, client = large_pending(["1-1"])
+    reads = request("XINFO", "STREAM", "s") * 20
+    send(node, client, request("MULTI") + request("SET", "k", "v") + reads + request("EXEC"))
+    assert node.engine.machines[0].key_bytes(b"k", 0) is None
+
+
+def test_xdel_of_an_id_that_does_not_exist_copies_nothing() -> None:
+    node, client = node_with(
+        request("XADD", "s", "1-1", "f", "v"), *[request("XADD", "s", id_, "f", LARGE) for id_ in ("2-1", "3-1")]
+    )
+    assert peak_bytes(node, client, request("XDEL", "s", "2-2")) < MIB / 2
