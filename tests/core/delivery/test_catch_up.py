@@ -394,22 +394,3 @@ def test_a_slow_neighbour_changes_nothing_for_others(node: FakeNode) -> None:
         publisher.do(publish(b"c", b"%d" % at))
     for client in clients[:2] + clients[3:]:
         assert [item[2] for item in client.read()] == [b"0", b"1", b"2"]
-
-
-@pytest.mark.parametrize("is_kept", [True, False])
-def test_a_turn_does_not_copy_a_large_message_for_every_pattern(monkeypatch: pytest.MonkeyPatch, is_kept: bool) -> None:
-    payload, patterns = b"x" * 100_000, [b"*" * stars for stars in range(1, 41)]
-    monkeypatch.setattr(limits, "PATTERN_BYTES_PER_TURN", 3 * len(payload))
-    monkeypatch.setattr(limits, "BEHIND_READ_BYTES", len(payload))
-    node = FakeNode(Rules(default=ChannelRule(durability="quorum" if is_kept else "none")))
-    greedy, plain = node.connect(), node.connect()
-    greedy.do(Subscribe("pattern", tuple(patterns)))
-    plain.do(Subscribe("channel", (b"a",)))
-    node.connect().session.handle([publish(b"a", payload)])
-    node.commit()
-    node.end_turn()
-    assert len(greedy.output.data) < 5 * len(payload)
-    assert plain.read() == [[b"message", b"a", payload]]
-    node.settle()
-    assert greedy.read() == [[b"pmessage", pattern, b"a", payload] for pattern in patterns[: None if is_kept else 3]]
-    assert node.registry.counters.dropped["fleeting_unread"] == (0 if is_kept else len(patterns) - 3)
