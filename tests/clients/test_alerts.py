@@ -36,6 +36,7 @@ PLANTED: dict[str, Series] = {
         'riverbus_peer_up{job="riverbus", instance="b", peer="3"}': "1x60",
     },
     "RiverbusDiskFull": {f"riverbus_node_disk_full{AT}}}": "1x60"},
+    "RiverbusReplicasDiffer": {f"riverbus_node_replicas_differ{AT}}}": "1x60"},
     "RiverbusWarning": {f"riverbus_node_warnings{AT}}}": "1x60"},
     "RiverbusClockApart": {f"riverbus_node_clock_ahead_seconds{AT}}}": "-2x60"},
     "RiverbusSlowDisk": {

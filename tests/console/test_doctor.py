@@ -8,6 +8,7 @@ import pytest
 
 from riverbus.console.doctor import TROUBLES, examine
 from riverbus.console.facts import Facts, Held
+from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
 from riverbus.core.sessions.clients import GapTold, Lateness
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
@@ -47,6 +48,7 @@ WARNED = {"clients' memory": "clients take much"}
 APART = {"clock of node 3": "the clock of node 3 is 5 s ahead of the others' clocks: does it run NTP?"}
 ODD = "the configuration of node 3 differs from this node's: durable.keep: 5m there, 10m here"
 PLANTED = {
+    "replicas_differ": (with_node("1", warnings={REPLICAS: "node 3 differs: replace it"}), "node 3 differs"),
     "node_down": (without("3", "12"), "node 3 does not answer"),
     "no_majority": (apart("23", "13", "12", silent="23"), "node 2, 3 can't be reached from node 1"),
     "node_cut_off": (apart("23", "1", "1"), "node 1 runs, but is cut off from the majority"),
@@ -66,6 +68,7 @@ PLANTED = {
         with_node("2", warnings={"snapshots": "snapshots can't be written, so the log grows: Permission denied"}),
         "on node 2, snapshots can't be written, so the log grows: Permission denied",
     ),
+    "change_stalled": (with_node("1", warnings={CHANGE: "no progress: start node 4"}), "no progress"),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
     "short_history": (change(HEALTHY, gaps=[GapTold(60, "a", 400.2, "x")]), "came too late for its history"),
     "files": (with_node("1", files=900), "900 of 1024"),
@@ -92,6 +95,7 @@ PLANTED = {
     "busy_channel": (minute("1", loop=0.99), "the channel a has 90% of all traffic"),
     "uneven": (with_node("1", leads_least=5), "node 1 leads 5 shards, and node 3 leads 2"),
     "releases": (with_node("3", release="1.1"), "1.0 on node 1, 2; 1.1 on node 3"),
+    "upgrade_unfinished": (with_node("1", warnings={UPGRADE: "not finished: finalize"}), "not finished"),
     "configurations": (with_node("1", warnings={"configuration of node 3": ODD}), "differs from that of node 1"),
     "warning": (with_node("2", warnings=WARNED), "clients take much"),
     "python": (with_node("2", is_optimised=False), "compiled without"),

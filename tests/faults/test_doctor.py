@@ -31,6 +31,7 @@ from tests.runtime.certificates import Authority
 SHARDS, PASSWORD = 3, "a-password-of-this-test"
 USERS = f'[[user]]\nname = "default"\npassword = "{PASSWORD}"\nrules = "~* &* +@all"\n'
 LASTING = {
+    "replicas_differ": "on node 3 differs from those on node 1, 2, which agree",
     "certificate": "http.tls.cert of node 3 expires in 20 d",
     "configurations": "the configuration of node 3 differs",
     "releases": "99.0 on node 3",

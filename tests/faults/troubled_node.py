@@ -1,7 +1,8 @@
 """A node for test_doctor.py: `python -m tests.faults.troubled_node well|ill serve ...`.
 
 Its minute has three seconds. An ill node also has the troubles that a test can't cause from outside: another release, a
-slow Python, a kernel that reports steal and a disk that fills up. SIGUSR1 holds its event loop.
+slow Python, a kernel that reports steal, a disk that fills up and replicas with other hashes. SIGUSR1 holds its event
+loop.
 """
 
 from __future__ import annotations
@@ -11,10 +12,14 @@ import sys
 import sysconfig
 import time
 
+from xxhash import xxh3_128_digest
+
 import riverbus
+from riverbus import limits
 from riverbus.cli.main import main
 from riverbus.core.delivery import traffic
-from riverbus.runtime.admin import machine
+from riverbus.core.state import machine as state
+from riverbus.runtime.admin import machine, rounds
 
 MINUTE_S = 3
 STARTED = time.monotonic()
@@ -34,6 +39,8 @@ def ticks_with_steal() -> tuple[int, int, int]:
 if __name__ == "__main__":
     vars(machine).update(_MINUTE_S=MINUTE_S, _TICKS_EVERY=1, _DISK_EVERY_S=0.0, _DISK_SAMPLES_MIN=MINUTE_S)
     vars(traffic).update(PERIOD_S=1.0)
+    vars(rounds).update(EVERY_S=0.0)
+    vars(limits).update(HASH_EVERY=8)
     if sys.argv.pop(1) == "ill":
         vars(riverbus).update(__version__="99.0")
         vars(sys).update(version=sys.version.replace("conda", ""))
@@ -41,5 +48,6 @@ if __name__ == "__main__":
         vars(machine).update(
             _processor_ticks=ticks_with_steal, _free_bytes=lambda _: int(2**30 * (20 - time.monotonic() + STARTED))
         )
+        vars(state).update(xxh3_128_digest=lambda data: xxh3_128_digest(data, seed=1))
         signal.signal(signal.SIGUSR1, hold_the_loop)
     main()

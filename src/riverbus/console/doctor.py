@@ -50,6 +50,14 @@ def examine(facts: Facts) -> list[Finding]:
 
 TROUBLES = (
     Trouble(
+        "replicas_differ",
+        signs.warned(signs.REPLICAS),
+        "{what}",
+        "clients may get different messages and keys, depending on the node",
+        "{cure}",
+        is_broken=True,
+    ),
+    Trouble(
         "node_down",
         signs.down,
         "node {node} does not answer, and no other node has a link to it",
@@ -139,6 +147,13 @@ TROUBLES = (
         "it serves now; publishes are refused once the log has filled the disk, and the next start may fail",
         "make room on the disk of its data directory (df, df -i, quotas), and let the node's user write there; "
         "the node tries again by itself",
+    ),
+    Trouble(
+        "change_stalled",
+        signs.warned(signs.CHANGE),
+        "{what}",
+        "until it is done, the cluster may survive fewer failures than you expect",
+        "{cure}",
     ),
     Trouble(
         "late_subscriber",
@@ -259,6 +274,13 @@ TROUBLES = (
         "nodes run different releases: {releases}",
         "what only the newer one has is refused until the upgrade is finished",
         "riverbus upgrade status says what to do next",
+    ),
+    Trouble(
+        "upgrade_unfinished",
+        signs.warned(signs.UPGRADE),
+        "{what}",
+        "what only the new release has is refused",
+        "{cure}",
     ),
     Trouble(
         "configurations",

@@ -166,6 +166,7 @@ def releases(facts: Facts) -> Iterator[Fields]:
 
 _CLOCK, _CONFIGURATION = "clock of node ", "configuration of node "
 _FILES = ("snapshots", "identity.json")
+REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/rounds.py
 
 
 def _warnings(facts: Facts) -> dict[str, tuple[str, list[str]]]:
@@ -199,9 +200,20 @@ def unwritten(facts: Facts) -> Iterator[Fields]:
                 yield {"node": machine.node, "text": machine.warnings[subject]}
 
 
+def warned(subject: str) -> Callable[[Facts], Iterator[Fields]]:
+    """A warning that says what is wrong, and after a colon what mends it."""
+
+    def look(facts: Facts) -> Iterator[Fields]:
+        if (found := _warnings(facts).get(subject)) is not None:
+            what, _, cure = found[0].partition(": ")
+            yield {"what": what, "cure": cure}
+
+    return look
+
+
 def other_warnings(facts: Facts) -> Iterator[Fields]:
     for subject, (text, nodes) in _warnings(facts).items():
-        if not subject.startswith((_CLOCK, _CONFIGURATION, *_FILES)):
+        if not subject.startswith((_CLOCK, _CONFIGURATION, *_FILES, REPLICAS, CHANGE, UPGRADE)):
             yield {"text": text, "nodes": ", ".join(nodes)}
 
 

@@ -87,6 +87,7 @@ class Engine:
         self._apply_room = limits.APPLIED_PER_TURN  # of the present turn
         self.applied_entries = 0
         self.disk = DiskWatch()
+        self.noticed: dict[str, str] = {}  # warnings by subject, which the world around the engine has found
         self.bad_messages = 0
         self.last_bad_message: str | None = None
         self._map = ShardMap(settings.shards)
@@ -507,6 +508,7 @@ class Engine:
             **self.leaving.warnings(),
             **self.disk.warnings(),
             **snapshot_warnings(self.shards),
+            **self.noticed,
         }
 
     def invariants(self) -> None:

@@ -26,6 +26,7 @@ from pydantic import SecretStr
 import riverbus
 from riverbus.console.groups import Claimed, claim_of
 from riverbus.console.pulse import Pulse
+from riverbus.console.signs import REPLICAS
 from riverbus.console.topics import add_topics
 from riverbus.core.changes import Edit
 from riverbus.core.consensus.members import Members
@@ -41,6 +42,7 @@ from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of
 from riverbus.runtime.admin.metrics import Metrics
+from riverbus.runtime.admin.rounds import Rounds, replicas_of
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.admin.upgrade import upgrade_of
 from riverbus.runtime.admin.watch import Watch
@@ -101,6 +103,7 @@ class Node(Driver):
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(self.loop.time, self.unready)
         self._pulse = Pulse()
+        self._rounds = Rounds(self.loop.time)
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
         histograms = {
@@ -353,6 +356,7 @@ class Node(Driver):
         self._watch.look(engine)
         self._pulse.look(engine.registry, engine.log.statistics())
         self._machine.look(engine)
+        self._rounds.look(engine)
 
     # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
 
@@ -383,7 +387,7 @@ class Node(Driver):
         """`state` is starting (other fields are missing then), running or stopping."""
         about = {"version": riverbus.__version__, "process": os.getpid()}
         if self.engine is not None and self._takes_clients:
-            return {"state": "running", **about, "stalls": self.stalls.count, **self.engine.status()}
+            return {"state": "running", **about, **self._own_status(self.engine), **self.engine.status()}
         config, links = self.config, self.links
         return {
             "state": "stopping" if self._stopped.done() else "starting",
@@ -393,6 +397,12 @@ class Node(Driver):
             "peers_up": [peer for peer in config.members if links is not None and links.is_up(peer)],
             "is_founded": links is not None and links.identity.is_bootstrapped,
             "ready": False,
+        }
+
+    def _own_status(self, engine: Engine) -> dict[str, object]:
+        return {
+            "stalls": self.stalls.count,
+            "replicas_differ": REPLICAS in engine.noticed,
         }
 
     def unready(self) -> list[str]:
@@ -427,6 +437,7 @@ class Node(Driver):
         registry.topics.add("status", lambda _: self.status())
         registry.topics.add("members", lambda _: self._seen())
         registry.topics.add("pulse", self._pulse.tell)
+        registry.topics.add("replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in))
         tracing = Tracing(self.loop, engine.settings.node, lambda: Recorder(engine, clients, self.turn, links))
         self._opened.callback(tracing.close)
         for step, tell in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):

@@ -82,6 +82,7 @@ class Replica:
         self.term = 0
         self.leader = 0  # node id, 0 while unknown
         self.applied_index = machine.applied_index
+        self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)  # after entries with a round index
         self.applied_term = 0  # of the entry that was applied last
         self.logged_bytes = 0  # of entries applied since the start: decides when a snapshot is due
         self.has_committed_in_term = False
@@ -270,11 +271,14 @@ class Replica:
                 self.electorate = self._look_who_votes()
                 data = b""
             host.on_applied(self, index, apply(index, data))
+            if not index % limits.HASH_EVERY:
+                self.hashes.append((index, self.machine.running_hash))
         self.raft.applied(self.applied_index)
 
     def _install(self, index: int) -> None:
         """Raft took a snapshot. Its state was restored before, and is the replica's state from now on."""
         old, self.machine = self.machine, self._take_restored(index)
+        self.hashes.clear()  # they are of the old state
         self._committed.clear()  # the snapshot has these entries
         self._committed_bytes = 0
         self.raft.applied(index)

@@ -57,6 +57,14 @@ ALERTS = (
         "Make room, or enlarge the disk. It goes on by itself. See limits.disk_reserve.",
     ),
     Alert(
+        "RiverbusReplicasDiffer",
+        "max by (job) (riverbus_node_replicas_differ) == 1",
+        0,
+        "critical",
+        "The replicas of a shard differ: clients may get different messages and keys, depending on the node.",
+        "`riverbus doctor` names the odd node, and says how to replace its data.",
+    ),
+    Alert(
         "RiverbusWarning",
         "riverbus_node_warnings > 0",
         10,

@@ -36,6 +36,7 @@ class Row(NamedTuple):
 NODE = (
     Row("ready", "riverbus_node_ready", "1 if this node can commit now"),
     Row("disk_full", "riverbus_node_disk_full", "1 if publishes are refused because the disk is full"),
+    Row("replicas_differ", "riverbus_node_replicas_differ", "1 if this node has found replicas whose hashes differ"),
     Row("stalls", "riverbus_loop_held_total", "times that something held the event loop for 50 ms or longer"),
     Row("warning_count", "riverbus_node_warnings", "what `riverbus status` warns of, though the node serves"),
     Row(

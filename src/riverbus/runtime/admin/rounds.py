@@ -1,0 +1,119 @@
+"""Finds what no node can see alone, or only after a long time, and makes warnings of it (docs/log.md).
+
+Twice a minute a node asks all nodes about the topic `replicas`. It warns of replicas whose hashes differ, of a change
+of members that makes no progress, and of an upgrade that nobody finishes. Times count from this node's start at most.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
+from riverbus.core.delivery.topics import Told
+from riverbus.core.engine import Engine
+from riverbus.core.state.roster import name_of, node_of
+
+EVERY_S = 30.0
+STALLED_S = 600.0
+UNFINISHED_S = 7 * 86_400.0
+
+
+class Replicas(msgspec.Struct, frozen=True):
+    """The topic `replicas`."""
+
+    hashes: list[dict[int, bytes]] = []  # for each shard, by index: after some recent entries, and after the last one
+    fetched_bytes: int = 0  # of snapshots, since the start
+
+
+def replicas_of(engine: Engine, fetched_bytes: int) -> Replicas:
+    replicas = [shard.replica for shard in engine.shards]
+    hashes = [dict([*each.hashes, (each.machine.applied_index, each.machine.running_hash)]) for each in replicas]
+    return Replicas(hashes, fetched_bytes)
+
+
+class Rounds:
+    def __init__(self, time: Callable[[], float]) -> None:
+        self._time = time
+        self._asked_at = self._moved_at = self._old_at = time()
+        self._stage: object = None  # of a change of members
+        self._best: dict[int, tuple[int, int]] = {}  # by peer: the bytes it has fetched, and its least lag since then
+
+    def look(self, engine: Engine) -> None:
+        """Call it once a second, within a turn."""
+        if self._time() - self._asked_at >= EVERY_S:
+            self._asked_at = self._time()
+            engine.registry.ask_all("replicas", {}, partial(self.judge, engine))
+
+    def judge(self, engine: Engine, told: Sequence[Told]) -> None:
+        answers = {}
+        for each in told:
+            with suppress(msgspec.DecodeError):  # a node of another release
+                answers[each.node] = msgspec.json.decode(each.json, type=Replicas)
+        if self._has_moved(answers) or len(answers) < len(told):  # an older node does not tell of its progress
+            self._moved_at = self._time()
+        engine.noticed = differing(answers) | self._stalled(engine) | self._unfinished(engine)
+
+    def _has_moved(self, answers: Mapping[int, Replicas]) -> bool:
+        """Has a node fetched more of a snapshot, or come closer to the others than it was before?"""
+        applied = {peer: sum(max(each, default=0) for each in told.hashes) for peer, told in answers.items()}
+        before = dict(self._best)
+        for peer, told in answers.items():
+            lag = max(applied.values()) - applied[peer]
+            fetched, least = before.get(peer, (0, lag))
+            self._best[peer] = told.fetched_bytes, min(lag, least) if fetched == told.fetched_bytes else lag
+        return self._best != before
+
+    def _stalled(self, engine: Engine) -> dict[str, str]:
+        roster = engine.members.roster
+        invited = [str(node_of(row.peer)) for row in roster.rows if row.wish != "gone" and not row.incarnation]
+        is_done = not invited and all(map(engine.regrouping.is_as_wanted, engine.shards))
+        stage = is_done, invited, roster.wishes, [shard.replica.electorate for shard in engine.shards]
+        if is_done or stage != self._stage:
+            self._stage, self._moved_at = stage, self._time()
+            self._best.clear()
+        if self._time() - self._moved_at < STALLED_S:
+            return {}
+        cure = "riverbus member list shows which node it waits for, and why"
+        if nodes := " ".join(invited):
+            cure = (
+                f"start node {', '.join(invited)} with an empty directory, or give up: riverbus member remove {nodes}"
+            )
+        return {CHANGE: f"a change of members has made no progress for 10 minutes: {cure}"}
+
+    def _unfinished(self, engine: Engine) -> dict[str, str]:
+        roster, facts = engine.members.roster, engine.upkeep.agreement.facts
+        if any(facts.get(row.peer, row).levels.high <= roster.level for row in roster.members):
+            self._old_at = self._time()
+        if self._time() - self._old_at < UNFINISHED_S:
+            return {}
+        what = "all nodes have run the new release for 7 days, and the upgrade is not finished"
+        return {UPGRADE: f"{what}: if you will not go back, run riverbus upgrade finalize"}
+
+
+def differing(answers: Mapping[int, Replicas]) -> dict[str, str]:
+    """A warning about the first shard whose replicas differ. Hashes that have differed once never become equal."""
+    found: dict[tuple[int, int], dict[bytes, list[int]]] = {}  # by shard and index: who has which hash
+    for peer, told in sorted(answers.items()):
+        for shard, hashes in enumerate(told.hashes):
+            for index, hash_ in hashes.items():
+                found.setdefault((shard, index), {}).setdefault(hash_, []).append(peer)
+    cases = [(shard, sorted(by.values(), key=len, reverse=True)) for (shard, _), by in found.items() if len(by) > 1]
+    if not cases:
+        return {}
+    shard, (most, *others) = min(cases, key=lambda case: (case[0], -sum(map(len, case[1]))))
+    odd = others[-1][0]
+    if len(most) == len(others[0]):
+        what = f"the replicas of shard {shard} on node {name_of(most[0])} and node {name_of(odd)} differ"
+        cure = "no majority says which is right; start the nodes that are down, or see docs/operating.md"
+    else:
+        agreeing = ", ".join(map(name_of, most))
+        what = f"the replica of shard {shard} on node {name_of(odd)} differs from those on node {agreeing}, which agree"
+        cure = (
+            f"stop node {name_of(odd)}, keep its data directory for a bug report, start it with an empty one, and on "
+            f"another node run riverbus member replace {node_of(odd)}"
+        )
+    return {REPLICAS: f"{what}: {cure}"}
