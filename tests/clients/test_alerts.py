@@ -25,6 +25,8 @@ pytestmark = pytest.mark.skipif(shutil.which("promtool") is None, reason="Debian
 Series = dict[str, str]  # a series, and its values, one a minute
 MINUTES = 60
 AT = '{job="riverbus", instance="a"'
+BACKUP = "riverbus_node_backup_timestamp_seconds"
+BEGINS = {"RiverbusNoBackup": 1440}  # minutes until what is planted is a trouble
 
 EMPTY = {"Given up 0", "riverbus_api_answers_total 0"}  # of a healthy cluster that no backend asks
 
@@ -68,6 +70,11 @@ PLANTED: dict[str, Series] = {
         f"process_max_fds{AT}}}": "1000x60",
         f"riverbus_node_ready{AT}}}": "1x60",
     },
+    "RiverbusOtherCluster": {
+        f'riverbus_cluster_info{AT}, id="old"}}': "1x10",
+        f'riverbus_cluster_info{AT}, id="new"}}': "_x30 1x30",
+    },
+    "RiverbusNoBackup": {f"{BACKUP}{AT}}}": "0 60x10 0x1600"},  # the node was started again after its backup
     "RiverbusVersionsDiffer": {
         f'riverbus_build_info{AT}, version="1"}}': "1x1500",
         'riverbus_build_info{job="riverbus", instance="b", version="2"}': "1x1500",
@@ -107,9 +114,15 @@ def test_each_alert_fires_when_its_trouble_is_there(tmp_path: Path) -> None:
         *(
             story(PLANTED[alert.name], {f'count(ALERTS{{alertname="{alert.name}", alertstate="firing"}})': 1}, minutes)
             for alert in ALERTS
-            for minutes in [max(MINUTES, alert.minutes + 10)]
+            for minutes in [max(MINUTES, BEGINS.get(alert.name, 0) + alert.minutes + 10)]
         ),
     )
+
+
+def test_no_backup_is_missed_if_there_never_was_one_or_another_node_served_it(tmp_path: Path) -> None:
+    other = {f'{BACKUP}{{job="riverbus", instance="b"}}': "0x1000 60000x600"}
+    cases = {f"{BACKUP}{AT}}}": "0x1600"}, PLANTED["RiverbusNoBackup"] | other
+    check(tmp_path, *(story(series, {"ALERTS": None}, 1600) for series in cases))
 
 
 def panels() -> dict[str, str]:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -100,6 +101,7 @@ class Node(Driver):
         self._leaving: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
         self._was_full = False
+        self._backup_at = 0  # in Unix seconds
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(self.loop.time, self.unready)
         self._pulse = Pulse()
@@ -336,7 +338,11 @@ class Node(Driver):
         """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
         if self.engine is None or self.links is None or self._snapshots is None:
             raise NotAccepted("this node is starting")
-        return await OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id).begin()
+        backup = OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id)
+        return await backup.begin(self._on_backup)
+
+    def _on_backup(self) -> None:
+        self._backup_at = int(time.time())
 
     def _look_around(self, engine: Engine) -> None:
         """Once a second, tell the log what has changed."""
@@ -402,6 +408,8 @@ class Node(Driver):
     def _own_status(self, engine: Engine) -> dict[str, object]:
         return {
             "stalls": self.stalls.count,
+            "cluster_id": None if self.links is None else self.links.identity.cluster_id,
+            "backup_at": self._backup_at,
             "replicas_differ": REPLICAS in engine.noticed,
         }
 

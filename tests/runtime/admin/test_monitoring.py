@@ -20,9 +20,9 @@ ROWS = (
     *(*metrics.NODE, *metrics.SHARDS, *metrics.SESSIONS, *metrics.LOG, *metrics.LABELLED, metrics.PEERS),
     *(*metrics.HISTOGRAMS, *metrics.LATENCIES),
 )
-OTHERS = {"riverbus_build_info", *(f"process_{name}" for name in ("open_fds", "max_fds"))}
+OTHERS = {"riverbus_build_info", "riverbus_cluster_info", *(f"process_{name}" for name in ("open_fds", "max_fds"))}
 OTHERS |= {"process_cpu_seconds_total", "process_resident_memory_bytes"}
-LABELS = {"job", "instance", "shard", "peer", "version", "le", *(row.label for row in metrics.LABELLED)}
+LABELS = {"job", "instance", "shard", "peer", "version", "id", "le", *(row.label for row in metrics.LABELLED)}
 
 
 def panels() -> Iterator[dict[str, Any]]:

@@ -325,12 +325,13 @@ def test_a_node_that_has_not_started_has_metrics_too() -> None:
 
 
 def test_a_node_fills_every_metric(tmp_path: Path) -> None:
+    own = {"stalls": 0, "backup_at": 0, "replicas_differ": False}  # what the runtime adds to the status of its engine
     node = Node(age_ms=60_000, snapshot_log_s=1000.0)
     node.engine.registry.counters.commands["ping"] = 1
     log = Log.open(str(tmp_path))
     counters = node.engine.registry.counters
     text = (
-        Metrics(lambda: {"stalls": 0, **node.engine.status(), "log": log.statistics()}, {}, lambda: counters)
+        Metrics(lambda: {**own, **node.engine.status(), "log": log.statistics()}, {}, lambda: counters)
         .render()
         .decode()
     )

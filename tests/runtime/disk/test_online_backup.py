@@ -186,3 +186,15 @@ def test_a_durable_subscriber_reads_on_in_the_restored_cluster_and_is_told_once_
     with (tmp_path / "backup").open("rb") as file:
         restore(file, new / "data", 1)
     run(new, after, port)
+
+
+def test_the_status_has_the_cluster_and_the_time_of_the_last_whole_backup(tmp_path: Path) -> None:
+    async def story(node: Node) -> None:
+        async with aclosing(await node.backup()) as parts:
+            await anext(parts)
+        assert node.status()["backup_at"] == 0
+        header = BackupReader(io.BytesIO(await read(node))).header
+        assert node.status()["backup_at"] == pytest.approx(time.time(), abs=30)
+        assert node.status()["cluster_id"] == header.cluster
+
+    run(tmp_path, story)

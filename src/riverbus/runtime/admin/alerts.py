@@ -163,6 +163,23 @@ ALERTS = (
         "Raise LimitNOFILE of its service, or `ulimit -n`, and start it again.",
     ),
     Alert(
+        "RiverbusOtherCluster",
+        "count by (job) (count by (job, id) (last_over_time(riverbus_cluster_info[1d]))) > 1",
+        0,
+        "warning",
+        "The nodes have had more than one cluster id within a day: a new cluster does not have the old one's data.",
+        "After a restore this is as it should be. Otherwise stop the nodes, and see whether their volumes are mounted.",
+    ),
+    Alert(
+        "RiverbusNoBackup",
+        # A node forgets its last backup when it starts, and Prometheus does not.
+        "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400",
+        120,  # a daily backup may take longer than the one before, and summer time makes one day longer
+        "warning",
+        "The last whole backup is {{ $value | humanizeDuration }} old.",
+        "See why the job that takes backups fails, and take one now: `riverbus backup save FILE`.",
+    ),
+    Alert(
         "RiverbusVersionsDiffer",
         "count by (job) (count by (job, version) (riverbus_build_info)) > 1",
         1440,

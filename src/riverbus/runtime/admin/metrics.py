@@ -37,6 +37,7 @@ NODE = (
     Row("ready", "riverbus_node_ready", "1 if this node can commit now"),
     Row("disk_full", "riverbus_node_disk_full", "1 if publishes are refused because the disk is full"),
     Row("replicas_differ", "riverbus_node_replicas_differ", "1 if this node has found replicas whose hashes differ"),
+    Row("backup_at", "riverbus_node_backup_timestamp_seconds", "when it last served a whole backup; 0 after a start"),
     Row("stalls", "riverbus_loop_held_total", "times that something held the event loop for 50 ms or longer"),
     Row("warning_count", "riverbus_node_warnings", "what `riverbus status` warns of, though the node serves"),
     Row(
@@ -180,6 +181,8 @@ class _StatusCollector(Collector):
         status = self._status()
         if "version" in status:
             yield InfoMetricFamily("riverbus_build", "the version that runs", {"version": str(status["version"])})
+        if cluster_id := status.get("cluster_id"):
+            yield InfoMetricFamily("riverbus_cluster", "the cluster that this node belongs to", {"id": cluster_id})
         yield from _families(NODE, [({}, {**status, "warning_count": len(status.get("warnings", ()))})])
         shards = [
             ({"shard": str(shard["shard"])}, {**shard, "is_leader": shard["role"] == "leader"})

@@ -39,18 +39,21 @@ class OnlineBackup:
         self._cluster_id = cluster_id
         self._loop = asyncio.get_running_loop()
 
-    async def begin(self) -> AsyncGenerator[bytes, None]:
-        """Returns the file's content once this node has all that was acknowledged. Raises BusError."""
+    async def begin(self, on_whole: Callable[[], None]) -> AsyncGenerator[bytes, None]:
+        """Returns the file's content once this node has all that was acknowledged. Raises BusError.
+
+        `on_whole` is called when the reader has taken a whole backup.
+        """
         give_up_at = self._loop.time() + BACKUP_WAIT_S
         while True:
             fresh: asyncio.Future[BusError | None] = self._loop.create_future()
             self._take(self._engine.fresh_shards, range(len(self._engine.shards)), partial(_tell, fresh))
             if (error := await fresh) is None:  # it takes COMMAND_DEADLINE_S to fail
-                return self._content()
+                return self._content(on_whole)
             if self._loop.time() > give_up_at:
                 raise error
 
-    async def _content(self) -> AsyncGenerator[bytes, None]:
+    async def _content(self, on_whole: Callable[[], None]) -> AsyncGenerator[bytes, None]:
         writer, begun_at, outcome = BackupWriter(), self._loop.time(), "its reader has gone, or this node stops"
         shards = self._engine.shards
         try:
@@ -63,6 +66,7 @@ class OnlineBackup:
                         await asyncio.sleep(len(data) / BACKUP_BYTES_PER_S)
             yield writer.end()
             outcome = ""
+            on_whole()
         except OSError as error:
             outcome = str(error.strerror or error)
             yield writer.end(outcome)
