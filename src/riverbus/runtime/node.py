@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -26,6 +27,7 @@ from pydantic import SecretStr
 import riverbus
 from riverbus.console.groups import Claimed, claim_of
 from riverbus.console.pulse import Pulse
+from riverbus.console.signs import REPLICAS
 from riverbus.console.topics import add_topics
 from riverbus.core.changes import Edit
 from riverbus.core.consensus.members import Members
@@ -41,6 +43,7 @@ from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of
 from riverbus.runtime.admin.metrics import Metrics
+from riverbus.runtime.admin.rounds import Rounds, replicas_of
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.admin.upgrade import upgrade_of
 from riverbus.runtime.admin.watch import Watch
@@ -98,9 +101,11 @@ class Node(Driver):
         self._leaving: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
         self._was_full = False
+        self._backup_at = 0  # in Unix seconds
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(self.loop.time, self.unready)
         self._pulse = Pulse()
+        self._rounds = Rounds(self.loop.time)
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
         histograms = {
@@ -333,7 +338,11 @@ class Node(Driver):
         """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
         if self.engine is None or self.links is None or self._snapshots is None:
             raise NotAccepted("this node is starting")
-        return await OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id).begin()
+        backup = OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id)
+        return await backup.begin(self._on_backup)
+
+    def _on_backup(self) -> None:
+        self._backup_at = int(time.time())
 
     def _look_around(self, engine: Engine) -> None:
         """Once a second, tell the log what has changed."""
@@ -353,6 +362,7 @@ class Node(Driver):
         self._watch.look(engine)
         self._pulse.look(engine.registry, engine.log.statistics())
         self._machine.look(engine)
+        self._rounds.look(engine)
 
     # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
 
@@ -383,7 +393,7 @@ class Node(Driver):
         """`state` is starting (other fields are missing then), running or stopping."""
         about = {"version": riverbus.__version__, "process": os.getpid()}
         if self.engine is not None and self._takes_clients:
-            return {"state": "running", **about, "stalls": self.stalls.count, **self.engine.status()}
+            return {"state": "running", **about, **self._own_status(self.engine), **self.engine.status()}
         config, links = self.config, self.links
         return {
             "state": "stopping" if self._stopped.done() else "starting",
@@ -393,6 +403,14 @@ class Node(Driver):
             "peers_up": [peer for peer in config.members if links is not None and links.is_up(peer)],
             "is_founded": links is not None and links.identity.is_bootstrapped,
             "ready": False,
+        }
+
+    def _own_status(self, engine: Engine) -> dict[str, object]:
+        return {
+            "stalls": self.stalls.count,
+            "cluster_id": None if self.links is None else self.links.identity.cluster_id,
+            "backup_at": self._backup_at,
+            "replicas_differ": REPLICAS in engine.noticed,
         }
 
     def unready(self) -> list[str]:
@@ -427,6 +445,7 @@ class Node(Driver):
         registry.topics.add("status", lambda _: self.status())
         registry.topics.add("members", lambda _: self._seen())
         registry.topics.add("pulse", self._pulse.tell)
+        registry.topics.add("replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in))
         tracing = Tracing(self.loop, engine.settings.node, lambda: Recorder(engine, clients, self.turn, links))
         self._opened.callback(tracing.close)
         for step, tell in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):

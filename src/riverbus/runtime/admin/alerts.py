@@ -57,6 +57,14 @@ ALERTS = (
         "Make room, or enlarge the disk. It goes on by itself. See limits.disk_reserve.",
     ),
     Alert(
+        "RiverbusReplicasDiffer",
+        "max by (job) (riverbus_node_replicas_differ) == 1",
+        0,
+        "critical",
+        "The replicas of a shard differ: clients may get different messages and keys, depending on the node.",
+        "`riverbus doctor` names the odd node, and says how to replace its data.",
+    ),
+    Alert(
         "RiverbusWarning",
         "riverbus_node_warnings > 0",
         10,
@@ -153,6 +161,23 @@ ALERTS = (
         "warning",
         "{{ $labels.instance }} will soon refuse connections: it has few file descriptors left.",
         "Raise LimitNOFILE of its service, or `ulimit -n`, and start it again.",
+    ),
+    Alert(
+        "RiverbusOtherCluster",
+        "count by (job) (count by (job, id) (last_over_time(riverbus_cluster_info[1d]))) > 1",
+        0,
+        "warning",
+        "The nodes have had more than one cluster id within a day: a new cluster does not have the old one's data.",
+        "After a restore this is as it should be. Otherwise stop the nodes, and see whether their volumes are mounted.",
+    ),
+    Alert(
+        "RiverbusNoBackup",
+        # A node forgets its last backup when it starts, and Prometheus does not.
+        "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400",
+        120,  # a daily backup may take longer than the one before, and summer time makes one day longer
+        "warning",
+        "The last whole backup is {{ $value | humanizeDuration }} old.",
+        "See why the job that takes backups fails, and take one now: `riverbus backup save FILE`.",
     ),
     Alert(
         "RiverbusVersionsDiffer",
