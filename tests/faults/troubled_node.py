@@ -19,7 +19,7 @@ from riverbus import limits
 from riverbus.cli.main import main
 from riverbus.core.delivery import traffic
 from riverbus.core.state import machine as state
-from riverbus.runtime.admin import machine, rounds
+from riverbus.runtime.admin import machine, patrol
 
 MINUTE_S = 3
 STARTED = time.monotonic()
@@ -39,7 +39,7 @@ def ticks_with_steal() -> tuple[int, int, int]:
 if __name__ == "__main__":
     vars(machine).update(_MINUTE_S=MINUTE_S, _TICKS_EVERY=1, _DISK_EVERY_S=0.0, _DISK_SAMPLES_MIN=MINUTE_S)
     vars(traffic).update(PERIOD_S=1.0)
-    vars(rounds).update(EVERY_S=0.0)
+    vars(patrol).update(EVERY_S=0.0)
     vars(limits).update(HASH_EVERY=8)
     if sys.argv.pop(1) == "ill":
         vars(riverbus).update(__version__="99.0")

@@ -166,7 +166,7 @@ def releases(facts: Facts) -> Iterator[Fields]:
 
 _CLOCK, _CONFIGURATION = "clock of node ", "configuration of node "
 _FILES = ("snapshots", "identity.json")
-REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/rounds.py
+REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/patrol.py
 
 
 def _warnings(facts: Facts) -> dict[str, tuple[str, list[str]]]:

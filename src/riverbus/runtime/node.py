@@ -43,7 +43,7 @@ from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of
 from riverbus.runtime.admin.metrics import Metrics
-from riverbus.runtime.admin.rounds import Rounds, replicas_of
+from riverbus.runtime.admin.patrol import Patrol, replicas_of
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.admin.upgrade import upgrade_of
 from riverbus.runtime.admin.watch import Watch
@@ -105,7 +105,7 @@ class Node(Driver):
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(self.loop.time, self.unready)
         self._pulse = Pulse()
-        self._rounds = Rounds(self.loop.time)
+        self._patrol = Patrol(self.loop.time)
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
         histograms = {
@@ -362,7 +362,7 @@ class Node(Driver):
         self._watch.look(engine)
         self._pulse.look(engine.registry, engine.log.statistics())
         self._machine.look(engine)
-        self._rounds.look(engine)
+        self._patrol.look(engine)
 
     # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
 

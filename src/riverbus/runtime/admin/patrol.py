@@ -35,7 +35,7 @@ def replicas_of(engine: Engine, fetched_bytes: int) -> Replicas:
     return Replicas(hashes, fetched_bytes)
 
 
-class Rounds:
+class Patrol:
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time
         self._asked_at = self._moved_at = self._old_at = time()

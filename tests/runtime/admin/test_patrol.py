@@ -12,7 +12,7 @@ from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
 from riverbus.core.delivery.topics import Told
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.roster import OLDER, NodeFacts, founded, peer_of
-from riverbus.runtime.admin.rounds import Replicas, Rounds, differing
+from riverbus.runtime.admin.patrol import Patrol, Replicas, differing
 
 DAY_S = 86_400
 
@@ -22,7 +22,7 @@ def at(index: int, fetched_bytes: int = 0) -> Replicas:
 
 
 class Watched:
-    """Three nodes, as the rounds of one of them see them."""
+    """Three nodes, as the patrol of one of them see them."""
 
     def __init__(self, level: int = LEVEL) -> None:
         self.now, self.is_as_wanted = 0.0, True
@@ -33,13 +33,13 @@ class Watched:
             regrouping=SimpleNamespace(is_as_wanted=lambda _: self.is_as_wanted),
             upkeep=SimpleNamespace(agreement=SimpleNamespace(facts=self.facts)),
         )
-        self.rounds = Rounds(lambda: self.now)
+        self.patrol = Patrol(lambda: self.now)
 
     def after(self, seconds: float, *answers: Replicas | None) -> dict[str, str]:
         """None is the answer of an older release."""
         self.now += seconds
         told = [Told(node, msgspec.json.encode(each) if each else b"") for node, each in enumerate(answers, 1)]
-        self.rounds.judge(self.engine, told)
+        self.patrol.judge(self.engine, told)
         return dict(self.engine.noticed)
 
 
