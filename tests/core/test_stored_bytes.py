@@ -109,9 +109,9 @@ def test_xclaim_of_too_many_bytes_is_refused_unless_it_asks_only_for_ids() -> No
     ids = [f"1-{seq}" for seq in range(READ_GROUP_BYTES_MAX // MIB)]
     node, client = large_pending(ids)
     send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids[1:]))
-    assert not node.counts["errors"]
+    errors_before = node.counts["errors"]
     send(node, client, request("XCLAIM", "s", "g", "d", 0, *ids))
-    assert node.counts["errors"] == 1
+    assert (errors_before, node.counts["errors"]) == (0, 1)
 
 
 @pytest.mark.parametrize("is_stored", [True, False])

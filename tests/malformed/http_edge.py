@@ -53,6 +53,9 @@ class _Source:
     def facts(self) -> dict[int, NodeFacts]:
         return {}
 
+    async def claim(self, given: Mapping[str, str]) -> bool:
+        return False
+
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         raise NotAccepted("this node takes nothing")
 

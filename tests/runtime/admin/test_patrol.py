@@ -22,7 +22,7 @@ def at(index: int, fetched_bytes: int = 0) -> Replicas:
 
 
 class Watched:
-    """Three nodes, as the patrol of one of them see them."""
+    """Three nodes, as the patrol of one of them sees them."""
 
     def __init__(self, level: int = LEVEL) -> None:
         self.now, self.is_as_wanted = 0.0, True

@@ -28,6 +28,7 @@ from riverbus.commands import (
     XReadGroup,
     XTrim,
 )
+from riverbus.core.state.keys.key import StreamKey
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.state.shard import Shard, entry
 
@@ -314,7 +315,7 @@ def test_a_group_that_has_seen_four_billion_consumers_takes_more() -> None:
         if name == b"first":
             channel = shard.machine.channel(KEY)
             assert channel is not None
-            assert channel.stream is not None
+            assert isinstance(channel.stream, StreamKey)
             channel.stream.groups[b"g"].next_number = 2**32 - 2
     rows = shard.ask(XPending(KEY, b"g", limit=10))
     assert rows == [[b"%d-0" % number, name, 0, 1] for number, name in enumerate(names, 1)]
