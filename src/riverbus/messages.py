@@ -226,17 +226,23 @@ Reply: TypeAlias = object
 
 
 def reply_bytes(reply: Reply) -> int:
-    """About how many bytes a reply takes on the wire."""
-    if isinstance(reply, bytes | str):
-        return len(reply) + 16
-    if isinstance(reply, Verbatim):
-        return len(reply.text) + 16
-    if isinstance(reply, Encoded):
-        return len(reply.data)
-    if isinstance(reply, EncodedArray):
-        return 16 + sum(map(len, reply.parts))
-    if isinstance(reply, dict):
-        return sum(reply_bytes(key) + reply_bytes(value) for key, value in reply.items())
-    if isinstance(reply, tuple | list):
-        return 16 + sum(map(reply_bytes, reply))
-    return 16
+    """About how many bytes a reply takes on the wire. It may have thousands of entries, so there is no recursion."""
+    size, parts = 0, [reply]
+    for part in parts:  # the list grows meanwhile
+        if type(part) is bytes:
+            size += len(part)
+        elif type(part) is list:
+            parts += part
+        elif isinstance(part, str):
+            size += len(part)
+        elif isinstance(part, Verbatim):
+            size += len(part.text)
+        elif isinstance(part, Encoded):
+            size += len(part.data)
+        elif isinstance(part, EncodedArray):
+            size += sum(map(len, part.parts))
+        elif isinstance(part, dict):
+            parts += (*part, *part.values())
+        elif isinstance(part, tuple):
+            parts += part
+    return size + 16 * len(parts)

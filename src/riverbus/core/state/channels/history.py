@@ -230,7 +230,7 @@ def read_ids(channel: Channel, ids: Sequence[MessageId]) -> dict[MessageId, Stor
     found: dict[MessageId, Stored] = {}
     pieces: Iterator[Piece] = iter(())
     piece: Piece | None = None
-    ends: list[int] = []
+    passed = passed_bytes = 0  # the messages of the piece that are before the last id
     for id_ in ids:
         steps = 0
         while piece is None or (piece.ms, piece.last_seq) < id_:
@@ -241,13 +241,13 @@ def read_ids(channel: Channel, ids: Sequence[MessageId]) -> dict[MessageId, Stor
                 piece = next(pieces, None)
             if piece is None:
                 return found
-            ends = []
+            passed = passed_bytes = 0
         at = id_.seq - piece.seq
         if piece.ms == id_.ms and piece.skip <= at:
-            if not ends:
-                body_at = piece.offset + PIECE_BYTES + 4 * piece.count
-                ends = list(accumulate(lengths_of(piece.chunk, piece.offset, piece.count), initial=body_at))
-            found[id_] = _new(Stored, (id_, piece.kind, memoryview(piece.chunk)[ends[at] : ends[at + 1]]))
+            lengths = lengths_of(piece.chunk, piece.offset, piece.count)
+            passed, passed_bytes = at, passed_bytes + sum(lengths[passed:at])
+            start = piece.offset + PIECE_BYTES + 4 * piece.count + passed_bytes
+            found[id_] = _new(Stored, (id_, piece.kind, memoryview(piece.chunk)[start : start + lengths[at]]))
     return found
 
 
