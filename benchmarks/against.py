@@ -2,8 +2,8 @@
 
 The other checkout needs its native part: run `make setup` there. The servers of both trees take short turns under the
 same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A process keeps the luck
-of its memory and its files, so the servers are started several times. A line gives the two medians, then the median of
-the pairs' ratios with its margin of error (95 %), and their middle half. Above 1, this tree is better.
+of its memory and its files, so the servers are started several times. A line gives the two medians, the median and
+the middle half of the pairs' ratios, and their median after each start. Above 1, this tree is better.
 
 `--set` gives the other checkout a setting. So `against . --set RIVERBUS_JOURNAL_SIZE=0` shows what the journal costs.
 """
@@ -105,10 +105,10 @@ def compare(loads: dict[str, Load], start: Start, other: Checkout, starts: int, 
     for (name, unit), (ours, theirs) in samples.items():
         ratios = [a / b if unit.endswith("/s") else b / a for a, b in zip(ours, theirs, strict=True)]
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
-        margin = 1.58 * (high - low) / len(ratios) ** 0.5  # the notch of a box plot (McGill, Tukey and Larsen, 1978)
+        of_starts = " ".join(f"{statistics.median(ratios[at : at + pairs]):.2f}" for at in range(0, len(ratios), pairs))
         print(
             f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:14}"
-            f" {middle:.2f} ± {margin:.2f} ({low:.2f} to {high:.2f}), steal {steal_since(before):.1f} %",
+            f" {middle:.2f} ({low:.2f} to {high:.2f}), starts {of_starts}, steal {steal_since(before):.1f} %",
             flush=True,
         )
 
