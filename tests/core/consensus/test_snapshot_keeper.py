@@ -104,3 +104,12 @@ def test_a_newcomer_does_not_wait_for_a_snapshot_that_began_without_it(monkeypat
     turn_until_told(node, told)
     assert shard.keeper.last_index >= added_at
     assert shard.keeper.taken == 1
+
+
+def test_no_other_shard_begins_a_snapshot_while_one_waits_for_the_disk() -> None:
+    node = Node(age_ms=60_000, snapshot_log_s=0.1, shards=4)
+    node.snapshots.backlog_bytes = GIB
+    Client(node).send(b"".join(request("PUBLISH", f"news.{number}", "one") for number in range(40)))
+    for _ in range(150):
+        node.turn()
+    assert sum(shard.keeper.writer is not None for shard in node.engine.shards) == 1

@@ -129,7 +129,7 @@ class ShardTurns:
         """The log's last batch, and its last one on disk."""
         now = self._timers.now
         # One snapshot at a time: many shards are due together, and a slice of each would make every turn long.
-        may_begin = not any(shard.keeper.is_busy for shard in self._shards)
+        may_begin = all(shard.keeper.writer is None for shard in self._shards)
         self._ticks += 1
         busy, self._busy = self._busy, set()
         for shard in self._shards:
@@ -138,7 +138,7 @@ class ShardTurns:
                 continue
             fault = leader_fault(shard.replica, self._members, self._links)
             shard.on_tick(now, fault, flushed_batch, completed_batch, may_begin)
-            may_begin = may_begin and not shard.keeper.is_busy
+            may_begin = may_begin and shard.keeper.writer is None
             if shard.has_turn:
                 self.mark(shard.number)
             elif shard.is_awaited:
