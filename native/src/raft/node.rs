@@ -25,8 +25,8 @@ use crate::raft::storage::{NodeStorage, Offer};
 use crate::raft::validate::{decode, validate, Own, MESSAGE_BYTES_MAX};
 use crate::random::Random;
 
-/// On their way to a peer that is far behind. Each may have a message of the largest size, and a link holds seven.
-const FULL_APPENDS_MAX: usize = 6;
+/// On their way to a peer that is far behind. The leader reads them in one turn, and serves nobody meanwhile.
+const FULL_APPENDS_MAX: usize = 3;
 
 pub struct Settings {
     pub seed: u64,

@@ -10,7 +10,7 @@ from tests.native.raft.cluster import Cluster
 @pytest.mark.parametrize(
     ("sizes", "burst_bytes_max"),
     [
-        ([200 * KIB] * 200, 8 * MIB),
+        ([200 * KIB] * 200, 4 * MIB),
         ([1] * 70 + [MESSAGE_BYTES_MAX] * 10, 64 * MIB),
         ([1] * 70 + [COMMAND_BYTES_MAX] * 6, PEER_OUTBOX_BYTES_MAX),
     ],
