@@ -1,5 +1,6 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
+from pathlib import Path
 from typing import final
 
 class RaftError(Exception): ...
@@ -133,4 +134,10 @@ def send_each(sockets: list[int], data: list[bytes]) -> list[tuple[int, int]]:
     """Write `data[i]` to the descriptor `sockets[i]`. Returns those that did not take all of it.
 
     That is: position, and how many bytes it took, or -1 for an error.
+    """
+
+def remove_file(path: Path) -> None:
+    """Remove a file, if it is there. A thread frees a large one step by step, so the log doesn't wait for it.
+
+    Whoever has the file open can read it to its end. Raises OSError.
     """

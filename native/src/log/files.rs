@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use crate::log::state::{Ending, WriterState};
+use crate::removal;
 
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Zeros ahead of small writes, and what a small write is: see `Cursor::prewrite`.
@@ -238,7 +239,7 @@ impl FileSystem for Files {
             // What makes the file superfluous may be in one whose name, or content, did not come to the disk.
             return Err(Error::other("the log has failed"));
         }
-        std::fs::remove_file(path)
+        removal::remove(path.as_ref())
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> Result<()> {

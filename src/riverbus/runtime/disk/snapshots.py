@@ -25,6 +25,7 @@ from typing import BinaryIO, NamedTuple
 import structlog
 import xxhash
 
+from riverbus._native import remove_file
 from riverbus.limits import DISK_RESERVE_BYTES, PEER_FRAME_BYTES_MAX, SNAPSHOT_SYNC_BYTES
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.identity import make_directory, sync_directory
@@ -215,7 +216,7 @@ class SnapshotFile:
 
     def _discard(self) -> None:
         self._close()
-        self.part.unlink(missing_ok=True)
+        remove_file(self.part)
 
     def _close(self) -> None:
         if self._descriptor >= 0:
@@ -267,7 +268,7 @@ class SnapshotStore:
         if index in self._indexes.get(shard, ()):
             self._indexes[shard].remove(index)
         path = self.path_of(shard, index)
-        self.writer.submit(lambda: path.unlink(missing_ok=True))
+        self.writer.submit(lambda: remove_file(path))
 
     def fetch(self, peer: int, shard: int, index: int, done: Done) -> None:
         assert self.fetcher is not None, "a node alone has nowhere to fetch from"
@@ -305,7 +306,7 @@ class SnapshotStore:
         def open_file() -> None:
             for other in self.directory.glob(f"shard-{shard}-*.part"):
                 if other != part and _FETCHED.fullmatch(other.name):
-                    other.unlink()  # it belongs to another snapshot
+                    remove_file(other)  # it belongs to another snapshot
             file._continue()
 
         await self.writer.run(open_file)
