@@ -5,7 +5,7 @@ same load, in the order A B B A. So both see the same good and bad seconds of a 
 of its memory and its files, so the servers are started several times. A line gives the two medians, the median and
 the middle half of the pairs' ratios, and their median after each start. Above 1, this tree is better.
 
-`--set` gives the other checkout a setting. So `against . --set RIVERBUS_JOURNAL_SIZE=0` shows what the journal costs.
+`--set` gives the other checkout a setting. For a difference of a few percent, use switched.py.
 """
 
 from __future__ import annotations
@@ -25,42 +25,42 @@ from benchmarks.peers import CHANNEL, THIS, Checkout, Cluster, resp_call, riverb
 
 TURN = Budget(pairs=6, seconds=0.5, warmup_seconds=0.1, is_quick=False)
 Figures = dict[str, float]  # by unit. Of a rate, which ends in /s, more is better
-Load = Callable[[Cluster], Figures]
+Load = Callable[[Cluster, Budget], Figures]
 Start = Callable[[Checkout], contextlib.AbstractContextManager[Cluster]]
 
 
-def _publish(cluster: Cluster, nodes: slice = slice(1), **options: Option) -> Figures:
-    outcome = generate(TURN, **{"bytes": 100, "publish_ports": cluster.all[nodes], **options}).must_be_complete()
+def _publish(cluster: Cluster, budget: Budget, nodes: slice = slice(1), **options: Option) -> Figures:
+    outcome = generate(budget, **{"bytes": 100, "publish_ports": cluster.all[nodes], **options}).must_be_complete()
     return {"acked/s": outcome.acked_rate}
 
 
-def _add(cluster: Cluster) -> Figures:
+def _add(cluster: Cluster, budget: Budget) -> Figures:
     stream = f"{{{CHANNEL}}}.added"
     resp_call(cluster.leader, "DEL", stream)
-    return _publish(cluster, adds=1, window=256, channel=stream)
+    return _publish(cluster, budget, adds=1, window=256, channel=stream)
 
 
-def _group(cluster: Cluster) -> Figures:
+def _group(cluster: Cluster, budget: Budget) -> Figures:
     port, stream = cluster.leader, f"{{{CHANNEL}}}.taken"
     resp_call(port, "DEL", stream)
     options: dict[str, Option] = {"consumers": 4, "count": 100, "bytes": 100, "entries": 60_000}
-    return {"entries/s": consume(TURN, publish_port=port, consume_ports=[port], stream=stream, **options)}
+    return {"entries/s": consume(budget, publish_port=port, consume_ports=[port], stream=stream, **options)}
 
 
-def _fan_out(node: Cluster, **options: Option) -> Figures:
-    outcome = generate(TURN, publish_ports=node.all, subscribe_ports=node.all, window=1024, **options)
+def _fan_out(node: Cluster, budget: Budget, **options: Option) -> Figures:
+    outcome = generate(budget, publish_ports=node.all, subscribe_ports=node.all, window=1024, **options)
     return {"deliveries/s": outcome.must_be_complete().delivered_rate}
 
 
-def _deliver(cluster: Cluster, rate: int) -> Figures:
+def _deliver(cluster: Cluster, budget: Budget, rate: int) -> Figures:
     ports: dict[str, Option] = {"publish_ports": [cluster.leader], "subscribe_ports": cluster.others[:1]}
-    times = generate(TURN, subscribers=1, stamps=1, rate=rate, bytes=100, **ports).must_be_complete().deliver_times
+    times = generate(budget, subscribers=1, stamps=1, rate=rate, bytes=100, **ports).must_be_complete().deliver_times
     assert times is not None
     return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000}
 
 
-def _pause(node: Cluster) -> Figures:
-    outcome = generate(TURN, publish_ports=node.all, ping_ports=node.all, window=256, bytes=pause.SIZE)
+def _pause(node: Cluster, budget: Budget) -> Figures:
+    outcome = generate(budget, publish_ports=node.all, ping_ports=node.all, window=256, bytes=pause.SIZE)
     times = outcome.must_be_complete().ping_times
     assert times is not None
     return {"us, worst PING": times.max * 1000}
@@ -100,7 +100,7 @@ def compare(loads: dict[str, Load], start: Start, other: Checkout, starts: int, 
             servers = {side: stack.enter_context(start((THIS, other)[side])) for side in _sides(first)}
             for name, load in loads.items():
                 for side in [side for pair in range(pairs) for side in _sides(first + pair)]:
-                    for unit, figure in load(servers[side]).items():
+                    for unit, figure in load(servers[side], TURN).items():
                         samples[name, unit][side].append(figure)
     for (name, unit), (ours, theirs) in samples.items():
         ratios = [a / b if unit.endswith("/s") else b / a for a, b in zip(ours, theirs, strict=True)]

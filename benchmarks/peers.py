@@ -206,7 +206,7 @@ class Checkout:
 
     def command(self, *arguments: str) -> list[str]:
         """Its `riverbus`, with the Python and the packages of this environment."""
-        environment = ("env", *self.variables, f"PYTHONPATH={self.tree / 'src'}")
+        environment = ("env", f"PYTHONPATH={self.tree / 'src'}", *self.variables)
         return [*environment, sys.executable, "-m", "riverbus.cli", *arguments]
 
 
