@@ -13,11 +13,13 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from struct import pack
+from struct import Struct
 from typing import Any
 
+import msgspec
+
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
-from riverbus.core.journal.pages import ENTRY, RUN, EntryOf, EntryPage, RunOf, SentBatch
+from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
 from riverbus.core.state.machine import AppliedEntry, RunResult, WriteResult
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
@@ -26,7 +28,9 @@ _NOTE_BYTES = 250  # what a note takes, about
 _LATE_MS = 2  # a batch that waited longer says for how long each of its parts did
 _SLOW_MS = 10_000  # no disk takes longer for a flush
 _LEADERS_MAX = 4096
-_pack = RUN.pack
+# To pack numbers takes a third of the time in which an array takes them one by one.
+_pack, _pack_entry, _pack_sent, _pack_mark = RUN.pack, *(Struct(f"{count}q").pack for count in (ENTRY, SENT, 3))
+_encode = msgspec.msgpack.Encoder().encode
 
 # Why a batch left its node late: `Route.why` is a place in this list.
 WAITS = (
@@ -99,7 +103,7 @@ class Journal:
         self._page = page
         self._own_runs.clear()
         runs, count = page.runs, page.run_count
-        page.entries.extend((moment, term, applied.time_ms, count))
+        page.entries.frombytes(_pack_entry(moment, term, applied.time_ms, count))
         for batch in applied.results:
             first = count
             for result in batch.results:
@@ -126,11 +130,9 @@ class Journal:
         if first == end:
             return  # nothing was published
         page = self._page
-        parts = page.parts
         waited_ms = sent[0] // _MS - int((items[0].deadline - COMMAND_DEADLINE_S) * 1000)
         if waited_ms < _LATE_MS:
             waited_ms = 0
-        page.sent.extend((first, *sent, waited_ms, len(items), len(parts)))
         try:
             # For publishes that were accepted, which is the quick way.
             asked = [item.waiter.owner.by for item in items]
@@ -140,9 +142,10 @@ class Journal:
             is_plain = False
         if not is_plain:
             asked, counts = [asker_of(item.waiter) for item in items], list(_messages(items, results))
-        numbers = asked + counts + [item.deadline for item in items] if waited_ms else asked + counts
-        parts.frombytes(pack(f"{len(numbers)}d", *numbers))  # a fifth of the time of `extend`
-        if 8 * len(parts) > JOURNAL_PAGE_BYTES:
+        packed = _encode((asked, counts, [item.deadline for item in items] if waited_ms else ()))
+        page.sent.frombytes(_pack_sent(first, *sent, waited_ms, len(page.parts), len(packed)))
+        page.parts += packed
+        if len(page.parts) > JOURNAL_PAGE_BYTES:
             page.next = 0  # the next entry begins another page
 
     def _turn_page(self, shard: int, index: int) -> EntryPage:
@@ -165,7 +168,7 @@ class Journal:
     def on_disk(self, shard: int, index: int) -> None:
         """The shard's log is on disk up to this entry."""
         if self.is_on:
-            self._on_disk.extend((self.moment, shard, index))
+            self._on_disk.frombytes(_pack_mark(self.moment, shard, index))
 
     def disk_moment(self, shard: int, index: int, applied: int) -> int | None:
         """When this node had an entry on disk, which it has applied at that moment. None: it has not yet."""

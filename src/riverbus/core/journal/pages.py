@@ -2,8 +2,8 @@
 
 An entry's moment is when it was applied here. `runs` has the messages: those of one channel that have consecutive ids
 are one run. A channel is known by the hash of its name, which is this process' own. For what this node's clients sent,
-`sent` has the batch, and `parts` what each of them asked for: lists of who it was, how many messages, and, if the batch
-was late, the deadline of each, which says how long it had waited.
+`sent` has the batch, and `parts` what each of them asked for. That is three lists in MessagePack: who it was, how many
+messages, and, if the batch was late, the deadline of each, which says how long it had waited.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple
 
+import msgspec
+
 from riverbus.messages import MessageId
 
 RUN = Struct("<qQQIIB")  # the channel's hash, the first id, messages, bytes of their payloads, kind
 _HASH = Struct("<q")
 ENTRY = 4  # numbers of an entry in `entries`: moment, term, time of the log, runs before it
-SENT = 8  # ... of a batch in `sent`: its first run, then a `SentBatch`, parts, and where `parts` has them
+SENT = 8  # ... of a batch in `sent`: its first run, a `SentBatch`, its wait, and its place and size in `parts`
 
 
 class RunOf(NamedTuple):
@@ -66,11 +68,11 @@ class EntryPage:
         self.runs = bytearray()
         self.run_count = 0
         self.sent = array("q")
-        self.parts = array("d")
+        self.parts = bytearray()
 
     @property
     def size(self) -> int:
-        return 8 * (len(self.entries) + len(self.sent) + len(self.parts)) + len(self.runs)
+        return 8 * (len(self.entries) + len(self.sent)) + len(self.parts) + len(self.runs)
 
     def runs_of(self, channel: int) -> Iterator[RunOf]:
         """The runs of the channel with this hash, the oldest first."""
@@ -99,13 +101,13 @@ class EntryPage:
         place = bisect_right(self.sent[::SENT], run.at) - 1
         if place < 0:
             return None
-        first, moment, leader, term, why, waited_ms, count, at = self.sent[place * SENT : (place + 1) * SENT]
+        first, moment, leader, term, why, waited_ms, at, size = self.sent[place * SENT : (place + 1) * SENT]
         before = sum(self._run(number).length for number in range(first, run.at)) + id_.seq - run.first.seq
-        askers, counts, deadlines = (self.parts[at + each * count : at + (each + 1) * count] for each in range(3))
-        for part in range(count):
-            before -= int(counts[part])
+        askers, counts, deadlines = msgspec.msgpack.decode(self.parts[at : at + size])
+        for part, count in enumerate(counts):
+            before -= count
             if before < 0:
                 if waited_ms:  # it is that of the first part
                     waited_ms = max(0, waited_ms - round((deadlines[part] - deadlines[0]) * 1000))
-                return SentBatch(moment, leader, term, why), int(askers[part]), waited_ms
+                return SentBatch(moment, leader, term, why), askers[part], waited_ms
         return None  # another node's batch stands behind it in the same entry
