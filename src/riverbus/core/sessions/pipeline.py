@@ -7,7 +7,7 @@ state (not authenticated, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is loo
 so that a publish costs little.
 
 Leaves to others: what each command does (core/handlers/), and the line of replies
-(core/delivery/outbox.py). Bounds: `wants_read` says when to stop reading the socket. It is one file, for each of its
+(core/delivery/outbox.py). Bounds: `has_room` says when to stop reading the socket. It is one file, for each of its
 parts asks what state the others are in.
 """
 
@@ -58,12 +58,27 @@ class _PlainPublish(PendingPublish, eq=False):
     owner: Pipeline | None
 
     def published(self, run: MessageId, offset: int, receivers: int) -> None:
+        """The other half of that hot path: `Pipeline.on_resolved`, without what can't be the case here."""
         owner = self.owner
         if owner is None or owner.is_closed or self.with_ids:
             PendingPublish.published(self, run, offset, receivers)
-        else:
-            self.owner = None
-            owner.on_published(self, receivers)
+            return
+        self.owner = None
+        session, outbox, inflight, count = owner._session, owner._outbox, owner.inflight, self.count
+        inflight.writes -= 1
+        if others := inflight.names.pop(self.names[0], 0) - 1:
+            inflight.names[self.names[0]] = others
+        inflight.commands -= count
+        inflight.bytes -= self.charge_bytes
+        session.count_time(self)
+        session.counters.published_messages += count
+        session.published += count
+        session.published_bytes += self.charge_bytes
+        outbox.fill(self, outbox.encoder.encode(receivers) * count)
+        if not outbox.is_dirty:
+            session.mark_dirty()
+        if (owner._backlog and owner._may_go_on()) or session.catch_up is not None:
+            session.want_resume()
 
 
 class Pipeline:
@@ -122,8 +137,8 @@ class Pipeline:
         self.is_closed = False  # nobody is owed anything: the session's
         self.reply_mode = "on"  # on | off | skip (the next reply)
 
-    @property
-    def wants_read(self) -> bool:
+    def has_room(self) -> bool:
+        """True if it takes more commands."""
         return (
             self.inflight.commands + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
             and self.inflight.bytes + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
@@ -199,21 +214,6 @@ class Pipeline:
         inflight.bytes += charge_bytes
         self._commands[name] += count
         self._backend.publish(channel, kind, payloads, pending)
-
-    def on_published(self, pending: PendingPublish, receivers: int) -> None:
-        """The other half of that hot path: `on_resolved`, without what can't be the case here."""
-        session, outbox, inflight = self._session, self._outbox, self.inflight
-        channel = pending.names[0]
-        inflight.writes -= 1
-        if others := inflight.names.pop(channel, 0) - 1:
-            inflight.names[channel] = others
-        inflight.commands -= pending.count
-        inflight.bytes -= pending.charge_bytes
-        session.count_reply(pending, receivers)
-        outbox.fill(pending, outbox.encoder.encode(receivers) * pending.count)
-        session.mark_dirty()
-        if (self._backlog and self._may_go_on()) or session.catch_up is not None:
-            session.want_resume()
 
     def _start(self, command: Command) -> bool:
         """Carry out a command, or return False: it must wait."""

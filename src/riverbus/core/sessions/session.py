@@ -124,7 +124,7 @@ class Session(Subscriber):
         """False: pause reading the socket. A client that is not logged in goes on once it has read all its replies."""
         if self.is_held_back:
             return False
-        return self.pipeline.wants_read if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
+        return self.pipeline.has_room() if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
 
     def go_on(self) -> None:
         self.pipeline.resume()
@@ -268,12 +268,16 @@ class Session(Subscriber):
             self.protocol = version
             self.pipeline.update_plain()
 
-    def count_reply(self, pending: PendingReply, reply: Reply) -> None:
+    def count_time(self, pending: PendingReply) -> None:
+        """Counts how long a command has waited for its reply."""
         latency, usec = self.counters.latencies[pending.name], (self.backend.time() - pending.began) * 1e6
         latency.usec += usec * pending.count
         latency.counts[int(usec).bit_length()] += pending.count
         if 0 <= self.registry.settings.slow_usec <= usec and pending.asked is not None:
             self.registry.slowlog.add(pending.asked, usec, self)
+
+    def count_reply(self, pending: PendingReply, reply: Reply) -> None:
+        self.count_time(pending)
         one = reply.replies[0] if type(reply) is Several else reply
         if type(one) is ErrorReply:
             self.counters.count_error(one, pending.count)

@@ -42,7 +42,7 @@ _INTEGERS = [b":%d\r\n" % value for value in range(KIB)]  # the replies of PUBLI
 _MESSAGE = b"message"  # the field of an entry that was published
 _ENTRY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
 _ALIKE_MIN = 4  # fewer entries are not worth a template
-_KINDS = {"channel": b"message", "pattern": b"pmessage", "shard": b"smessage"}
+_KINDS = {"channel": b"$7\r\nmessage\r\n", "pattern": b"$8\r\npmessage\r\n", "shard": b"$8\r\nsmessage\r\n"}
 
 Write = Callable[[bytes], None]
 
@@ -211,8 +211,8 @@ class Resp2Encoder:
     def _message_beginning(self, kind: bytes, channel: bytes, pattern: bytes | None) -> bytes:
         """All of a message up to its payload's length."""
         if pattern is None:
-            return b"%b3\r\n%b%b$" % (self._push_mark, _bulk(kind), _bulk(channel))
-        return b"%b4\r\n%b%b%b$" % (self._push_mark, _bulk(kind), _bulk(pattern), _bulk(channel))
+            return b"%b3\r\n%b$%d\r\n%b\r\n$" % (self._push_mark, kind, len(channel), channel)
+        return b"%b4\r\n%b%b%b$" % (self._push_mark, kind, _bulk(pattern), _bulk(channel))
 
     def _bus_messages(self, channel: bytes, first: MessageId, payloads: Sequence[bytes]) -> list[bytes]:
         digits = len(b"%d" % first.seq)

@@ -2,7 +2,7 @@
 
 Clients send many similar commands in a row. So a chunk is read in four gears, from the fastest to the most general. All
 give the same result, and each one hands over to the next where it cannot go on:
-0. `_read_alone` takes a chunk that is one publish like the last one, from a client that waits for each reply.
+0. `receive_data` itself takes a chunk that is one publish like the last one, from a client that waits for each reply.
 1. `_read_run` takes publishes to one channel. They differ only in their payloads and become one `Publish`.
 2. `RequestReader.read_simple` takes any short commands, by tables.
 3. `RequestReader.read_one` takes everything else, and can go on after any byte.
@@ -111,8 +111,13 @@ class RedisProtocol:
             self._unread = b""
         at = 0
         if self._is_idle and self.authenticated:
-            if self._alone is not None and data.startswith(self._alone[0]) and self._read_alone(data, nouns):
-                return nouns
+            if self._alone is not None and data.startswith(self._alone[0]) and not self.is_traced:
+                # Gear 0 takes a third of gear 2's time. It is exact: the header has the length of all the rest.
+                beginning, channel, kind, style = self._alone
+                part = data[len(beginning) : -2]
+                size = len(part)
+                if size < len(_RUN_HEADERS) and part.startswith(_RUN_HEADERS[size]) and data[-2:] == CRLF:
+                    return [_new(Publish, (channel, kind, [part[_RUN_HEADER_SIZES[size] :]], style))]
             batch, at = self._reader.read_simple(data, 0, _FIRST_WINDOW_BYTES)
             for args in batch:
                 self._take(args, nouns)
@@ -240,19 +245,6 @@ class RedisProtocol:
             beginning = data[: -len(b"%d\r\n%b\r\n" % (len(payload), payload))]
             self._alone = (beginning, noun.channel, noun.kind, noun.style)
         self._alone_before = noun.channel
-
-    def _read_alone(self, data: bytes, nouns: list[Command]) -> bool:
-        """Takes a third of gear 2's time. It is exact: the header's length is that of all the rest without CRLF."""
-        assert self._alone is not None
-        beginning, channel, kind, style = self._alone
-        part = data[len(beginning) : -2]
-        size = len(part)
-        if self.is_traced or size >= len(_RUN_HEADERS):
-            return False
-        if not part.startswith(_RUN_HEADERS[size]) or not data.endswith(CRLF):
-            return False
-        nouns.append(_new(Publish, (channel, kind, [part[_RUN_HEADER_SIZES[size] :]], style)))
-        return True
 
     # --- gear 1: runs -------------------------------------------------------------------------------------------------
 
