@@ -136,3 +136,26 @@ def test_xdel_of_an_id_that_does_not_exist_copies_nothing() -> None:
         request("XADD", "s", "1-1", "f", "v"), *[request("XADD", "s", id_, "f", LARGE) for id_ in ("2-1", "3-1")]
     )
     assert peak_bytes(node, client, request("XDEL", "s", "2-2")) < MIB / 2
+
+
+@pytest.mark.parametrize("is_made_in_the_pipeline", [False, True])
+def test_pipelined_reads_of_large_new_entries_get_an_entry_each(is_made_in_the_pipeline: bool) -> None:
+    node, client = large_pending(["1-1"])
+    groups = [f"late{number}" for number in range(5)]
+    making = b"".join([request("XGROUP", "CREATE", "s", group, "0") for group in groups])
+    if not is_made_in_the_pipeline:
+        send(node, client, making)
+        making = b""
+    before = node.engine.applied_entries
+    send(node, client, making + b"".join([request(*f"XREADGROUP GROUP {g} c STREAMS s >".split()) for g in groups]))
+    assert node.engine.applied_entries - before >= 5
+    assert not node.counts["errors"]
+
+
+def test_reads_of_groups_that_have_caught_up_share_an_entry() -> None:
+    node, client = large_pending(["1-1"])
+    send(node, client, request("XADD", "s", "2-1", "small", "one"))
+    send(node, client, request(*["XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">"]))
+    before = node.engine.applied_entries
+    send(node, client, request(*["XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">"]) * 5)
+    assert node.engine.applied_entries - before == 1

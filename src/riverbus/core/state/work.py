@@ -28,11 +28,12 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.core.state.channels.history import read_ids
-from riverbus.core.state.keys.key import StreamKey, StringKey
+from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey, StringKey
 from riverbus.core.state.operations import Noun
 from riverbus.limits import READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX, WRITE_ITEMS_MAX
 
 if TYPE_CHECKING:
+    from riverbus.core.state.channels.channel import Channel
     from riverbus.core.state.keys.keyspace import Keyspace
 
 _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
@@ -71,13 +72,13 @@ def work_of(noun: Noun) -> int:
 
 
 def copied_keys(noun: Noun) -> tuple[bytes, ...]:
-    """The keys whose stored data a write answers with. Every replica copies that data, and hashes it."""
+    """The keys whose stored data a write answers with. The client's node copies that data, and often each replica."""
     if type(noun) not in _MAY_COPY:
         return ()
     match noun:
         case GetDel() | GetEx() | SetString(get=True) | XClaim(just_id=False) | XAutoClaim(just_id=False):
             return (noun.key,)
-        case XReadGroup() if noun.claim_ms is not None or any(after is not None for after in noun.after):
+        case XReadGroup():
             return noun.keys
         case _:
             return ()
@@ -99,10 +100,21 @@ def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:
             return sum([len(each.body) for each in read_ids(channel, sorted(noun.ids)).values()])
         case XClaim():
             return average * min(len(noun.ids), channel.length)
-        case XAutoClaim() | XReadGroup() if noun.group in key.groups:
-            group = key.groups[noun.group]
-            takes_new = isinstance(noun, XReadGroup) and noun.claim_ms is not None and group.last_id < channel.last_id
-            there = channel.length if takes_new else group.pending.length
+        case XAutoClaim() | XReadGroup():
+            there = _offered(channel, key.groups.get(noun.group), noun)
             return min(average * min(noun.limit or READ_GROUP_PENDING_MAX, there), READ_GROUP_BYTES_MAX)
         case _:
             return 0
+
+
+def _offered(channel: Channel, group: Group | None, noun: XAutoClaim | XReadGroup) -> int:
+    """About how many entries the command could take, if it had no COUNT."""
+    if group is None:
+        return channel.length  # a command that is still under way may make the group
+    new = 0
+    if group.last_id < channel.last_id:
+        new = channel.length if group.entries_read == UNKNOWN else max(1, channel.added - group.entries_read)
+    if isinstance(noun, XAutoClaim):
+        return group.pending.length
+    takes_pending = noun.claim_ms is not None or any(noun.after)
+    return min(channel.length, (new if None in noun.after else 0) + (group.pending.length if takes_pending else 0))
