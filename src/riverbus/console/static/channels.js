@@ -46,7 +46,7 @@ export function channels(page) {
 
   draw()
   document.getElementById('search').focus({ preventScroll: true })
-  page.every(3000, look, 100)
+  page.every(3000, look, 150)
 }
 
 function summary({ count: all, channels: shown }, match) {

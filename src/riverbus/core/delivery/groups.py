@@ -1,7 +1,7 @@
 """Reports on consumer groups: how many entries wait for them, and for how long.
 
 Only the leader of a stream's shard reports on it, so each group is reported once. To find the streams that have groups,
-all channels are looked at, but no more than LOOKED_AT_PER_S of them a second, however often somebody asks.
+all keys are looked at, but no more than LOOKED_AT_PER_S of them a second, however often somebody asks.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ import msgspec
 from riverbus.commands import XInfoGroups, split_name
 from riverbus.core.delivery.topics import Given, limit_of, text_of
 from riverbus.core.state.channels.history import pieces_from
-from riverbus.core.state.channels.store import PARTITIONS
 from riverbus.core.state.keys.key import Group, StreamKey
+from riverbus.core.state.keys.keyspace import PARTITIONS
 from riverbus.limits import CHANNELS_PER_STEP
 
 if TYPE_CHECKING:
@@ -70,12 +70,10 @@ class Groups:
         looked_at = work = 0
         for shard, machine in enumerate(self._backend.machines):
             for number in range(PARTITIONS):
-                channels = machine.partition(number)
-                for channel in channels:
-                    if isinstance(channel.stream, StreamKey) and channel.stream.groups:
-                        streams.append((shard, channel.name))
-                looked_at += len(channels)
-                work += 1 + len(channels)
+                keys = machine.keys_of_partition(number)
+                streams += [(shard, key.name) for key in keys if isinstance(key, StreamKey) and key.groups]
+                looked_at += len(keys)
+                work += 1 + len(keys)
                 if work >= CHANNELS_PER_STEP:
                     work = 0
                     yield

@@ -31,7 +31,7 @@ from riverbus.core.state.cursors import Cursors
 from riverbus.core.state.entries import Op, RulesOp, Run, WriteOp, decode_entry
 from riverbus.core.state.execute import execute, query, query_in_steps
 from riverbus.core.state.hook_queue import HookQueue
-from riverbus.core.state.keys.key import StreamKey
+from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Event, Keyspace
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.operations import Noun
@@ -350,6 +350,10 @@ class StateMachine:
     @property
     def key_count(self) -> int:
         return self._keyspace.count
+
+    def keys_of_partition(self, number: int) -> Collection[Key]:
+        """The keys whose `crc32(name) % PARTITIONS` is this number, also those that have expired."""
+        return self._keyspace.partitions[number].values()
 
     def key_counts(self, database: int) -> tuple[int, int]:
         """How many keys the database has, and how many of them expire."""
