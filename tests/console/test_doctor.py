@@ -168,6 +168,11 @@ def test_the_odd_one_of_three_configurations_is_named() -> None:
 
 def test_how_many_more_may_fail_is_said() -> None:
     assert "with 1 more down there is no majority" in examine(without("3", "12"))[0].effect
+    # The nodes say it, because a learner is a node and has no vote.
+    for margin in (1, 2):
+        machines = {node: machine(node, unlinked=["5"], margin=margin) for node in "123"}
+        [down] = examine(change(HEALTHY, machines=machines, silent=["5"]))
+        assert f"with {margin} more down there is no majority" in down.effect
 
 
 def test_salvage_is_named_only_where_too_few_nodes_answer_and_never_without_a_warning() -> None:

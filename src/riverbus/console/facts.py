@@ -62,6 +62,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     refused_certificates: list[str] = []  # who has one that this node refuses, and why: "10.0.0.1: ..."
     refused_members: list[str] = []  # without a link, as one of the two refuses the other, and why: "node 2: ..."
     lacks: list[str] = []  # voters out of its reach, if those in reach are no majority
+    margin: int = 0  # if so many more voters fail, there is no majority. 0: it has none, or does not say
     behind_s: dict[str, float] = {}  # by follower: for how long it has lacked something that this node's shards have
     is_to_lead: bool = True  # it has a vote and is not drained
     clients: int = 0

@@ -68,10 +68,8 @@ def _has_majority(facts: Facts) -> bool:
 
 
 def down(facts: Facts) -> Iterator[Fields]:
-    nodes, down = len(facts.machines) + len(facts.silent), _out_of_reach(facts)
-    lost = len(down) + sum(bool(machine.lacks) for machine in facts.machines.values())
-    more = max(1, (nodes + 1) // 2 - lost)  # that may not fail as well
-    for node in down if _has_majority(facts) else ():
+    more = max([1, *(machine.margin for machine in facts.machines.values())])
+    for node in _out_of_reach(facts) if _has_majority(facts) else ():
         yield {"node": node, "more": more, "admit": _admit(facts)}
 
 

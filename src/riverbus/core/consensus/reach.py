@@ -25,6 +25,12 @@ def missing_majority(replicas: Iterable[Replica], members: Members, links: Links
     return sorted(missing)
 
 
+def margin(replicas: Iterable[Replica], members: Members, links: Links) -> int:
+    """How many of the voters in reach would have to fail, so that some shard has no majority."""
+    halves = [half for replica in replicas for half in replica.electorate.halves if half] or [members.voters]
+    return min(sum(voter == members.node or links.is_up(voter) for voter in half) - len(half) // 2 for half in halves)
+
+
 def leader_fault(replica: Replica, members: Members, links: Links) -> BusError | None:
     """Why commands can't go to the shard's leader now; None if they can."""
     leader = replica.leader  # 0 while nobody leads

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import riverbus
 from riverbus.console.facts import Held, Machine, Pace
 from riverbus.core.consensus.membership import read_group
+from riverbus.core.consensus.reach import margin
 from riverbus.core.engine import Engine
 from riverbus.core.state.roster import name_of
 from riverbus.runtime.admin.members import lacking
@@ -138,6 +139,7 @@ class MachineWatch:
             refused_certificates=links.refused_certificates(),
             refused_members=links.refused_members(),
             lacks=lacking(engine),
+            margin=max(0, margin([shard.replica for shard in engine.shards], engine.members, links)),
             behind_s=self._behind_s(engine),
             is_to_lead=row.wish == "voter" and not row.is_drained and row.peer not in engine.members.roster.away,
             clients=len(engine.registry.by_id),
