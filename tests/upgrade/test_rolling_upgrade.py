@@ -1,21 +1,26 @@
 """Three nodes get another release, one after the other, while clients publish. One goes back in between.
 
 `make test` upgrades to a stand-in for the next release, and kills nodes to be quick. `make upgrade` builds the release
-before this one, upgrades from that, and stops nodes in good order.
+before this one, upgrades from that, and stops nodes in good order. It also measures the longest gap at a set rate.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import re
 import signal
 import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
+import riverbus
+from benchmarks.harness import processor_time, steal_since
 from tests.faults.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.upgrade import next_release
@@ -23,6 +28,9 @@ from tests.upgrade import next_release
 IS_LONG = os.environ.get("RIVERBUS_UPGRADE") == "long"
 CONFIG = f'{KEEP_EVERYTHING}\n[limits]\nsnapshot_log = "1MiB"\n'  # so that each release reads the other's snapshots
 LOAD = {"count": 8, "burst": 10} if IS_LONG else {"count": 2, "burst": 2}
+RATE = 5_000  # messages a second, over all channels
+CHANNELS = [f"orders.{number}" for number in range(8)]
+PERIOD_S = 0.01
 
 
 class Release(NamedTuple):
@@ -77,5 +85,70 @@ def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(t
             async with publishing(history, cluster, **LOAD):
                 await upgrade(cluster, old, new, refusal)
             await assert_nothing_lost(history, cluster)
+
+    asyncio.run(story())
+
+
+def payload_of(number: int) -> bytes:
+    return b"%100d" % number
+
+
+@asynccontextmanager
+async def at_rate(bus: riverbus.Bus) -> AsyncIterator[list[float]]:
+    """Publishes RATE messages a second. In the end each channel must have its messages once, and in their order.
+
+    Gives a list that has each channel's longest time without an acknowledgement afterwards, in seconds.
+    """
+    loop, gaps_s, is_stopping = asyncio.get_running_loop(), list[float](), False
+    began, before = loop.time(), processor_time()
+
+    async def publish(channel: str) -> int:
+        count, gap_s, heard_at = 0, 0.0, began
+        while not is_stopping:
+            await asyncio.sleep(PERIOD_S)
+            due = int((loop.time() - began) * RATE / len(CHANNELS))  # a burst makes up for a slow one before it
+            await asyncio.gather(*(bus.publish(channel, payload_of(number)) for number in range(count, due)))
+            count, gap_s, heard_at = due, max(gap_s, loop.time() - heard_at), loop.time()
+        gaps_s.append(gap_s)
+        return count
+
+    async with asyncio.TaskGroup() as group:
+        counts = [group.create_task(publish(channel)) for channel in CHANNELS]
+        yield gaps_s
+        is_stopping = True
+    took_s = loop.time() - began
+    print(
+        f"{sum(each.result() for each in counts) / took_s:,.0f} messages a second for {took_s:.0f} s;"
+        f" longest gap {max(gaps_s) * 1000:.0f} ms; steal {steal_since(before):.1f} %"
+    )
+    for channel, count in zip(CHANNELS, counts, strict=True):
+        assert [each.payload for each in await bus.history(channel)] == list(map(payload_of, range(count.result())))
+
+
+@pytest.mark.skipif(not IS_LONG, reason="`make upgrade` runs it")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("old", "new", "gap_s_max"),
+    [
+        pytest.param(THIS, NEXT, 0.25, id="to_next"),
+        # That release does not hand over its shards when it stops. Each stop of it costs an election.
+        pytest.param(BEFORE, THIS, math.inf, id="from_before"),
+    ],
+)
+def test_all_nodes_go_up_back_and_up_at_a_set_rate_and_lose_nothing(
+    old: Release, new: Release, gap_s_max: float, tmp_path: Path
+) -> None:
+    async def story() -> None:
+        cluster = make_cluster(tmp_path, 3, 8, KEEP_EVERYTHING)
+        for node in cluster.nodes:
+            node.program, node.python = old
+        async with supervised(cluster), cluster.connect() as bus:
+            async with at_rate(bus) as gaps_s:
+                for release in (new, old, new):
+                    for node in cluster.nodes:
+                        await install(release, node)
+                assert "no upgrade is under way" in await operate(cluster.nodes[0], "upgrade", "finalize")
+            await cluster.wait_converged()  # the hashes are equal
+        assert max(gaps_s) < gap_s_max
 
     asyncio.run(story())
