@@ -135,3 +135,16 @@ def test_a_key_of_another_type_is_named_and_holds_up_no_stream(play: Play) -> No
         assert "WRONGTYPE" in refused["reason"]
 
     play(story)
+
+
+def test_redis_cannot_go_while_it_has_a_stream_that_is_not_mirrored(play: Play) -> None:
+    async def story(there: Scene) -> None:
+        await there.new.set("jobs", "x")
+        await there.old.xadd("jobs", {"n": "1"})
+        await there.old.ping()  # its last command is no publish
+        async with there.bridge(streams=(b"jobs",), quiet_s=0.0) as bridge:
+            await until(lambda: not bridge.report()["problems"], "the bridge has looked at the streams")
+            await until(lambda: not bridge.report()["at_redis"]["problem"], "the bridge has looked at the clients")
+            assert not bridge.report()["redis_can_go"]
+
+    play(story)

@@ -274,6 +274,7 @@ class Mirror:
         if streams is not None:
             report["streams"] = streams.report()
             report["is_clean"] = report["is_clean"] and not streams.refused
+            report["redis_can_go"] = report["redis_can_go"] and not streams.refused
         return report
 
     def _problems(self) -> list[str]:
