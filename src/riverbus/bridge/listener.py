@@ -110,7 +110,7 @@ class Listener:
             return
         _, pattern, channel, payload = items
         if len(self._patterns) > 1:  # a message comes once for each pattern that matches
-            if len(self._owners) >= CHANNEL_OWNERS_MAX:
+            if len(self._owners) >= CHANNEL_OWNERS_MAX and channel not in self._owners:
                 self._owners.clear()
             if self._owners.setdefault(channel, pattern) != pattern:
                 return
