@@ -40,6 +40,7 @@ class Change:
         self._changed = changed
         self._deadline = backend.time() + limits.CHANGE_DEADLINE_S
         self._wanted = members.roster
+        self._unknown: OutcomeUnknown | None = None  # a try that may still have its effect
 
     def begin(self) -> None:
         self._backend.fresh_shards((ROSTER_SHARD,), self._on_fresh)
@@ -71,10 +72,12 @@ class Change:
     def failed(self, error: BusError) -> None:
         """Look again: perhaps it has happened."""
         now = self._backend.time()
+        if isinstance(error, OutcomeUnknown):
+            self._unknown = error
         if isinstance(error, OutcomeUnknown | NotAccepted) and now < self._deadline:
             self._backend.schedule(now + _RETRY_S, self.begin)
         else:
-            self._changed(error)
+            self._changed(self._unknown or error)
 
     def is_abandoned(self) -> bool:
         return False
