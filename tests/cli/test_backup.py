@@ -148,3 +148,9 @@ def test_a_command_that_is_told_to_end_leaves_no_half_file(kill: str, tmp_path: 
                 connection.sendall(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n8\r\nRBBACKUP\r\n")
                 assert process.wait(DEADLINE_S) == 128 + signal.SIGTERM
     assert not list(tmp_path.iterdir())
+
+
+def test_no_node_is_asked_for_a_backup_that_has_no_place(tmp_path: Path) -> None:
+    """The node would take snapshots. It may also count the backup as made, and then nobody is told that none is."""
+    refused = riverbus("backup", "save", str(tmp_path / "nowhere" / "file"), "--data", str(tmp_path), code=1)
+    assert b"nowhere: there is no such directory" in refused.stderr

@@ -51,14 +51,15 @@ def save(cluster: Cluster, file: File, json: Json = False) -> None:
     _clean_up_when_ended()
     os.nice(_NICENESS)
     begun_at = time.monotonic()
-    opened, response = _begin(cluster)
     try:
-        with opened, nullcontext(sys.stdout.buffer) if file == "-" else new_file(Path(file)) as target:
-            reader = BackupReader(_Copied(response, target, file != "-"))
-            rows = [
-                {"shard": section.shard, "entry": section.index, "bytes": sum(map(len, slices))}
-                for section, slices in reader.sections()
-            ]
+        with nullcontext(sys.stdout.buffer) if file == "-" else new_file(Path(file)) as target:
+            opened, response = _begin(cluster)
+            with opened:
+                reader = BackupReader(_Copied(response, target, file != "-"))
+                rows = [
+                    {"shard": section.shard, "entry": section.index, "bytes": sum(map(len, slices))}
+                    for section, slices in reader.sections()
+                ]
             target.flush()
     except BrokenPipeError:
         output.give_up_stdout()
