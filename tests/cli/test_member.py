@@ -46,7 +46,7 @@ def facts(data: Path) -> tuple[Any, Any]:
         ("member add 4 --wait soon", 2, "--wait"),
         ("member ad 4", 2, "'ad' is not one of 'list', 'add'"),
         ("member list 1", 2, "it takes none"),
-        ("member remove 1", 1, "node 1 is the last voter: add another node first"),
+        ("member remove 1", 1, "node 1 is the last voter: add another node first, with `riverbus member add`"),
         ("member remove 1 9", 1, "node 1 is the last voter"),
         ("member remove 9", 1, "there is no node 9: the cluster has 1"),
         ("member replace 1", 1, "node 1 is in reach, so its disk is not lost: stop the node first"),

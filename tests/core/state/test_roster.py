@@ -75,6 +75,8 @@ def test_an_invitation_is_taken_back_without_a_trace() -> None:
     [
         (lambda: THREE.remove(9), "there is no node 9: the cluster has 1, 2, 3"),
         (lambda: THREE.turn(9, "learner"), "there is no node 9"),
+        (lambda: THREE.remove(3).replace(3), "the cluster has 1, 2. `riverbus member add 3` invites a new one"),
+        (lambda: THREE.turn(3, "learner").pin(0, 3), "run `riverbus member promote 3` first"),
         (lambda: THREE.remove(1).remove(2).remove(3), "node 3 is the last voter"),
         (lambda: THREE.remove(1).remove(2).turn(3, "learner"), "node 3 is the last voter"),
         (lambda: entered(THREE, 4), "run `riverbus member add 4`"),
@@ -120,7 +122,7 @@ OLD, NEW = NodeFacts(levels=Levels(1, 1)), NodeFacts("moved:7100", "moved:6380",
 
 def test_the_level_rises_once_all_members_can_work_at_it() -> None:
     invited = THREE.invite(4)  # who has not come yet does not count
-    with pytest.raises(Refusal, match=r"^level 2 has to wait: node 2 runs an older release; node 3 is not in reach$"):
+    with pytest.raises(Refusal, match=r"^level 2 has to wait: node 2 runs an older release; node 3 is not in reach\. "):
         invited.finalize({1: NEW, 2: OLD})
     finished = invited.finalize({1: NEW, 2: NEW, 3: NEW})
     assert (finished.level, finished.version) == (2, invited.version + 1)

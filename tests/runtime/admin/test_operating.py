@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
@@ -14,7 +15,7 @@ from riverbus.cli.admin_client import ask
 from riverbus.core.changes import Edit
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.roster import NodeFacts, founded, name_of, node_of
-from riverbus.messages import MessageId, NotAccepted
+from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin import operating
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
@@ -57,6 +58,7 @@ class Node:
                 "name": name_of(row.peer),
                 "wants": row.wish,
                 "is_linked": row.peer in self.linked,
+                "is_drained": row.is_drained,
             }
             for row in self.roster.rows
         ]
@@ -314,7 +316,7 @@ def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
 @pytest.mark.parametrize(
     ("asked", "status", "said"),
     [
-        ({}, 409, f"level {LEVEL} has to wait: node 3 is not in reach"),
+        ({}, 409, f"level {LEVEL} has to wait: node 3 is not in reach. Start it, or add `--without 3`"),
         ({"without": [3]}, 200, {"level": LEVEL}),
         ({"without": [7]}, 409, "there is no node 7: the cluster has 1, 2, 3"),
         ({"without": 3}, 400, 'name the nodes that are down: {"without": [3]}'),
@@ -346,5 +348,28 @@ def test_without_a_majority_the_missing_nodes_are_named_and_the_last_resort() ->
                 "too many voters are out of this node's reach: node 2, 3. Start",
             )
             assert "riverbus salvage" in reason
+            assert reason.endswith("Nothing was changed") == (method == "POST")
+
+    run(story, BOTH)
+
+
+def test_an_operator_is_told_that_a_change_may_still_happen(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Node, "change_members", AsyncMock(side_effect=OutcomeUnknown("the leader is gone")))
+
+    async def story(node: Node, client: httpx.AsyncClient) -> None:
+        answer = await client.post("/members/add", json={"nodes": [4]}, headers=bearer("to operate"))
+        assert (answer.status_code, "the change may still happen" in answer.text) == (503, True)
+
+    run(story, BOTH)
+
+
+def test_the_last_voter_that_may_lead_is_not_drained_though_there_is_a_learner() -> None:
+    async def story(node: Node, client: httpx.AsyncClient) -> None:
+        before = node.roster = node.roster.turn(3, "learner").drain(2, is_drained=True)
+        answer = await client.post("/members/drain", json={"nodes": [1]}, headers=bearer("to operate"))
+        assert (answer.status_code, node.roster) == (409, before)
+        assert "`riverbus drain 2 --end`" in answer.text
+        answer = await client.post("/members/drain", json={"nodes": [1], "end": True}, headers=bearer("to operate"))
+        assert answer.status_code == 200
 
     run(story, BOTH)

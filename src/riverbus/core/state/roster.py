@@ -121,7 +121,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         """The node's disk is lost. A new life of it is invited, and takes the old one's place."""
         row = self.row_of(node)
         if row is None:
-            raise self._unknown(node)
+            raise Refusal(f"{self._unknown(node)}. `riverbus member add {node}` invites a new one")
         if not row.incarnation:
             return self
         self._keep_a_voter(row)
@@ -151,8 +151,10 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         pins = {number: peer for number, peer in self.pins.items() if number != shard}
         if node is not None:
             row = self._row(node)
-            if row.wish != "voter" or not row.incarnation:
-                raise Refusal(f"node {node} does not vote: it can't lead")
+            if row.wish != "voter":
+                raise Refusal(f"node {node} does not vote: run `riverbus member promote {node}` first")
+            if not row.incarnation:
+                raise Refusal(f"node {node} does not vote yet: start it first, with an empty directory")
             if row.is_drained:
                 raise Refusal(f"node {node} is drained: run `riverbus drain {node} --end` first")
             pins[shard] = row.peer
@@ -203,7 +205,9 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         if level <= self.level:
             return self
         if obstacles := self.obstacles(level, facts, without):
-            raise Refusal(f"level {level} has to wait: {'; '.join(obstacles)}")
+            down = [node_of(row.peer) for row in self.members if row.peer not in facts]
+            cure = f". Start it, or add `--without {','.join(map(str, down))}`" if set(down) - set(without) else ""
+            raise Refusal(f"level {level} has to wait: {'; '.join(obstacles)}{cure}")
         return self._next(rows=self._corrected(facts), level=level)
 
     def leave(self, peer: int) -> Roster:
@@ -249,7 +253,8 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     def _keep_a_voter(self, row: Row) -> None:
         if self.voters == (row.peer,):
-            raise Refusal(f"node {node_of(row.peer)} is the last voter: add another node first")
+            node = node_of(row.peer)
+            raise Refusal(f"node {node} is the last voter: add another node first, with `riverbus member add`")
 
 
 def founded(founders: Mapping[int, str], addresses: Mapping[int, str], level: int = 1) -> Roster:

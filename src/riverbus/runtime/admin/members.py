@@ -104,6 +104,13 @@ def obstacle_of(members: Mapping[str, Any], given: Given) -> str | None:
         if len(left) < len(voters) and missing and 2 * len(missing) >= len(left):
             nodes = ", ".join(missing)
             return f"the rest would be no majority, as node {nodes} is out of reach: start it again or remove it first"
+    if given.get("change") == "drain" and not given.get("end"):
+        voters = [row for row in members["members"] if row["wants"] == "voter"]
+        able = [row["node"] for row in voters if not row["is_drained"]]
+        if able and set(able) <= set(given["nodes"]):
+            ends = (f"run `riverbus drain {row['node']} --end` first" for row in voters if row["is_drained"])
+            cure = next(ends, "add another node first, or promote a learner")
+            return f"node {able[-1]} is the last one that may lead: {cure}"
     if int(given.get("shard", 0)) >= members["shards"]:
         last = members["shards"] - 1
         return f"there is no shard {given['shard']}: the cluster has {f'0 to {last}' if last else 'only 0'}"

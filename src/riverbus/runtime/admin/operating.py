@@ -24,7 +24,7 @@ from riverbus.core.explain.following import Answers, counts_of
 from riverbus.core.explain.life import life_of
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.roster import Refusal as Refused
-from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted
+from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin.checkup import examined
 from riverbus.runtime.admin.members import edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
@@ -130,7 +130,11 @@ async def _change(node: Operated, edit: Edit) -> None:
         reason = "nothing was changed: the disk of the node that leads shard 0 is full. Make room there"
         raise Refusal(reason, status=503) from None
     except NotAccepted as error:
-        raise Refusal(no_majority(node.members()) or str(error), status=503) from None
+        reason = no_majority(node.members()) or ""
+        raise Refusal(f"{reason}. Nothing was changed" if reason else str(error), status=503) from None
+    except OutcomeUnknown as error:
+        reason = "the change may still happen: `riverbus member list` and `riverbus upgrade status` will show it"
+        raise Refusal(no_majority(node.members()) or error.reason, reason, status=503) from None
 
 
 async def _upgrade(node: Operated, given: Given) -> object:
