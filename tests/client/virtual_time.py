@@ -36,3 +36,10 @@ class _Loop(asyncio.SelectorEventLoop):
 def run(work: Coroutine[Any, Any, None]) -> None:
     with asyncio.Runner(loop_factory=_Loop) as runner:
         runner.run(work)
+
+
+def hold_up(seconds: float) -> None:
+    """Time passes within this turn, as in a program that computes."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, _Loop)
+    loop._virtual.now += seconds

@@ -16,7 +16,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
-from typing import Any
+from typing import Any, cast
 
 from riverbus.client.connection import STOPPING, Connection
 from riverbus.client.dialer import Dialer
@@ -182,6 +182,10 @@ class Commander:
                 kind = Unreachable if retry is Retry.READ else OutcomeUnknown
                 before = "" if failure is None else f"; the try before: {reason_of(failure)}"
                 raise kind(f"there was no answer within the deadline of {patience_s:g} s{before}") from None
+            if answer is not None:  # it may have come in the same turn as the deadline
+                if (failure := cast(Exception | None, answer.exception())) is None:
+                    return answer.result()
+                may_be_done = may_be_done or (retry is not Retry.READ and _may_be_done(failure))
             if may_be_done:
                 raise _unknown(failure or self._unreachable()) from None
             if isinstance(failure, BusError):
