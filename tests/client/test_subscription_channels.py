@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 import riverbus
 from riverbus import Refused
+from tests.client import virtual_time
 from tests.client.contract import take
-from tests.client.fake_server import Node, tell, until, url_of
+from tests.client.fake_server import Node, fake_cluster, tell, until, url_of
 
 
 def test_a_channel_added_while_the_node_fails_is_followed_on_the_next() -> None:
@@ -65,3 +68,32 @@ def test_channels_that_have_left_are_forgotten() -> None:
             assert list(subscription._names) == [b"c"]
 
     tell(story)
+
+
+def test_a_channel_whose_add_was_cancelled_misses_nothing_when_it_is_added_again() -> None:
+    async def story(nodes: list[Node]) -> None:
+        cluster = nodes[0].cluster
+        cluster.publish(b"d", b"old")
+        async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
+            adding = asyncio.create_task(subscription.add("d"))
+            await asyncio.sleep(0)
+            adding.cancel()
+            await until(lambda: [b"BUS.SUBSCRIBE", b"d"] in nodes[0].commands)
+            cluster.publish(b"d", b"new")
+            await subscription.add("d", since="0-0")
+            assert (await anext(subscription)).payload == b"old"
+            assert (await anext(subscription)).payload == b"new"
+
+    tell(story)
+
+
+@pytest.mark.parametrize("refusal", ["WRONGTYPE a key has this name", "NOPERM this user may only subscribe"])
+def test_a_subscription_goes_on_if_the_length_of_its_channel_is_refused(refusal: str) -> None:
+    async def story() -> None:
+        async with fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as messages:
+            nodes[0].weather[b"XLEN"] = [refusal] * 2
+            asyncio.get_running_loop().call_later(5, nodes[0].cluster.publish, b"c", b"x")
+            assert (await anext(messages)).payload == b"x"
+            assert (nodes[0].weather[b"XLEN"], messages.reconnects) == ([], 0)
+
+    virtual_time.run(story())

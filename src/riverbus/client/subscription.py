@@ -198,7 +198,8 @@ class Subscription(Items[Item]):
         try:
             return await added
         except BaseException:
-            self._forget(name)
+            if name in self._positions:  # the node may follow it all the same
+                self._leave(name)
             raise
         finally:
             self._adding.pop(name, None)
@@ -209,12 +210,16 @@ class Subscription(Items[Item]):
         name = name_of(channel)
         if name not in self._positions:
             raise ValueError(f"{name_from_bytes(name)!r} is not followed")
+        self._leave(name)
+        if name in self._leaving:
+            await asyncio.wait([self._leaving[name]])
+
+    def _leave(self, name: bytes) -> None:
         self._forget(name)
         if self._connection is not None and self._connection.is_usable:
             left = self._leaving[name] = self._connection.call(encode_command(b"BUS.UNSUBSCRIBE", name))
             left.add_done_callback(lambda call: self._on_left(name, call))
             self._pace()
-            await asyncio.wait([left])
 
     def _forget(self, name: bytes) -> None:
         for channels in (self._positions, self._names, self._fleeting):
@@ -378,7 +383,8 @@ class Subscription(Items[Item]):
             if connection.closed.done() or connection.is_paused:
                 continue
             if channels := list(self._positions):
-                await connection.call(encode_command(b"XLEN", channels[beat % len(channels)]))
+                with suppress(Refused):  # a key has the channel's name, or this user may only subscribe
+                    await connection.call(encode_command(b"XLEN", channels[beat % len(channels)]))
             else:
                 await connection.call(encode_command(b"PING"))
             beat += 1
