@@ -6,6 +6,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import pytest
 import riverbus
 from riverbus import BusError, NotAccepted, Unreachable
 from riverbus.client.embedded_cluster import EmbeddedCluster
-from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES
+from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, HUB_READS_MAX
 from tests.client import virtual_time
 from tests.client.fake_server import Node, fake_cluster, served, until, url_of
 
@@ -168,6 +169,21 @@ def test_a_subscriber_whose_tasks_were_all_cancelled_is_told() -> None:
     virtual_time.run(story())
 
 
+def test_readers_of_a_hub_do_not_wait_for_an_entry_that_no_subscriber_gets() -> None:
+    async def story() -> None:
+        async with asyncio.timeout(60), riverbus.embedded() as bus:
+            hub = bus.hub()
+            first = await bus.publish("c", "first")
+            await bus.execute("XADD", "c", "*", "field", "value")
+            waiting = [asyncio.ensure_future(anext(hub.subscribe("c", since=first))) for _ in range(HUB_READS_MAX)]
+            async with hub.subscribe("c", since="0-0") as messages:
+                assert (await anext(messages)).id == first
+            second = await bus.publish("c", "second")
+            assert {message.id for message in await asyncio.gather(*waiting)} == {second}
+
+    virtual_time.run(story())
+
+
 def test_a_silent_name_server_keeps_no_program_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
     answered = threading.Event()
     resolve = socket.getaddrinfo
@@ -271,6 +287,21 @@ def test_a_subscription_on_another_event_loop_says_so_at_once() -> None:
         with pytest.raises(RuntimeError, match="belongs to another event loop"):
             asyncio.run(take(subscription))
         asyncio.run(subscription.close())
+
+
+def test_a_group_on_another_event_loop_says_so_at_once() -> None:
+    async def take(group: riverbus.Group[riverbus.Message]) -> None:
+        async with asyncio.timeout(60):
+            await anext(group)
+
+    async def story() -> None:
+        async with riverbus.embedded() as bus, bus.group("c", "g") as group:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(group), 0.1)
+            with ThreadPoolExecutor() as pool, pytest.raises(RuntimeError, match="belongs to another event loop"):
+                pool.submit(lambda: virtual_time.run(take(group))).result()
+
+    virtual_time.run(story())
 
 
 def test_an_embedded_bus_goes_on_in_the_next_event_loop_or_says_that_it_is_gone(tmp_path: Path) -> None:

@@ -142,6 +142,8 @@ class Group(Items[Item]):
                 raise StopAsyncIteration
             if self._keeping is None:
                 raise RuntimeError("a group is used by `async with`, which tells the others when it leaves")
+            if self._keeping.get_loop() is not asyncio.get_running_loop():
+                raise RuntimeError("this consumer belongs to another event loop: call bus.group() again")
             if self._asking is None:
                 self._asking = asyncio.create_task(self._ask())
             asking = self._asking

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from riverbus.client.channel import Channel, Decode, name_of
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 BEHIND = -1  # the place of a reader that begins in the past
+QUIET_S = 1.0  # a read of history that brings nothing for so long may have reached its end
 
 
 class Hub:
@@ -105,8 +106,12 @@ class Hub:
             self._leaving[name] = asyncio.create_task(self._unfollow(name, window))
 
     async def missed(self, name: str, position: MessageId, until: MessageId) -> list[Message | Gap]:
-        """The history after `position`, or the first part of it. `until` is the id of a message that was published."""
-        async with self._reads:
+        """The history after `position`, or the first part of it. `until` is an id that the channel has given.
+
+        No subscriber gets an entry of XADD, or one that was deleted. So `until` itself may never come.
+        """
+        async with AsyncExitStack() as turn:
+            await turn.enter_async_context(self._reads)
             newest = await self._bus.history(name, limit=1, reverse=True)
             newest_id = newest[0].id or ID_MIN if newest else ID_MIN
             if newest_id <= position:
@@ -115,7 +120,15 @@ class Hub:
             size = 0
             async with self._bus.subscribe(name, since=position, on_gap="yield") as messages:
                 while position < min(until, newest_id):
-                    for item in await messages.take_all():
+                    try:
+                        async with asyncio.timeout(QUIET_S):
+                            items = await messages.take_all()
+                    except TimeoutError:
+                        if found:
+                            break
+                        await turn.aclose()  # it waits for the next message, and lets other readers read
+                        continue
+                    for item in items:
                         found.append(item)
                         position = place_of(item) or position
                         size += size_of(item)
