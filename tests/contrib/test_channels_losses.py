@@ -12,7 +12,8 @@ import riverbus
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.contrib import channels_process
 from riverbus.contrib.channels import ChannelLayer, LayerGap
-from tests.client.fake_server import until
+from tests.client import virtual_time
+from tests.client.fake_server import fake_cluster, served, until, url_of
 from tests.contrib.layers import is_silent, tell
 
 pytestmark = pytest.mark.timeout(60)
@@ -161,3 +162,28 @@ def test_a_consumer_that_went_away_leaves_its_groups_and_its_memory(monkeypatch:
         await until(lambda: channel not in process._queues and not process._groups)
 
     tell(story)
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_receiver_is_told_when_the_subscription_of_its_process_has_failed(is_named: bool) -> None:
+    async def story() -> None:
+        async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+            layer = ChannelLayer(bus=bus)
+            channel = "thumbnails" if is_named else await layer.new_channel()
+            nodes[0].weather[b"HELLO"] = []
+            asyncio.get_running_loop().call_later(5, nodes[0].weather[b"HELLO"].append, "WRONGPASS it has changed")
+            asyncio.get_running_loop().call_later(6, nodes[0].cut)
+            for _ in range(2):
+                with pytest.raises(riverbus.Refused, match="WRONGPASS"):
+                    await layer.receive(channel)
+
+    virtual_time.run(story())
+
+
+def test_a_layer_with_a_given_bus_says_that_it_receives_on_one_event_loop_only() -> None:
+    with served() as nodes:
+        layer = ChannelLayer(bus=riverbus.connect(url_of(nodes)))
+        channel = asyncio.run(layer.new_channel())
+        asyncio.run(layer.group_add("room", channel))
+        with pytest.raises(RuntimeError, match="another event loop"):
+            asyncio.run(is_silent(layer, channel))

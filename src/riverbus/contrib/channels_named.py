@@ -41,6 +41,10 @@ class NamedChannels:
         if arrived is not None:
             arrived.set()
 
+    def wake_all(self) -> None:
+        for arrived in self._arrived.values():
+            arrived.set()
+
     async def send(self, channel: str, body: bytes) -> None:
         name, capacity = self._name(channel), self._settings.capacity(channel)
         length = await self._bus.length(name)
@@ -54,7 +58,8 @@ class NamedChannels:
             self._report(channel, Loss(name, ID_MIN, last, "expired"))
         await self._bus.publish(name, body)
 
-    async def claim(self, subscription: Subscription[Message | Gap], channel: str) -> bytes:
+    async def claim(self, subscription: Subscription[Message | Gap], channel: str, check: Callable[[], None]) -> bytes:
+        """`check` raises if the subscription has ended."""
         name = self._name(channel)
         if channel not in self._arrived:
             self._arrived[channel] = asyncio.Event()
@@ -66,6 +71,7 @@ class NamedChannels:
         arrived = self._arrived[channel]
         stuck_at: MessageId | None = None
         while True:
+            check()
             arrived.clear()
             oldest = await self._bus.history(name, limit=CLAIM_PAGE)
             for message in oldest:

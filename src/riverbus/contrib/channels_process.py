@@ -19,7 +19,7 @@ from typing import Any, cast
 import msgspec
 from channels.exceptions import ChannelFull
 
-from riverbus import Bus, Gap, Message, MessageId
+from riverbus import Bus, Gap, Message, MessageId, Unreachable
 from riverbus.client.subscription import Subscription
 from riverbus.contrib.channels_named import NamedChannels
 from riverbus.contrib.channels_nouns import LayerGap, Loss, Settings, now_ms
@@ -88,12 +88,16 @@ class Process:
         if owner not in (None, self.id):
             raise ValueError(f"{channel!r} belongs to another process (or another event loop)")
         with self._received(channel):
-            body = await (self._named.claim(subscription, channel) if owner is None else self._take(channel))
+            if owner is None:
+                body = await self._named.claim(subscription, channel, self._raise_if_deaf)
+            else:
+                body = await self._take(channel)
         return cast(dict[str, Any], msgspec.msgpack.decode(body))
 
     async def _take(self, channel: str) -> bytes:
         queue = self._queues.setdefault(channel, self._queue(channel))
         while True:
+            self._raise_if_deaf()
             found, losses = await queue.take(self._bus, self._settings.alive_ms())
             for loss in losses:
                 self._report(self._group_of(loss.source), (channel,), loss)
@@ -205,6 +209,7 @@ class Process:
     # --- the subscription ---------------------------------------------------------------------------------------------
 
     async def _subscribed(self) -> Subscription[Message | Gap]:
+        self._raise_if_deaf()
         async with self._starting:
             if self._subscription is None:
                 subscription = self._bus.subscribe(
@@ -215,7 +220,23 @@ class Process:
                 await subscription.__aenter__()
                 self._subscription = subscription
                 self._pumping = asyncio.get_running_loop().create_task(self._pump(subscription), name="riverbus layer")
+                self._pumping.add_done_callback(self._wake_all)
             return self._subscription
+
+    def _raise_if_deaf(self) -> None:
+        """Raises the reason if no message will arrive any more."""
+        if self._pumping is None:
+            return
+        if self._pumping.get_loop() is not asyncio.get_running_loop():
+            raise RuntimeError("this layer receives on another event loop: give it a URL in place of a bus")
+        if self._pumping.done():
+            failure = None if self._pumping.cancelled() else self._pumping.exception()
+            raise failure or Unreachable("the layer is closed")
+
+    def _wake_all(self, _: object) -> None:
+        self._named.wake_all()
+        for queue in self._queues.values():
+            queue.wake()
 
     async def _pump(self, subscription: Subscription[Message | Gap]) -> None:
         """Handle the subscription's items. Work that may wait runs in other tasks, because it may wait for this one."""

@@ -71,6 +71,10 @@ class ConsumerQueue:
             self._items.append(Item(id_.ms, body, source, id_))
         self._arrived.set()
 
+    def wake(self) -> None:
+        """Let a `take` that waits return."""
+        self._arrived.set()
+
     def join(self, source: str, after: MessageId) -> None:
         """Begin with the source's messages after this one."""
         self._seen[source] = after
