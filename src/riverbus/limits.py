@@ -288,6 +288,7 @@ PAGE_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit
 PAGE_EVENTS_PER_SECOND = 10  # client events of one page; an app may set another limit
 PAGE_CHANNELS_MAX = 256  # the channels of one page
 PAGE_SOCKETS_MAX = 8  # earlier socket ids that a page may name
+PAGE_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
 PAGE_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
 PAGE_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
 PAGE_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it

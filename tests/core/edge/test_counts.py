@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
+from riverbus import limits
 from riverbus.core.edge.counts import COUNT
-from riverbus.edge_messages import Webhook
+from riverbus.edge_messages import Join, Quit, Webhook
 from tests.core.edge.attending import APP, Page, edge_of
 from tests.core.fakes import FakeNode
 
@@ -95,3 +97,17 @@ def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page() -> N
     assert told() == counts[:2]
     page.quit("chat")
     assert told() == counts
+
+
+def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "COUNTED_CHANNELS_MAX", 8)
+    node = FakeNode()
+    edge = edge_of(node)
+    page, stranger = Page(edge, COUNTED), Page(edge, COUNTED)
+    page.join("chat", "ann")
+    for at in range(100):
+        stranger.session.handle([Join(f"news-{at}"), Quit(f"news-{at}")])
+    assert len(edge.counts._told) <= 8
+    node.advance(1.0)
+    node.settle()
+    assert counts(page) == [1]

@@ -230,3 +230,11 @@ def test_a_page_that_resumes_hears_each_event_once_and_in_order(steps: list[str]
             page.session.on_writable()
     node.settle()
     assert page.take() == [("said", str(number)) for number in range(count)]
+
+
+def test_a_page_cannot_make_its_node_keep_ever_more_socket_ids() -> None:
+    page = Browser(edge_of(FakeNode()))
+    for at in range(100):
+        page.subscribe(f"news-{at}", was=(f"1.{at}", f"{at}." + "1" * 60_000))
+    assert len(page.session.sockets) <= 3 * limits.PAGE_SOCKETS_MAX
+    assert max(map(len, page.session.sockets)) < 100

@@ -8,7 +8,7 @@ Each node tells its own pages. The log has what webhooks were told, and the lead
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING
@@ -35,7 +35,7 @@ class SubscriberCounts:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._backend = registry.backend
-        self._told: dict[bytes, tuple[int, float]] = {}  # by channel: the last count, and when it was told
+        self._told = OrderedDict[bytes, tuple[int, float]]()  # by channel: the last count, and when it was told
         self._written: dict[bytes, float] = {}  # by large channel: when the log was last told
         self._has_hooks = self._is_looking = False
         self._next = 0  # an index into the channels that a leader counts: they take turns if they are too many
@@ -48,6 +48,11 @@ class SubscriberCounts:
     def on_subscribed(self, session: EdgeSession, channel: bytes) -> None:
         if session.app.has_counts:
             self._told[channel] = 0, self._told.get(channel, (0, 0.0))[1]  # a new page has not heard the old count
+            if len(self._told) > limits.COUNTED_CHANNELS_MAX:  # pages may leave channels faster than `look` finds out
+                for oldest in list(islice(self._told, 2)):
+                    told = self._told.pop(oldest)
+                    if self._registry.fanout.subscriber_count(oldest, shard=False):
+                        self._told[oldest] = told
 
     def _ask(self, channels: Sequence[bytes], done: Callable[[dict[bytes, int]], None]) -> None:
         """Finds out how many subscribers these channels have."""

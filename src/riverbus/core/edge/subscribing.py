@@ -81,7 +81,9 @@ def begin(session: EdgeSession, wanted: Join, channel: bytes, answer: Answer | N
     session.registry.fanout.spill()
     if since is not None:
         session.give_ids()
-    session.sockets.update(wanted.was[-limits.PAGE_SOCKETS_MAX :])
+    if len(session.sockets) <= 2 * limits.PAGE_SOCKETS_MAX:  # an honest page names the same ones each time
+        was = wanted.was[-limits.PAGE_SOCKETS_MAX :]
+        session.sockets.update([socket for socket in was if len(socket) <= limits.PAGE_SOCKET_LENGTH_MAX])
     machine = session.backend.machine(channel)
     last = start = machine.last_id(channel)
     cached: Message | None = None
