@@ -273,8 +273,9 @@ class _EdgeProtocol(Impatient):
 
     def _take_event(self, cycle: RequestResponseCycle) -> None:
         scope = cast(dict[str, Any], cycle.scope)
-        is_whole = not (cycle.more_body or cycle.disconnected)
-        if not is_whole or not self._api.take_event(scope, bytes(cycle.body), partial(self._answer, cycle)):
+        # uvicorn's own way waits for a client that does not read its answers.
+        must_wait = cycle.more_body or cycle.disconnected or self.flow.write_paused
+        if must_wait or not self._api.take_event(scope, bytes(cycle.body), partial(self._answer, cycle)):
             super()._start_asgi_task(cycle, self.app)
 
     def _answer(self, cycle: RequestResponseCycle, answer: Answer) -> None:
