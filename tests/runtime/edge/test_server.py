@@ -385,3 +385,25 @@ def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
                 assert 0 < connection.transport.get_write_buffer_size() < 128 * limits.KIB
 
     run(story)
+
+
+def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 1)
+    request = f"GET /sse/app-key/news?since={'%00' * 5000} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
+
+    async def story() -> None:
+        async with serving() as front:
+            with socket.socket() as stranger:
+                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+                stranger.connect(front.address)
+                connections = front.server._server._server.server_state.connections
+                await until(lambda: bool(connections), "the connection is accepted")
+                transport = next(iter(connections)).transport
+                transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
+                stranger.sendall(request)
+                await until(transport.is_closing, "the request is refused")
+                assert transport.get_write_buffer_size()
+                await front.client.get("/resume.d.ts")
+                assert not transport.get_write_buffer_size()
+
+    run(story)

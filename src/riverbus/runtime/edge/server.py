@@ -143,13 +143,13 @@ class EdgeServer:
 
     # --- new pages ----------------------------------------------------------------------------------------------------
 
-    def upgrade(self, transport: asyncio.Transport, url: str, headers: Mapping[bytes, bytes], address: str) -> None:
+    # Both return the answer that refuses the request. It is empty if the connection has become a page's.
+
+    def upgrade(self, transport: asyncio.Transport, url: str, headers: Mapping[bytes, bytes], address: str) -> bytes:
         """A request for a WebSocket, at `/app/KEY` after any path. After `/page/NAME` the page resumes by this name."""
         key = headers.get(b"sec-websocket-key")
         if key is None or headers.get(b"sec-websocket-version") != b"13":
-            transport.write(_NO_WEBSOCKET % b"426 Upgrade Required\r\nsec-websocket-version: 13")
-            transport.close()
-            return
+            return _NO_WEBSOCKET % b"426 Upgrade Required\r\nsec-websocket-version: 13"
         transport.write(_SWITCHED % accept_key(key.decode("latin-1")).encode())
         connection = PageConnection(self, transport)
         *path, folder, app_key = ["", "", *map(unquote, url.partition("?")[0].rstrip("/").split("/"))]
@@ -159,8 +159,9 @@ class EdgeServer:
         else:
             page = path[-1] if path[-2:-1] == ["page"] and _PAGE_NAME.fullmatch(path[-1]) else ""
             connection.open(app, self._encoders[app_key], address, page)
+        return b""
 
-    def stream(self, transport: asyncio.Transport, url: str, headers: Mapping[bytes, bytes], address: str) -> None:
+    def stream(self, transport: asyncio.Transport, url: str, headers: Mapping[bytes, bytes], address: str) -> bytes:
         """A request for an event stream, at `/sse/KEY/CHANNEL`. A browser comes back only if the answer was 200."""
         path, _, search = url.partition("?")
         app_key, _, channel = unquote(path).removeprefix(_STREAM.decode()).partition("/")
@@ -168,22 +169,18 @@ class EdgeServer:
         app = self._admit(app_key, headers, address)
         if isinstance(app, Failure):
             if app.code < 4100:
-                _refuse(transport, 403, app.message)
-            else:
-                transport.write(event_stream.HEAD + event_stream.retry(randrange(*_RETRY_MS)))
-                transport.close()
-            return
+                return _refusal(403, app.message)
+            return event_stream.HEAD + event_stream.retry(randrange(*_RETRY_MS))
         since = headers.get(b"last-event-id", b"").decode("latin-1") or query.get("since")
         try:
             start = None if since is None else place(since)
         except CommandError:
-            _refuse(transport, 400, f"{since!r} is no id, `now` or number of events such as -50")
-            return
+            return _refusal(400, f"{since!r} is no id, `now` or number of events such as -50")
         if refusal := subscribing.stream_refusal(app, channel, query, time.time()):
-            _refuse(transport, 401, refusal)
-            return
+            return _refusal(401, refusal)
         transport.write(event_stream.HEAD + event_stream.retry(randrange(*_RETRY_MS)))
         PageConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+        return b""
 
     def _admit(self, app_key: str, headers: Mapping[bytes, bytes], address: str) -> App | Failure:
         self.turn.enter()
@@ -197,10 +194,9 @@ class EdgeServer:
         return self.edge.crowd(app, address, self.pages_max) or app
 
 
-def _refuse(transport: asyncio.Transport, status: int, reason: str) -> None:
+def _refusal(status: int, reason: str) -> bytes:
     text = reason.encode(errors="replace") + b"\n"
-    transport.write(_NO_STREAM % (status, len(text), text))
-    transport.close()
+    return _NO_STREAM % (status, len(text), text)
 
 
 def _nothing() -> None: ...
@@ -293,16 +289,19 @@ class _EdgeProtocol(Impatient):
             self.transport.close()
         on_response()
 
-    def _hand_over(self, take: Callable[[asyncio.Transport, str, Mapping[bytes, bytes], str], None]) -> None:
-        """The connection is a page's from now on."""
+    def _hand_over(self, take: Callable[[asyncio.Transport, str, Mapping[bytes, bytes], str], bytes]) -> None:
+        """The connection is a page's from now on. A refused one stays in line: it may never read its answer."""
         if are_short():  # no answer: over TLS, that would keep it open
             self._edge_server.edge.registry.counters.drop(PAGES_FULL, self.client[0] if self.client else "?")
             self.transport.abort()
             return
         self.connections.discard(self)
-        self.leave_line()
         headers = dict(self.headers)
         headers[b"x-forwarded-for"] = b",".join([value for name, value in self.headers if name == b"x-forwarded-for"])
         address = doors.address_of(Address(*(self.client or ("?", 0))), headers, self._edge_server.proxies)
         self.parser = None  # type: ignore[assignment]
-        take(self.transport, self.url.decode("latin-1"), headers, str(address))
+        if refusal := take(self.transport, self.url.decode("latin-1"), headers, str(address)):
+            self.transport.write(refusal)
+            self.transport.close()
+        else:
+            self.leave_line()
