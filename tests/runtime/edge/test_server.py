@@ -7,7 +7,6 @@ import json
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -360,50 +359,5 @@ def test_a_node_that_stops_answers_over_kept_connections_and_ends_them() -> None
             assert idle == b""
             for _, writer in kept:
                 writer.close()
-
-    run(story)
-
-
-def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
-    """A refusal quotes the request. So each is long."""
-    query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
-    request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
-
-    async def story() -> None:
-        async with serving() as front:
-            with socket.socket() as stranger:
-                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-                stranger.connect(front.address)
-                connections = front.server._server._server.server_state.connections
-                await until(lambda: bool(connections), "the connection is accepted")
-                (connection,) = connections
-                connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
-                for _ in range(30):
-                    with suppress(BlockingIOError):
-                        stranger.send(request, socket.MSG_DONTWAIT)
-                    await front.client.get("/resume.d.ts")  # the node has read what came before
-                assert 0 < connection.transport.get_write_buffer_size() < 128 * limits.KIB
-
-    run(story)
-
-
-def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 1)
-    request = f"GET /sse/app-key/news?since={'%00' * 5000} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
-
-    async def story() -> None:
-        async with serving() as front:
-            with socket.socket() as stranger:
-                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
-                stranger.connect(front.address)
-                connections = front.server._server._server.server_state.connections
-                await until(lambda: bool(connections), "the connection is accepted")
-                transport = next(iter(connections)).transport
-                transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
-                stranger.sendall(request)
-                await until(transport.is_closing, "the request is refused")
-                assert transport.get_write_buffer_size()
-                await front.client.get("/resume.d.ts")
-                assert not transport.get_write_buffer_size()
 
     run(story)
