@@ -18,7 +18,7 @@ import pytest
 
 import riverbus
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
-from tests.cli.processes import free_ports, read_until, started
+from tests.cli.processes import free_ports, node, read_until, started
 from tests.faults.workload import come_too_late
 
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
@@ -32,6 +32,20 @@ ANSWER_LATE = """{
     if (path.includes('channel=trial') && ++looks === 2) second.resolve()
     if (path.includes('channel=trial')) await second.promise
     return answer
+  }
+}"""
+# Questions about a channel wait in `held`. `answer` sends the last one that has a text, and lets the page draw.
+HOLD = """{
+  const plain = fetch
+  window.held = []
+  window.fetch = (path, options) => !path.includes('channel=news') ? plain(path, options)
+    : new Promise((resolve) => held.push({ path, headers: options.headers, resolve }))
+  window.answer = async (text) => {
+    const [{ path, headers, resolve }] = held.splice(held.findLastIndex((each) => each.path.includes(text)), 1)
+    const said = await (await plain(path, { headers })).text()
+    resolve({ ok: true, text: () => said })
+    await new Promise((drawn) => setTimeout(drawn))
+    return [...document.querySelectorAll('.messages .text')].map((each) => each.textContent)
   }
 }"""
 
@@ -212,3 +226,36 @@ def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
         lines = [line.decode() for line in read_until(process, b"ready")]
         (url,) = [match[1] for line in lines if (match := re.match(r"console  (http://\S+)", line))]
         asyncio.run(story(url, "redis://" + ",".join(f"127.0.0.1:{first + number}" for number in range(3))))
+
+
+def test_a_late_answer_does_not_empty_the_history(tmp_path: Path) -> None:
+    async def asks(tab: Tab, text: str) -> None:
+        await tab.until(f"held.some((each) => each.path.includes({text!r}))")
+
+    async def story(redis: str, admin: str) -> None:
+        async with (
+            chromium(tmp_path / "profile") as browser,
+            browser.tab(f"http://{admin}/#token=token-for-operators") as tab,
+            riverbus.connect(redis, deadline=30) as bus,
+        ):
+            await bus.publish("news", "first")
+            await tab.until(shows("Channels", "nav"))
+            await tab.run(HOLD)
+            await tab.run("location.hash = '#/channel?channel=news'")
+            await asks(tab, "history")
+            assert await tab.run("answer('history')") == ["first"]
+
+            await asks(tab, "after=")  # a message comes and goes before the page hears what is new
+            await bus.execute("BUS.ERASE", "news", str(await bus.publish("news", "erased")))
+            assert await tab.run("answer('after=')") == ["first"]
+
+            for text in ("nothing", "first"):  # the second search is answered before the first one
+                await search(tab, text, 1)
+                await asks(tab, f"text={text}")
+            assert await tab.run("answer('text=first')") == ["first"]
+            assert await tab.run("answer('text=nothing')") == ["first"]
+            assert tab.errors == []
+
+    (tmp_path / "config.toml").write_text('[admin]\noperator_token = "token-for-operators"\n')
+    with node(tmp_path / "data", "--config", str(tmp_path / "config.toml")) as (redis, admin):
+        asyncio.run(story(redis, admin))
