@@ -306,3 +306,48 @@ def test_a_users_name_need_not_be_text() -> None:
     assert missed[0].text.endswith("ERR \\xff")
     story.end()
     story.world.free()
+
+
+def test_a_refusal_is_no_reason_once_the_client_has_subscribed(story: Story) -> None:
+    messages = story.world.observer.watched[CHANNEL] = []
+    story.carry_out("ann @1")
+    assert story.carry_out("ann: ACL SETUSER guest on nopass ~* &other +@all") == ["OK"]
+    stays, leaves, moves, refused = (Guest(story, name, 1) for name in ("", "leaves", "moves", "refused"))
+    refused.connection.send(command(b"SUBSCRIBE", CHANNEL, b"more"))
+    for line in ("wait 0.5", "ann: ACL SETUSER guest &news", "wait 0.5"):
+        story.carry_out(line)
+    moves.connect(2)
+    for party in (stays, leaves):
+        party.connection.send(command(b"SUBSCRIBE", CHANNEL))
+    for party in (leaves, moves):
+        party.after(0.2, lambda connection: connection.send(command(b"UNSUBSCRIBE", CHANNEL)))
+    for line in ("wait 0.5", "ann: PUBLISH news hello", "wait 0.5"):
+        story.carry_out(line)
+    assert stays.got == {b"hello"}
+    life = explained(story, story.world.nodes[0], messages[0][0])
+    reasons = {(each.who.name, each.what) for each in life.missed}
+    assert reasons == {("leaves", answers.GONE), ("moves", answers.GONE), ("refused", answers.REFUSED)}
+    assert life.summary == "delivered to 1 subscriber; 3 did not get it"
+
+
+def test_an_id_between_two_messages_names_none(story: Story) -> None:
+    messages = story.world.observer.watched[CHANNEL] = []
+    for line in ("ann @1", "ann: PUBLISH news one", "wait 0.5", "ann: PUBLISH news two", "wait 0.5"):
+        story.carry_out(line)
+    life = explained(story, story.world.nodes[0], messages[0][0].next())
+    assert life.summary.startswith("no message has this id")
+
+
+def test_clients_of_two_nodes_that_have_the_same_id_are_not_taken_for_one(story: Story) -> None:
+    messages = story.world.observer.watched[CHANNEL] = []
+    bob, eve = Party(story, "bob", 2), Party(story, "eve", 3)
+    bob.connection.send(command(b"CLIENT", b"SETNAME", b"not-its-address"))
+    bob.after(0.2, lambda connection: connection.send(command(b"UNSUBSCRIBE", CHANNEL)))
+    for line in ("wait 0.5", "ann @1", "ann: PUBLISH news hello", "wait 0.5"):
+        story.carry_out(line)
+    session, node = bob.connection.session, story.world.nodes[0]
+    assert session.id == eve.connection.session.id
+    with pytest.raises(ValueError, match=f"name one by its address: .*{session.address} at node 2"):
+        Answers(asked(story, node, subscriber=str(session.id))).joined("news", str(session.id), [1])
+    found = Answers(asked(story, node, subscriber=session.address)).joined("news", session.address, [len(messages)])
+    assert (found.summary, list(found.connections)) == (f"{session.address} got 0 of 1 messages", ["2"])

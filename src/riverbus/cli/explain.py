@@ -25,7 +25,8 @@ def explain(
         typer.Argument(metavar="[ID]", help="A message's id. By default the newest messages are listed with theirs."),
     ] = None,
     missing: Annotated[
-        str | None, typer.Option(metavar="SUBSCRIBER", help="A client's name or id: what did it get, and why not all?")
+        str | None,
+        typer.Option(metavar="SUBSCRIBER", help="A client's name, id or address: what did it get, and why not all?"),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:

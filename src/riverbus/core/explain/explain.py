@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Generator, Sequence
+from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
@@ -71,7 +72,7 @@ class Explain:
         if not given.get("channel"):
             raise ValueError("name a channel")
         if given.get("subscriber") == "":
-            raise ValueError("name a subscriber: a client's name, or its id in CLIENT LIST")
+            raise ValueError("name a subscriber: a client's name, or its id or address in CLIENT LIST")
         channel = name_of_text(given["channel"])
         if "id" in given:
             return self._trip(channel, id_of(given["id"]))
@@ -95,22 +96,28 @@ class Explain:
             trip.entry = self._entry(shard, page, run)
             trip.sent = self._sent(page, run, id_)
             yield from self._deliveries(trip, channel, Standing(id_, run, page.entry_of(run.at).moment))
-        elif id_ <= machine.last_id(channel) and (found := in_log(self._log, shard, channel, id_)) is not None:
+        elif run is None and id_ <= machine.last_id(channel) and (found := in_log(self._log, shard, channel, id_)):
             trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
         return trip
 
     def _find(
         self, shard: int, channel: bytes, id_: MessageId
     ) -> Generator[None, None, tuple[EntryPage | None, RunOf | None]]:
-        """Searches the newest pages first, because most people ask about new messages."""
+        """Searches the newest pages first, because most people ask about new messages.
+
+        A run without a page is an earlier one: the journal reaches back beyond this id, and no message has it.
+        """
         name = hash(channel)
+        earlier: RunOf | None = None
         for at, page in enumerate(reversed(list(self._journal.pages.get(shard, ())))):
             if at % EXPLAIN_PAGES == EXPLAIN_PAGES - 1:
                 yield
             for run in page.runs_of(name):
                 if run.has(id_):
                     return page, run
-        return None, None
+                if run.first < id_:
+                    earlier = run
+        return None, earlier
 
     def _entry(self, shard: int, page: EntryPage, run: RunOf) -> SeenEntry:
         index, moment, term, time_ms = page.entry_of(run.at)
@@ -137,6 +144,7 @@ class Explain:
         yield from subscriptions.gather()
         had: set[int] = set()
         missed: list[tuple[int, Missed]] = []  # by how long before or after the message somebody was there
+        allowed: dict[int, float] = {}  # by session: it was subscribed until this moment, in spite of earlier refusals
         for subscription in subscriptions.all:
             if subscriptions.steps > EXPLAIN_SUBSCRIBERS:
                 subscriptions.steps = 0
@@ -145,6 +153,8 @@ class Explain:
                 continue
             outcome, moment = subscriptions.outcome(subscription, standing)
             who, is_away = who_of(subscription.party), outcome in answers.AWAY
+            if outcome != answers.NOT_YET and not who.is_page:
+                allowed[who.id] = max(allowed.get(who.id, 0), moment if is_away else inf)
             if not is_away:
                 trip.delivered[outcome] = trip.delivered.get(outcome, 0) + 1
             if outcome not in answers.DELIVERED:
@@ -152,9 +162,10 @@ class Explain:
                 missed.append((distance, Missed(who, outcome, self._wall_ms(moment), why=subscription.party.why)))
             elif who.name:
                 had.add(digest_of(who))
-        for refusal in filter(lambda each: _is_about(each, channel), self._journal.refusals):
-            at_ms = self._wall_ms(refusal.until)
-            missed.append((-1, Missed(self._who(refusal.by), answers.REFUSED, at_ms, why=shown(refusal.error))))
+        for refusal in self._journal.refusals:
+            if _is_about(refusal, channel) and refusal.until >= allowed.get(refusal.by, 0):
+                at_ms = self._wall_ms(refusal.until)
+                missed.append((-1, Missed(self._who(refusal.by), answers.REFUSED, at_ms, why=shown(refusal.error))))
         missed.sort(key=lambda each: each[0])
         trip.had = sorted(had)
         trip.missed = [each for _, each in missed[:EXPLAINED_MAX]]
@@ -203,7 +214,7 @@ class Explain:
     def _followed(self, channel: bytes, subscriber: str) -> Generator[None, None, Followed]:
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
-        subscriptions.keep(lambda party: subscriber in (party.name, str(party.id)))
+        subscriptions.keep(lambda party: subscriber in (party.name, party.shown_id, party.address))
         followed = Followed(
             [self._connection(each) for each in subscriptions.all],
             (yield from self._portions(channel, subscriptions)),
@@ -213,12 +224,14 @@ class Explain:
         for at, session in enumerate(list(self._registry.by_id.values())):
             if at % EXPLAIN_NOTES == EXPLAIN_NOTES - 1:
                 yield
-            if session.id not in known and subscriber in (session.name.decode(errors="replace"), str(session.id)):
+            names = (session.name.decode(errors="replace"), str(session.id), session.address)
+            if session.id not in known and subscriber in names:
                 followed.others.append(who_of(session.party))
         return followed
 
     def _is_of(self, refusal: WasRefused, channel: bytes, subscriber: str) -> bool:
-        return _is_about(refusal, channel) and subscriber in (str(refusal.by), self._who(refusal.by).name)
+        who = self._who(refusal.by)
+        return _is_about(refusal, channel) and subscriber in (who.name, str(who.id), who.address)
 
     def _connection(self, subscription: Subscription) -> Connection:
         party, (_, channel, pattern), since, until, _ = subscription

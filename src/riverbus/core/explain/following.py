@@ -57,7 +57,8 @@ class Answers:
         self.cuts = sorted({id_of(portion.first) for portion in portions} | {last.next() for last in self._lasts})
 
     def joined(self, channel: str, subscriber: str, counts: Sequence[int]) -> Following:
-        """`counts` are the messages from each of `cuts` up to the next one."""
+        """`counts` are the messages from each of `cuts` up to the next one. Raises ValueError."""
+        self._check_is_one(subscriber)
         by_node = [
             ([id_of(portion.first) for portion in followed.portions], followed.portions)
             for followed in self._followed.values()
@@ -82,6 +83,18 @@ class Answers:
             {node: followed.others for node, followed in nodes if followed.others},
             self._silent,
         )
+
+    def _check_is_one(self, subscriber: str) -> None:
+        """Each node counts its clients by itself. So one id may stand for another client at each node."""
+        found = {
+            node: who.address
+            for node, each in self._followed.items()
+            for who in (*each.others, *[one.who for one in each.connections], *[one.who for one in each.refusals])
+            if str(who.id) == subscriber != who.name
+        }
+        if len(found) > 1:
+            clients = ", ".join(f"{address} at node {node}" for node, address in found.items())
+            raise ValueError(f"several clients have the id {subscriber}; name one by its address: {clients}")
 
     def _best(self, found: Sequence[str]) -> str:
         sure = [what for what in found if what != answers.UNKNOWN]

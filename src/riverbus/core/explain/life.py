@@ -114,11 +114,15 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
 def _absent(trips: Mapping[str, Trip], first_ms: int, forgetful: Sequence[str]) -> Iterator[Absent]:
     """`forgetful` are the nodes that no longer know which subscribers they had then."""
     had = {digest for trip in trips.values() for digest in trip.had}
+    gone = [each for trip in trips.values() for each in trip.missed if each.what == answers.GONE]
+    left: dict[object, int] = {digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)}
     told: set[object] = set()
     away: dict[object, tuple[str, Missed]] = {}
     for node, trip in trips.items():
         for at, missed in enumerate(trip.missed):
             digest = digest_of(missed.who) if missed.who.name else (node, at)
+            if missed.what == answers.REFUSED and missed.at_ms < left.get(digest, 0):
+                continue  # it was subscribed after this refusal, by another connection
             if missed.what not in answers.AWAY:
                 text = text_of(missed, first_ms)
                 told.add(digest)
@@ -176,7 +180,9 @@ def _summary(
         return "the message is in the log, and older than all that the nodes remember of subscribers"
     if entries:
         delivered = sum(trip.delivered.get(what, 0) for trip in trips.values() for what in answers.DELIVERED)
-        count = sum(not each.has_elsewhere and each.what != answers.UNKNOWN for each in missed)
+        count = len(
+            {(each.node, each.who) for each in missed if not each.has_elsewhere and each.what != answers.UNKNOWN}
+        )
         subscribers = "1 subscriber" if delivered == 1 else f"{delivered} subscribers"
         more = f", and perhaps to more at node {' and '.join(forgetful)}" if forgetful else ""
         return f"delivered to {subscribers}{more}" + (f"; {count} did not get it" if count else "")
