@@ -33,6 +33,7 @@ EMPTY = {"Given up 0", "riverbus_api_answers_total 0"}  # of a healthy cluster t
 PLANTED: dict[str, Series] = {
     "RiverbusNotReady": {f"riverbus_node_ready{AT}}}": "0x60"},
     "RiverbusNodeDown": {f'riverbus_peer_up{AT}, peer="3"}}': "0x60"},
+    "RiverbusAllDown": {f"riverbus_node_ready{AT}}}": "1x10"},
     "RiverbusLinkBroken": {
         f'riverbus_peer_up{AT}, peer="3"}}': "0x60",
         'riverbus_peer_up{job="riverbus", instance="b", peer="3"}': "1x60",
@@ -123,6 +124,11 @@ def test_no_backup_is_missed_if_there_never_was_one_or_another_node_served_it(tm
     other = {f'{BACKUP}{{job="riverbus", instance="b"}}': "0x1000 60000x600"}
     cases = {f"{BACKUP}{AT}}}": "0x1600"}, PLANTED["RiverbusNoBackup"] | other
     check(tmp_path, *(story(series, {"ALERTS": None}, 1600) for series in cases))
+
+
+def test_a_cluster_is_not_down_while_one_node_reports(tmp_path: Path) -> None:
+    other = {'riverbus_node_ready{job="riverbus", instance="b"}': "1x60"}
+    check(tmp_path, story(PLANTED["RiverbusAllDown"] | other, {"ALERTS": None}))
 
 
 def panels() -> dict[str, str]:

@@ -41,6 +41,15 @@ ALERTS = (
         "Start it again. If its disk is lost, `riverbus member replace` (docs/operating.md).",
     ),
     Alert(
+        "RiverbusAllDown",
+        # The other alerts need a node that reports.
+        "count by (job) (last_over_time(riverbus_node_ready[1d])) unless on (job) riverbus_node_ready",
+        1,
+        "critical",
+        "No node of {{ $labels.job }} answers Prometheus.",
+        "Start the nodes. If they run, look at the network, and at the token that Prometheus gives them.",
+    ),
+    Alert(
         "RiverbusLinkBroken",
         "min by (job, peer) (riverbus_peer_up) == 0 and max by (job, peer) (riverbus_peer_up) == 1",
         2,
