@@ -199,6 +199,34 @@ def test_a_busy_channel_is_not_sent_to_other_leaders() -> None:
     assert examine(PLANTED["busy_channel"][0])[0].cure.endswith("BUS.RULE SET a DURABILITY none")
 
 
+def test_a_cure_for_a_group_names_its_database() -> None:
+    """Otherwise it would destroy the group of the same name in database 0."""
+    group = change(GROUP, database=2, waits_s=3000.0, silent_s=None, oldest_s=7200.0)
+    unread, pending = examine(change(HEALTHY, groups=[group]))
+    assert "of jobs in database 2 wait" in unread.what
+    assert unread.cure.endswith("SELECT 2, then XGROUP DESTROY jobs mail")
+    assert "SELECT 2, then XAUTOCLAIM jobs mail " in pending.cure
+
+
+@pytest.mark.parametrize(
+    ("name", "pattern", "argument"),
+    [("*", r'"\\*"', '"*"'), ("a b", '"a b"', '"a b"'), ("a\nFLUSHALL", r'"a\nFLUSHALL"', r'"a\nFLUSHALL"')],
+)
+def test_a_cure_concerns_only_what_has_this_name(name: str, pattern: str, argument: str) -> None:
+    group = change(GROUP, stream=name, waits_s=3000.0, silent_s=None)
+    gap, unread = examine(change(HEALTHY, gaps=[GapTold(60, name, 400, "x")], groups=[group]))
+    assert gap.cure.startswith(f"BUS.RULE SET {pattern} AGE")
+    assert unread.cure.endswith(f"XGROUP DESTROY {argument} mail")
+
+
+def test_the_cure_for_a_late_subscriber_ends_nobody_else() -> None:
+    """Each node counts ids by itself, and CLIENT KILL knows no pages."""
+    facts = late(100, 40)
+    assert examine(facts)[0].cure.endswith("CLIENT KILL ADDR 10.0.0.9:1 at node 2")
+    page = change(facts.late["2"][0], kind="page", id="12.34")
+    assert "CLIENT KILL" not in examine(change(facts, late={"2": [page]}))[0].cure
+
+
 def test_who_loses_messages_already_is_named() -> None:
     assert "it loses messages already" in examine(late(late_s=8, left_s=0))[0].effect
 

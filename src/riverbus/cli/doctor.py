@@ -11,6 +11,7 @@ from rich.text import Text
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, NoAnswer, asks_cluster
+from riverbus.console.doctor import Finding
 from riverbus.runtime.admin.checkup import Examined, examined
 
 HEALTHY, WARNINGS, BROKEN = 0, 1, 2
@@ -38,8 +39,14 @@ def doctor(
     raise typer.Exit(BROKEN if "broken" in severities else WARNINGS if severities else HEALTHY)
 
 
+def _printable(finding: Finding) -> Finding:
+    """Clients choose the names in it, so these may have control characters."""
+    texts = map(output.printable_name, (finding.what, finding.effect, finding.cure))
+    return Finding(finding.severity, finding.trouble, *texts)
+
+
 def _show(found: Examined) -> None:
-    findings = found.findings
+    findings = [_printable(finding) for finding in found.findings]
     if not output.is_terminal():
         for finding in findings:
             output.write_line("\t".join((finding.severity, finding.what, finding.effect, finding.cure)).encode())

@@ -160,14 +160,14 @@ TROUBLES = (
         signs.late_subscribers,
         "the subscriber {who} on node {node} is {late} behind in {channel}",
         "{loses}, and is told of the gap",
-        "make it faster, or keep more: [history] or a [[channel]] rule; to end it: CLIENT KILL ID {id}",
+        "make it faster, or keep more: [history] or a [[channel]] rule; to end it: {end}",
     ),
     Trouble(
         "short_history",
         signs.gaps,
         "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
         "they missed messages, and were told of the gap",
-        "BUS.RULE SET {channel} AGE {age}, with COUNT and BYTES to match; or [history] for all channels",
+        "BUS.RULE SET {pattern} AGE {age}, with COUNT and BYTES to match; or [history] for all channels",
     ),
     Trouble(
         "files",
@@ -223,14 +223,14 @@ TROUBLES = (
         signs.unread,
         "{count} of {stream} wait for the group {group}, the first for {time}, and no consumer asks",
         "they are not worked on, and the stream can't be trimmed to what all groups have read",
-        "start its consumers, or give the group up: XGROUP DESTROY {stream} {group}",
+        "start its consumers, or give the group up: {select}XGROUP DESTROY {names}",
     ),
     Trouble(
         "group_pending",
         signs.pending,
         "the consumer {consumer} of group {group} has had an entry of {stream} for {time} without XACK",
         "nobody else works on it; {count} entries are pending",
-        "let others take over what is that old: XAUTOCLAIM {stream} {group} CONSUMER {ms} 0",
+        "let others take over what is that old: {select}XAUTOCLAIM {names} CONSUMER {ms} 0",
     ),
     Trouble(
         "loop_held",
@@ -259,7 +259,7 @@ TROUBLES = (
         "the channel {channel} has {share} of all traffic, and node {node} has no time left",
         "all other channels wait with it; every node applies every message, so more nodes or channels do not help",
         "let its publishers send many messages at once (pipelines), or give it a cluster of its own; if it needs no "
-        "history: BUS.RULE SET {channel} DURABILITY none",
+        "history: BUS.RULE SET {pattern} DURABILITY none",
     ),
     Trouble(
         "uneven",

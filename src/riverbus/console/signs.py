@@ -6,11 +6,16 @@ some false alarms. So what comes and goes by itself is no sign, and rates are th
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from math import ceil
 
 from riverbus.console.facts import Facts, Machine
+from riverbus.core.delivery.groups import GroupTold
+from riverbus.core.delivery.topics import name_of_text
+from riverbus.core.glob import literal
+from riverbus.core.sessions.monitors import quoted
 
 FLUSH_STALLED_S, FLUSH_SLOW_MS, FLUSHES_MIN = 3.0, 50.0, 0.1
 DISK_SOON_S = 24 * 3600.0
@@ -298,6 +303,26 @@ def certificates(is_over: bool) -> Callable[[Facts], Iterator[Fields]]:
 # --- traffic ----------------------------------------------------------------------------------------------------------
 
 
+def _argument(name: bytes) -> str:
+    """A name as one argument in redis-cli. Clients choose names, and an operator will copy the command."""
+    return name.decode() if re.fullmatch(rb"[\w.:/{}-]+", name) else quoted(name)
+
+
+def _channel(channel: str) -> Fields:
+    """`pattern` matches only this channel, also if its name has a star."""
+    return {"channel": channel, "pattern": _argument(literal(name_of_text(channel)))}
+
+
+def _group(group: GroupTold) -> Fields:
+    """Another database may have a stream and a group of the same names."""
+    return {
+        "group": group.group,
+        "stream": f"{group.stream} in database {group.database}" if group.database else group.stream,
+        "select": f"SELECT {group.database}, then " if group.database else "",
+        "names": " ".join(_argument(name_of_text(name)) for name in (group.stream, group.group)),
+    }
+
+
 def late_subscribers(facts: Facts) -> Iterator[Fields]:
     """More than half of the way to the end of the history is behind it."""
     for node, clients in facts.late.items():
@@ -306,7 +331,10 @@ def late_subscribers(facts: Facts) -> Iterator[Fields]:
             if late is None or late.left_s is None or late.left_s >= min(LEAVES_WINDOW_S, late.late_s):
                 continue
             who = f"{client.name} at {client.address}" if client.name else client.address
-            fields = {"who": who, "id": client.id, "node": node, "channel": late.channel}
+            # Not by its id: at another node that is somebody else's.
+            kill = f"CLIENT KILL ADDR {client.address} at node {node}"
+            end = "Disconnect, among the console's clients" if client.kind == "page" else kill
+            fields = {"who": who, "end": end, "node": node, "channel": late.channel}
             loses = f"in {span(late.left_s)} it begins to lose messages" if late.left_s else "it loses messages already"
             yield {**fields, "late": span(late.late_s), "loses": loses}
 
@@ -316,7 +344,7 @@ def gaps(facts: Facts) -> Iterator[Fields]:
     times = Counter(gap.channel for gap in recent)
     for channel, count in times.items():
         worst = max((gap for gap in recent if gap.channel == channel), key=lambda gap: gap.needed_s)
-        yield {"channel": channel, "times": count, "age": f"{ceil(worst.needed_s)}s", "client": worst.client}
+        yield {**_channel(channel), "times": count, "age": f"{ceil(worst.needed_s)}s", "client": worst.client}
 
 
 def unread(facts: Facts) -> Iterator[Fields]:
@@ -324,13 +352,13 @@ def unread(facts: Facts) -> Iterator[Fields]:
         is_silent = group.silent_s is None or group.silent_s >= UNREAD_S
         if group.waits_s is not None and group.waits_s >= UNREAD_S and is_silent:
             count = "entries" if group.lag is None else f"{group.lag} entries"
-            yield {"group": group.group, "stream": group.stream, "count": count, "time": span(group.waits_s)}
+            yield {**_group(group), "count": count, "time": span(group.waits_s)}
 
 
 def pending(facts: Facts) -> Iterator[Fields]:
     for group in facts.groups:
         if group.oldest_s is not None and group.oldest_s >= PENDING_S:
-            who = {"group": group.group, "stream": group.stream, "consumer": group.oldest_consumer}
+            who = {**_group(group), "consumer": group.oldest_consumer}
             yield {**who, "time": span(group.oldest_s), "ms": round(PENDING_S * 1000), "count": group.pending}
 
 
@@ -343,4 +371,4 @@ def busy_channel(facts: Facts) -> Iterator[Fields]:
     first = busiest.channels[0]
     share = max(first.messages / max(1, busiest.messages), first.bytes / max(1, busiest.bytes))
     if share >= CHANNEL_SHARE:
-        yield {"channel": first.channel, "share": f"{share:.0%}", "node": full[0].node}
+        yield {**_channel(first.channel), "share": f"{share:.0%}", "node": full[0].node}

@@ -1,0 +1,21 @@
+"""What `riverbus doctor` prints. test_watching.py runs it beside real nodes."""
+
+from __future__ import annotations
+
+import pytest
+
+from riverbus.cli import doctor, output
+from riverbus.console.doctor import examine
+from riverbus.core.sessions.clients import GapTold
+from riverbus.runtime.admin.checkup import Examined
+from tests.console.healthy import HEALTHY, change
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_the_name_of_a_channel_cannot_control_the_terminal_or_forge_a_line(
+    is_terminal: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(output, "is_terminal", lambda: is_terminal)
+    findings = examine(change(HEALTHY, gaps=[GapTold(60, "\x1b[2J\nbroken\t", 400, "x")]))
+    doctor._show(Examined(findings, ["1"], []))
+    assert r"subscribers of \x1b[2J\nbroken\t came" in capsys.readouterr().out
