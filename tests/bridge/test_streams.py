@@ -7,6 +7,7 @@ from typing import Any
 
 import redis.asyncio as redis
 
+from riverbus.bridge.streams import REDIS, RIVERBUS, Stream, Streams
 from tests.bridge.conftest import Play
 from tests.bridge.scene import NEEDS_REDIS, Scene
 from tests.faults.cluster import until
@@ -148,3 +149,43 @@ def test_redis_cannot_go_while_it_has_a_stream_that_is_not_mirrored(play: Play) 
             assert not bridge.report()["redis_can_go"]
 
     play(story)
+
+
+def test_a_stream_that_becomes_a_string_does_not_stop_the_others(play: Play) -> None:
+    async def story(there: Scene) -> None:
+        for key in ("typed.a", "typed.b"):
+            await there.old.xadd(key, {"n": "1"})
+        async with there.bridge(streams=(b"typed.*",)) as bridge:
+            for key in ("typed.a", "typed.b"):
+                await until_equal(there, key, 1)
+            await there.old.set("typed.a", "no stream")
+
+            async def is_refused() -> bool:
+                return [each["stream"] for each in bridge.report()["streams"]["refused"]] == ["typed.a"]
+
+            await until(is_refused, "the bridge gives the stream up")
+            await there.old.xadd("typed.b", {"n": "2"})
+            await until_equal(there, "typed.b", 2)
+
+    play(story)
+
+
+def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -> None:
+    trimmed: list[tuple[int, bytes]] = []
+
+    async def call(side: int, name: bytes, *arguments: bytes) -> Any:
+        if name == b"XTRIM":
+            trimmed.append((side, arguments[-1]))
+        return [[b"9-0" if side == REDIS else b"1-0", [b"n", b"1"]]]
+
+    async def story() -> None:
+        nobody: Any = None
+        streams, stream = Streams(nobody, nobody, 0, ()), Stream(b"3-0")
+        streams._call = call  # type: ignore[method-assign, assignment]
+        stream.first = [b"1-0", b"1-0"]
+        for read in (b"3-0", b"12-0", b"13-0"):
+            stream.read[RIVERBUS] = read
+            await streams._trim(b"s", stream)
+
+    asyncio.run(story())
+    assert trimmed == [(RIVERBUS, b"3-1"), (RIVERBUS, b"9-0")]

@@ -78,6 +78,7 @@ class Streams:
             for connection in (opened[REDIS], opened[REDIS + 2]):
                 await connection.call(encode_command(b"SELECT", b"%d" % self._database))
             self._servers = opened[:2]
+            await self._give_up_unreadable()
             await self._find()
             self.problem = ""
             backoff.reset()
@@ -126,6 +127,16 @@ class Streams:
                             await self._begin(key)
                     if cursor == b"0":
                         break
+
+    async def _give_up_unreadable(self) -> None:
+        """One XREAD reads all streams. So it fails for all if one of the keys has become a string."""
+        for key in list(self._streams):
+            try:
+                for side in SIDES:
+                    await self._call(side, b"XRANGE", key, b"-", b"+", b"COUNT", b"1")
+            except Refused as error:
+                self.refused[key] = str(error)
+                del self._streams[key]
 
     async def _begin(self, key: bytes) -> None:
         try:
@@ -249,16 +260,18 @@ class Streams:
             await asyncio.sleep(LOOK_S)
 
     async def _trim(self, key: bytes, stream: Stream) -> None:
-        """If one side has dropped its oldest entries, drop them on the other."""
+        """If one side has dropped its oldest entries, drop them on the other, but none that is not copied yet."""
         for side in SIDES:
             page = await self._call(side, b"XRANGE", key, b"-", b"+", b"COUNT", b"1")
             if not page:
                 continue
             before, first = stream.first[side], page[0][0]
-            stream.first[side] = first
             if before is not None and id_from_bytes(first) > id_from_bytes(before):
                 async with stream.copied:
+                    if (read := id_from_bytes(stream.read[1 - side])) < id_from_bytes(first):
+                        first = read.next().to_bytes()  # the next look goes on from there
                     await self._call(1 - side, b"XTRIM", key, b"MINID", first)
+            stream.first[side] = first
 
     async def _move_groups(self, key: bytes) -> None:
         at_redis, at_riverbus = [await self._groups(side, key) for side in SIDES]
