@@ -12,6 +12,7 @@ import uvicorn
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
 from riverbus import limits
+from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.units import Address, cannot_listen
 from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.peers.newcomers import Newcomers
@@ -131,7 +132,7 @@ class Impatient(HttpToolsProtocol):
         if len(self._newcomers) >= newcomers_max(self._connections_max):
             self._newcomers.give_up().abort()
             self.on_crowded()
-        self._newcomers.enter(transport, self.client[0] if self.client is not None else "")
+        self._newcomers.enter(transport, host_of(str(Address(*self.client))) if self.client is not None else "")
         self._deadline = self.loop.call_later(REQUEST_DEADLINE_S, self._on_deadline)
 
     def on_crowded(self) -> None:
