@@ -33,7 +33,7 @@ export class Page {
   /** Change the address of this view, without a new one. */
   remember(given) {
     this.given = given
-    history.replaceState(null, '', link(this.view, given))
+    if (!this.signal.aborted) history.replaceState(null, '', link(this.view, given))
   }
 
   /**
