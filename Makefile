@@ -109,10 +109,11 @@ run: $(VENV)/.built
 	@$(BIN)/riverbus dev --nodes 3
 
 # Tests start many processes. Where Python may not save its bytecode, each one would compile the package again.
+# Files run in the order of their names. By the number of their tests, the slowest would come last, and run alone.
 test: setup
 	$(BIN)/python -m compileall -q src
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo test --manifest-path native/Cargo.toml --locked --quiet
-	$(BIN)/python -m pytest -n 2 --dist loadfile --durations 30 --durations-min 5
+	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder --durations 30 --durations-min 5
 
 check: setup
 	$(BIN)/ruff format --check .
