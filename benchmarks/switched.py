@@ -2,8 +2,7 @@
 
 Two clusters differ by several percent even if their code is the same, so against.py can't see a cost of 2 %. Here there
 is one cluster. All its nodes turn the part on and off at the same moments, several times a second, in the order
-on, off, off, on. A line gives the median ratio of the work done with the part and without it, and the range that holds
-this median with 95 % confidence.
+on, off, off, on. A line gives the ratio of the work done with the part and without it, and its margin of error at 95 %.
 
 The part is the journal, unless `--switch` names another function like `journal`. That is the way to try out an idea.
 """
@@ -14,7 +13,7 @@ import argparse
 import pkgutil
 import statistics
 import time
-from collections import Counter
+from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -55,18 +54,22 @@ def install(switch: str, counts: str) -> None:
     Driver._open_engine = opening  # type: ignore[method-assign, assignment]
 
 
-def ratios(lines: list[str], column: int) -> list[float]:
-    """One for each cycle of `ORDER` that lies within the load: work was done in all its phases, and next to them."""
-    work: Counter[int] = Counter()
+def cycles(lines: list[str], column: int) -> list[tuple[int, int]]:
+    """The work with the part and without it, in each cycle of `ORDER` that has cycles with work on both sides."""
+    work: dict[int, list[int]] = defaultdict(lambda: [0, 0])
     for line in lines:
         numbers = list(map(int, line.split()))
-        work[numbers[0]] += numbers[column]
-    return [
-        sum(work[first + at] for at, is_on in enumerate(ORDER) if is_on)
-        / sum(work[first + at] for at, is_on in enumerate(ORDER) if not is_on)
-        for first in sorted(work)
-        if not first % len(ORDER) and all(work[first + at] for at in range(-1, len(ORDER) + 1))
-    ]
+        cycle, at = divmod(numbers[0], len(ORDER))
+        work[cycle][not ORDER[at]] += numbers[column]
+    busy = {cycle for cycle, amounts in work.items() if any(amounts)}
+    return [(work[cycle][0], work[cycle][1]) for cycle in sorted(busy) if {cycle - 1, cycle + 1} <= busy]
+
+
+def ratio_of(found: list[tuple[int, int]]) -> tuple[float, float]:
+    """The ratio of the sums, and twice its standard error (Cochran, Sampling Techniques, chapter 6)."""
+    without = sum(off for _, off in found)
+    ratio = sum(on for on, _ in found) / without
+    return ratio, 2 * statistics.stdev([on - ratio * off for on, off in found]) * len(found) ** 0.5 / without
 
 
 def main() -> None:
@@ -91,11 +94,10 @@ def main() -> None:
                     counts.write_text("")
                     while time.monotonic() < until:
                         loads[name](cluster, budget)
-                found = ratios(counts.read_text().splitlines(), 2 if name == "group" else 1)
-                low, middle, high = statistics.quantiles(found)
-                margin = 1.58 * (high - low) / len(found) ** 0.5  # McGill, Tukey and Larsen (1978)
+                found = cycles(counts.read_text().splitlines(), 2 if name == "group" else 1)
+                ratio, margin = ratio_of(found)
                 steal = steal_since(before)
-                print(f"{name:13} {middle:.3f} ± {margin:.3f} in {len(found)} cycles, steal {steal:.1f} %", flush=True)
+                print(f"{name:13} {ratio:.3f} ± {margin:.3f} in {len(found)} cycles, steal {steal:.1f} %", flush=True)
 
 
 if __name__ == "__main__":
