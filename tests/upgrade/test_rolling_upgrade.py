@@ -7,6 +7,7 @@ before this one, upgrades from that, and stops nodes in good order. It also meas
 from __future__ import annotations
 
 import asyncio
+import gc
 import math
 import os
 import re
@@ -104,18 +105,28 @@ async def at_rate(bus: riverbus.Bus) -> AsyncIterator[list[float]]:
 
     async def publish(channel: str) -> int:
         count, gap_s, heard_at = 0, 0.0, began
+
+        async def one(number: int) -> None:
+            nonlocal gap_s, heard_at
+            await bus.publish(channel, payload_of(number))
+            gap_s, heard_at = max(gap_s, loop.time() - heard_at), loop.time()
+
         while not is_stopping:
             await asyncio.sleep(PERIOD_S)
             due = int((loop.time() - began) * RATE / len(CHANNELS))  # a burst makes up for a slow one before it
-            await asyncio.gather(*(bus.publish(channel, payload_of(number)) for number in range(count, due)))
-            count, gap_s, heard_at = due, max(gap_s, loop.time() - heard_at), loop.time()
+            await asyncio.gather(*map(one, range(count, due)))
+            count = due
         gaps_s.append(gap_s)
         return count
 
-    async with asyncio.TaskGroup() as group:
-        counts = [group.create_task(publish(channel)) for channel in CHANNELS]
-        yield gaps_s
-        is_stopping = True
+    gc.freeze()  # a collection of all that pytest has loaded would look like a gap
+    try:
+        async with asyncio.TaskGroup() as group:
+            counts = [group.create_task(publish(channel)) for channel in CHANNELS]
+            yield gaps_s
+            is_stopping = True
+    finally:
+        gc.unfreeze()
     took_s = loop.time() - began
     print(
         f"{sum(each.result() for each in counts) / took_s:,.0f} messages a second for {took_s:.0f} s;"
