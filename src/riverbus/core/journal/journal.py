@@ -28,7 +28,7 @@ _NOTE_BYTES = 250  # what a note takes, about
 _LATE_MS = 2  # a batch that waited longer says for how long each of its parts did
 _SLOW_MS = 10_000  # no disk takes longer for a flush
 _LEADERS_MAX = 4096
-# To pack numbers takes a third of the time in which an array takes them one by one.
+# Packing numbers is faster than `array.extend`.
 _pack, _pack_entry, _pack_sent, _pack_mark = RUN.pack, *(Struct(f"{count}q").pack for count in (ENTRY, SENT, 3))
 _encode = msgspec.msgpack.Encoder().encode
 
