@@ -50,7 +50,7 @@ from riverbus.commands import (
 from riverbus.commands.fields import encode_fields
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core.fakes import FakeClient, FakeNode
-from tests.pace import slowness
+from tests.pace import assert_brief
 
 TURN_S_MAX = 3 * 0.020
 PENDING = 40_000
@@ -87,11 +87,11 @@ class TimedNode(FakeNode):
         return client.do(*commands)
 
 
-@pytest.fixture
-def node() -> Iterator[TimedNode]:
+@pytest.fixture(autouse=True)
+def no_collector() -> Iterator[None]:
     gc.collect()
     gc.disable()  # as in a node
-    yield TimedNode()
+    yield
     gc.enable()
 
 
@@ -209,39 +209,51 @@ HEAVY = {
 
 
 @pytest.mark.parametrize("heavy", HEAVY.values(), ids=HEAVY)
-def test_no_turn_is_long(node: TimedNode, heavy: Heavy) -> None:
-    client = node.connect(3)
-    heavy.prepare(client)
-    reply = node.ask(client, *(heavy.command if isinstance(heavy.command, list) else [heavy.command]))
-    print(f"{node.turns} turns, the longest {node.longest_s * 1000:.1f} ms")
-    if heavy.items is None:
-        assert isinstance(reply, hiredis.ReplyError)
-    else:
-        assert (reply if isinstance(reply, int) else len(reply)) == heavy.items
-    assert node.longest_s < TURN_S_MAX * slowness()
+def test_no_turn_is_long(heavy: Heavy) -> None:
+    def longest_s() -> float:
+        node = TimedNode()
+        client = node.connect(3)
+        heavy.prepare(client)
+        reply = node.ask(client, *(heavy.command if isinstance(heavy.command, list) else [heavy.command]))
+        print(f"{node.turns} turns, the longest {node.longest_s * 1000:.1f} ms")
+        if heavy.items is None:
+            assert isinstance(reply, hiredis.ReplyError)
+        else:
+            assert (reply if isinstance(reply, int) else len(reply)) == heavy.items
+        return node.longest_s
+
+    assert_brief(longest_s, TURN_S_MAX)
 
 
-def test_a_subscriber_to_many_leaves_in_many_turns_and_gets_nothing_meanwhile(node: TimedNode) -> None:
-    client, publisher = node.connect(3), node.connect()
-    subscribe(client)
-    node.longest_s = 0.0
-    client.disconnect()
-    written = client.output.written_bytes
-    publisher.do(Publish(CHANNELS[0], Kind.PUBLISH, [b"m"]))
-    node.settle()
-    assert node.longest_s < TURN_S_MAX * slowness()
-    assert client.output.written_bytes == written
-    assert publisher.do(Publish(CHANNELS[0], Kind.PUBLISH, [b"m"])) == 0
-    assert node.registry.fanout.sizes() == {"channel": 0, "pattern": 0, "shard": 0, "bus": 0}
+def test_a_subscriber_to_many_leaves_in_many_turns_and_gets_nothing_meanwhile() -> None:
+    def longest_s() -> float:
+        node = TimedNode()
+        client, publisher = node.connect(3), node.connect()
+        subscribe(client)
+        node.longest_s = 0.0
+        client.disconnect()
+        written = client.output.written_bytes
+        publisher.do(Publish(CHANNELS[0], Kind.PUBLISH, [b"m"]))
+        node.settle()
+        assert client.output.written_bytes == written
+        assert publisher.do(Publish(CHANNELS[0], Kind.PUBLISH, [b"m"])) == 0
+        assert node.registry.fanout.sizes() == {"channel": 0, "pattern": 0, "shard": 0, "bus": 0}
+        return node.longest_s
+
+    assert_brief(longest_s, TURN_S_MAX)
 
 
-def test_client_list_and_kill_of_many_clients(node: TimedNode) -> None:
-    client, *others = [node.connect() for _ in range(5000)]
-    assert len(node.ask(client, ClientList(None, None)).splitlines()) == 5000
-    assert node.longest_s < TURN_S_MAX * slowness()
-    assert node.ask(client, ClientKill(type="normal"), ClientList(None, None))[0] == 4999
-    assert node.longest_s < TURN_S_MAX * slowness()
-    assert all(each.output.is_aborted for each in others)
+def test_client_list_and_kill_of_many_clients() -> None:
+    def longest_s() -> float:
+        node = TimedNode()
+        client, *others = [node.connect() for _ in range(5000)]
+        assert len(node.ask(client, ClientList(None, None)).splitlines()) == 5000
+        listing_s = node.longest_s
+        assert node.ask(client, ClientKill(type="normal"), ClientList(None, None))[0] == 4999
+        assert all(each.output.is_aborted for each in others)
+        return max(listing_s, node.longest_s)
+
+    assert_brief(longest_s, TURN_S_MAX)
 
 
 def test_a_long_subscribe_keeps_the_order_of_its_connection_and_lets_others_in_between() -> None:

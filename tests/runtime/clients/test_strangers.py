@@ -6,6 +6,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import cast
 
 import pytest
@@ -17,7 +18,7 @@ from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.table import ROWS, noun_of
 from tests.core.fakes import RESP2, RESP3, FakeNode, FakeOutput
-from tests.pace import slowness
+from tests.pace import assert_brief
 from tests.runtime.clients.serving import run, serving
 from tests.wire.redis.slow_reader import encode
 
@@ -45,7 +46,8 @@ def _lines() -> Iterator[bytes]:
 
 def test_whatever_a_stranger_sends_costs_little_for_each_byte() -> None:
     node = guarded()
-    for line in _lines():
+
+    def work_per_byte_s(line: bytes) -> float:
         output = FakeOutput()
         session = node.registry.open(output, RESP2, RESP3, "203.0.113.9:1", "127.0.0.1:6380", node.now)
         protocol = RedisProtocol()
@@ -59,10 +61,13 @@ def test_whatever_a_stranger_sends_costs_little_for_each_byte() -> None:
             commands = protocol.receive_data(b"")
         worked_s = time.thread_time() - began
         assert output.written_bytes <= ANSWER_BYTES_MAX * len(data), line[:40]
-        assert worked_s <= WORK_S_MAX * slowness() * len(data), line[:40]
         assert not session.is_authenticated
         session.on_closed()
         node.now += limits.FAILED_LOGINS_S
+        return worked_s / len(data)
+
+    for line in _lines():
+        assert_brief(partial(work_per_byte_s, line), WORK_S_MAX, line[:40])
 
 
 @pytest.mark.parametrize("line", [b"COMMAND", b"COMMAND DOCS", b"COMMAND LIST", b"ACL CAT read"])

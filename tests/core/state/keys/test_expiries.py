@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from riverbus.core.state.keys import expiries
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import NO_EXPIRY, StringKey
-from tests.pace import slowness
+from tests.pace import assert_brief
 
 NAMES = [b"%d" % number for number in range(12)]
 CHANGES = st.tuples(st.sampled_from(NAMES), st.sampled_from([NO_EXPIRY, 1, 1, 2, 5, 30]))
@@ -77,6 +77,10 @@ def test_what_is_due_comes_in_order_once(steps: list[tuple[str, object]], tidy_s
 
 
 def test_no_change_of_a_million_keys_is_long() -> None:
+    assert_brief(longest_change_s, 0.02)
+
+
+def longest_change_s() -> float:
     there = {b"%d" % at: StringKey(b"%d" % at, 0, 0, b"", 10**9 + at) for at in range(1_000_000)}
     keys = Expiries()
     for key in there.values():
@@ -93,4 +97,4 @@ def test_no_change_of_a_million_keys_is_long() -> None:
     finally:
         gc.enable()
     print(f"the longest {worst_s * 1000:.1f} ms")
-    assert worst_s < 0.02 * slowness()
+    return worst_s

@@ -31,7 +31,7 @@ from riverbus.core.state.rules import Rules
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core.state.shard import FOREVER, START_MS, Shard, body, entry
-from tests.pace import slowness
+from tests.pace import assert_brief
 
 KEYS = 1_000_000
 ENTRY_S_MAX = 0.020
@@ -206,6 +206,10 @@ def test_replicas_agree_through_any_flushes(slow: None, seed: int) -> None:
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_no_entry_is_long_in_a_flush_of_a_million_keys(has_snapshot: bool) -> None:
+    assert_brief(lambda: longest_entry_of_flush_s(has_snapshot), ENTRY_S_MAX)
+
+
+def longest_entry_of_flush_s(has_snapshot: bool) -> float:
     machine = StateMachine(FOREVER)
     space = machine._keyspace
     worst_s, entries = 0.0, 0
@@ -239,7 +243,7 @@ def test_no_entry_is_long_in_a_flush_of_a_million_keys(has_snapshot: bool) -> No
     finally:
         gc.enable()
     print(f"{entries} entries, the longest {worst_s * 1000:.1f} ms")
-    assert worst_s < ENTRY_S_MAX * slowness()
+    return worst_s
 
 
 def test_flushall_takes_the_history_of_channels_and_flushdb_leaves_it() -> None:
