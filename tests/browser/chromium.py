@@ -56,7 +56,11 @@ class Tab:
         async def holds() -> bool:
             return bool(await self.run(script))
 
-        await until(holds, script, timeout_s)
+        try:
+            await until(holds, script, timeout_s)
+        except AssertionError as error:
+            error.add_note(await self.run("`The page at ${location.href} says:\\n${document.body.innerText}`"))
+            raise
 
     async def picture(self) -> bytes:
         """As PNG."""

@@ -34,6 +34,16 @@ ANSWER_LATE = """{
     return answer
   }
 }"""
+# The first answer about a message's life is what a node says while its peers are late.
+PEERS_LATE = """{
+  const plain = fetch
+  let looks = 0
+  window.fetch = async (path, options) => {
+    const answer = await plain(path, options)
+    if (!path.includes('api/explain') || looks++) return answer
+    return Response.json({ ...await answer.json(), is_settled: false, deliveries: {} })
+  }
+}"""
 # Questions about a channel wait in `held`. `answer` sends the last one that has a text, and lets the page draw.
 HOLD = """{
   const plain = fetch
@@ -109,8 +119,8 @@ async def listeners(redis: str) -> AsyncIterator[None]:
 
 
 async def search(tab: Tab, text: str, found: int) -> None:
-    await tab.run(f"document.querySelector('.history [type=search]').value = {text!r}")
-    await tab.run("document.querySelector('.history [type=search]').dispatchEvent(new Event('input'))")
+    field = "document.querySelector('.history [type=search]')"
+    await tab.run(f"{field}.value = {text!r}; {field}.dispatchEvent(new Event('input'))")  # no drawing in between
     await tab.until(f"document.querySelectorAll('.messages .row').length === {found}")
 
 
@@ -129,6 +139,7 @@ async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await tab.until(shows('{"live": true}', ".messages"))
     await keep(tab, "channel")
     await search(tab, "$.live = true", 1)
+    await tab.run(PEERS_LATE)
     await tab.run(click("live", ".messages"))
     await tab.until(shows("subscriber", ".life"))
     await keep(tab, "message")

@@ -290,6 +290,24 @@ def test_the_summary_does_not_speak_for_a_node_that_is_down(story: Story) -> Non
     assert (bob.got, bob.nodes) == ({b"hello"}, [3, 1])
     life = explained(story, story.world.nodes[0], messages[0][0])
     assert life.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
+    assert not life.is_settled
+
+
+def test_a_node_that_is_behind_is_not_said_to_have_forgotten(story: Story) -> None:
+    messages = story.world.observer.watched[CHANNEL] = []
+    Party(story, "bob", 3)
+    for line in ("ann @1", "wait 0.5", "ann: PUBLISH news first", "wait 0.5"):
+        story.carry_out(line)
+    first = messages[0][0]
+    before = asked(story, story.world.nodes[0], id=str(first._replace(ms=first.ms + 60_000)))
+    for line in ("ann: PUBLISH news second", "wait 0.5"):
+        story.carry_out(line)
+    told = asked(story, story.world.nodes[0], id=str(messages[1][0]))
+    assert life_of("news", str(messages[1][0]), told).is_settled
+    told["nodes"]["3"] = before["nodes"]["3"]  # its answer about any id that it did not have then
+    life = life_of("news", str(messages[1][0]), told)
+    assert (life.is_settled, life.remarks) == (False, ["node 3 has not applied the message yet"])
+    assert life.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
 
 
 def test_a_users_name_need_not_be_text() -> None:

@@ -71,7 +71,7 @@ function ends(outcomes, y) {
   const got = GOT.reduce((sum, outcome) => sum + (outcomes[outcome] ?? 0), 0)
   const others = Object.entries(outcomes).filter(([outcome]) => !GOT.includes(outcome)).reduce((sum, [, number]) => sum + number, 0)
   return h('g', {},
-    h('text', { class: got ? 'got' : 'time nobody', x: WIDTH - RIGHT + 18, y: y + (others ? -3 : 4) }, got ? `${many(got, 'subscriber')} got it` : 'nobody subscribed here'),
+    h('text', { class: got ? 'got' : 'time nobody', x: WIDTH - RIGHT + 18, y: y + (others ? -3 : 4) }, got ? `${many(got, 'subscriber')} got it` : others ? 'nobody got it here' : 'nobody subscribed here'),
     others > 0 && h('text', { class: 'lacks', x: WIDTH - RIGHT + 18, y: y + 14 }, `${others} did not, or not yet`))
 }
 

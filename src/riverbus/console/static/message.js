@@ -32,10 +32,11 @@ export function message(page) {
     view.message = messages[0]?.id === id ? messages[0] : null
     draw()
   })
-  page.attempt(async () => {
+  page.every(2000, async () => { // a node may be late, and a subscriber may be slow
+    if (view.life?.is_settled) return
     view.life = await ask('api/explain', { channel, id }, page.signal)
     draw()
-  })
+  }, 3)
   draw()
 }
 

@@ -26,6 +26,7 @@ GONE = "gone"  # it had left before
 UNKNOWN = "unknown"  # no node knows it as a subscriber; a node that has forgotten may have served it
 OUTCOMES = (AT_ONCE, LATER, UNDER_WAY, WAITING, CUT_OFF, LEFT_BEHIND, GAP, REFUSED, OTHER_KIND, NOT_YET, GONE)
 DELIVERED = (AT_ONCE, LATER)
+PENDING = (UNDER_WAY, WAITING)
 AWAY = (NOT_YET, GONE)
 
 

@@ -12,6 +12,7 @@ import msgspec
 
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import Missed, SeenEntry, Trip, Who, digest_of
+from riverbus.core.explain.explain import id_of
 
 _decode = msgspec.json.Decoder(Trip).decode
 
@@ -41,6 +42,7 @@ class Life(msgspec.Struct):
     id: str
     is_known: bool  # some node knows its entry in the log
     is_kept: bool  # it is in the channel's history now
+    is_settled: bool  # all nodes have answered and have applied it, and it is on its way to nobody
     summary: str
     entry: dict[str, int]  # shard, index, term
     leader: str  # the node that proposed it, if it is known
@@ -60,21 +62,25 @@ def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
     steps = _steps(trips, entries, leader)
     first_ms = steps[0].at_ms if steps else 0
     entry = next(iter(entries.values()), None)
-    forgetful = [*(node for node, trip in trips.items() if trip.entry is None or trip.entry.is_older), *told["silent"]]
-    missed = [] if entry is None else list(_absent(trips, first_ms, forgetful))
+    behind = [node for node, trip in trips.items() if trip.entry is None and id_of(trip.last_id) < id_of(id_)]
+    past = [node for node, trip in trips.items() if node not in behind and (trip.entry is None or trip.entry.is_older)]
+    unsure = [*behind, *past, *told["silent"]]
+    is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
+    missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
     return Life(
         channel,
         id_,
         bool(entries),
         any(trip.is_kept for trip in trips.values()),
-        _summary(trips, entries, missed, forgetful),
+        not (told["silent"] or behind or is_under_way),
+        _summary(trips, entries, missed, unsure),
         {} if entry is None else {"shard": entry.shard, "index": entry.index, "term": entry.term},
         leader,
         steps,
         {node: trip.delivered for node, trip in trips.items() if trip.entry is not None},
         missed,
         sum(trip.left_out for trip in trips.values()),
-        list(_remarks(trips, forgetful)) if entries else [],
+        list(_remarks(trips, behind, past)) if entries else [],
         told["silent"],
     )
 
@@ -111,8 +117,8 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
     return found
 
 
-def _absent(trips: Mapping[str, Trip], first_ms: int, forgetful: Sequence[str]) -> Iterator[Absent]:
-    """`forgetful` are the nodes that no longer know which subscribers they had then."""
+def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> Iterator[Absent]:
+    """`unsure` are the nodes that can't say which of their subscribers have the message."""
     had = {digest for trip in trips.values() for digest in trip.had}
     gone = [each for trip in trips.values() for each in trip.missed if each.what == answers.GONE]
     left: dict[object, int] = {digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)}
@@ -131,8 +137,8 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, forgetful: Sequence[str]) 
                 away[digest] = _nearer(away.get(digest), (node, missed))
     for node, missed in [away[digest] for digest in away if digest not in told]:
         what, text = missed.what, text_of(missed, first_ms)
-        if forgetful:
-            what, text = answers.UNKNOWN, f"{text}. Node {' or '.join(forgetful)} may have served it then"
+        if unsure:
+            what, text = answers.UNKNOWN, f"{text}. Node {' or '.join(unsure)} may have served it then"
         yield Absent(node, missed.who, what, text)
 
 
@@ -174,7 +180,7 @@ def text_of(missed: Missed, first_ms: int) -> str:
 
 
 def _summary(
-    trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], missed: Sequence[Absent], forgetful: Sequence[str]
+    trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], missed: Sequence[Absent], unsure: Sequence[str]
 ) -> str:
     if entries and all(entry.is_older for entry in entries.values()):
         return "the message is in the log, and older than all that the nodes remember of subscribers"
@@ -184,18 +190,19 @@ def _summary(
             {(each.node, each.who) for each in missed if not each.has_elsewhere and each.what != answers.UNKNOWN}
         )
         subscribers = "1 subscriber" if delivered == 1 else f"{delivered} subscribers"
-        more = f", and perhaps to more at node {' and '.join(forgetful)}" if forgetful else ""
+        more = f", and perhaps to more at node {' and '.join(unsure)}" if unsure else ""
         return f"delivered to {subscribers}{more}" + (f"; {count} did not get it" if count else "")
     if any(trip.is_kept for trip in trips.values()):
         return "the message is in the history, and older than all that the nodes remember"
-    last = max((trip.last_id for trip in trips.values()), key=lambda text: tuple(map(int, text.split("-"))), default="")
+    last = max((trip.last_id for trip in trips.values()), key=id_of, default="")
     return f"no message has this id, or it is older than all that the nodes remember. The channel's last id is {last}"
 
 
-def _remarks(trips: Mapping[str, Trip], forgetful: Sequence[str]) -> Iterator[str]:
-    for node in forgetful:
-        if node in trips:
-            yield f"node {node} has forgotten whom it gave the message: it has started since, or it is long ago"
+def _remarks(trips: Mapping[str, Trip], behind: Sequence[str], past: Sequence[str]) -> Iterator[str]:
+    for node in behind:
+        yield f"node {node} has not applied the message yet"
+    for node in past:
+        yield f"node {node} has forgotten whom it gave the message: it has started since, or it is long ago"
     if trips and not any(trip.sent for trip in trips.values()):
         yield "no node that answers remembers who published it"
 
