@@ -46,6 +46,7 @@ class ConsumerQueue:
         self._items: deque[Item] = deque()
         self._missed: dict[str, Missed] = {}
         self._seen: dict[str, MessageId] = {}  # by source: the last message that the queue has seen
+        self._losses: list[Loss] = []  # found, and not returned yet: a `take` may be cancelled
         self._arrived = asyncio.Event()
         self._reading = asyncio.Lock()
 
@@ -94,10 +95,10 @@ class ConsumerQueue:
 
         Messages sent before `alive_ms` have expired.
         """
-        losses: list[Loss] = []
         if not self._items and self._missed:
             async with self._reading:
-                losses += await self._read(bus)
+                await self._read(bus)
+        losses, self._losses = self._losses, []
         while self._items:
             item = self._items.popleft()
             if item.ms >= alive_ms:
@@ -108,9 +109,8 @@ class ConsumerQueue:
             await self._arrived.wait()
         return None, losses
 
-    async def _read(self, bus: Bus) -> list[Loss]:
+    async def _read(self, bus: Bus) -> None:
         """Fill the empty queue with one page of the history of each source that has missed messages."""
-        losses = []
         for source, missed in list(self._missed.items()):
             page = await bus.history(source, first=missed.at, limit=self._capacity + 1)
             if self._missed.get(source) is not missed:
@@ -120,7 +120,7 @@ class ConsumerQueue:
             elif not missed.is_read or missed.newest > missed.at:
                 after = missed.at if missed.is_read else missed.at.previous()
                 until = cast(MessageId, page[0].id).previous() if page else missed.newest
-                losses.append(Loss(source, after, until, "trimmed"))
+                self._losses.append(Loss(source, after, until, "trimmed"))
             for message in page:
                 body = self._body_of(source, message.payload)
                 id_ = cast(MessageId, message.id)
@@ -132,4 +132,3 @@ class ConsumerQueue:
                 missed.at, missed.is_read = last, True
             else:
                 del self._missed[source]
-        return losses
