@@ -43,6 +43,7 @@ def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
     with started("dev", "--base-port", str(first), "--data", str(tmp_path / "dev"), "--shards", "2") as cluster:
         read_until(cluster, b"ready")
         said = asyncio.run(story()).decode()
+    assert file.stat().st_mode & 0o077 == 0
     events = json.loads(file.read_text())["traceEvents"]
     check(events)
     for name in ("turn", "clients' commands", "from node 1", "raft", "apply", "to nodes", "write and flush"):

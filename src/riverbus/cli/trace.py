@@ -46,6 +46,7 @@ def trace(
         for node, told in begun["nodes"].items():
             if "refused" in told:
                 output.fail(f"node {node}: {told['refused']}: wait until it is done")
+        file.touch(0o600)  # a trace is for operators only
         file.open("wb").close()  # an error now, and not after the recording
         with suppress(KeyboardInterrupt):
             _wait(cluster, given, seconds)
