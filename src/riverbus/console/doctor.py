@@ -167,7 +167,8 @@ TROUBLES = (
         signs.gaps,
         "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
         "they missed messages, and were told of the gap",
-        "BUS.RULE SET {pattern} AGE {age}, with COUNT and BYTES to match; or [history] for all channels",
+        "BUS.RULE SET {pattern} AGE {age}, with COUNT and BYTES to match, and with all else that the channel's "
+        "present rule says (BUS.RULE LIST); or [history] for all channels",
     ),
     Trouble(
         "files",
