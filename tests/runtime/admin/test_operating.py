@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import AsyncMock
 
 import httpx
+import msgspec
 import pytest
 from structlog.testing import capture_logs
 
@@ -20,7 +22,7 @@ from riverbus.runtime.admin import operating
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.admin.operating import Given, Operated, Operation, Refusal
-from riverbus.runtime.admin.server import AdminServer
+from riverbus.runtime.admin.server import CONNECTIONS_MAX, AdminServer
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.reload import Reloaded
@@ -329,6 +331,47 @@ def test_an_upgrade_is_finished_or_refused_with_the_reason(asked: dict[str, obje
         assert (await client.get("/upgrade", headers=bearer("to read"))).json() == {
             "level": LEVEL if status == 200 else 1
         }
+
+    run(story, BOTH)
+
+
+def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
+    async def story(node: Node, client: httpx.AsyncClient) -> None:
+        async def replace() -> httpx.Response:
+            return await client.post("/members/replace", json={"nodes": [3]}, headers=bearer("to operate"))
+
+        await replace()
+        node.roster = msgspec.structs.replace(
+            node.roster, rows=tuple(msgspec.structs.replace(row, incarnation="4" * 32) for row in node.roster.rows)
+        )
+        node.linked |= {row.peer for row in node.roster.members}
+        before = node.roster
+        assert ((await replace()).status_code, node.roster) == (200, before)
+        node.roster = before = msgspec.structs.replace(before, rows=tuple(before.members))  # the old disk has left
+        assert "with a new disk, 3.1: nothing is left to replace" in (await replace()).json()["reasons"][0]
+        assert node.roster == before
+
+    run(story, BOTH)
+
+
+def test_strangers_at_the_same_address_do_not_end_a_backup() -> None:
+    async def story(node: Node, client: httpx.AsyncClient) -> None:
+        strangers: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
+
+        async def parts() -> AsyncGenerator[bytes, None]:
+            yield b"every "
+            for _ in range(CONNECTIONS_MAX + 1):
+                strangers.append(await asyncio.open_connection(client.base_url.host, client.base_url.port))
+            with suppress(ConnectionError):
+                await strangers[0][0].read()  # the oldest has had to make room
+            yield b"message"
+
+        node.backup = AsyncMock(return_value=parts())  # type: ignore[method-assign]
+        try:
+            assert (await client.get("/backup", headers=bearer("to operate"))).content == b"every message"
+        finally:
+            for _, writer in strangers:
+                writer.close()
 
     run(story, BOTH)
 

@@ -91,11 +91,20 @@ def with_seen(members: Mapping[str, Any], told: Mapping[str, Any]) -> dict[str, 
     }
 
 
+def being_replaced(members: Mapping[str, Any]) -> set[int]:
+    """The nodes that are in reach with a new disk, while their old one has not left all shards yet."""
+    rows = members["members"]
+    there = {row["node"] for row in rows if row["wants"] != "gone" and row["is_linked"]}
+    return {row["node"] for row in rows if row["wants"] == "gone"} & there
+
+
 def obstacle_of(members: Mapping[str, Any], given: Given) -> str | None:
     """Why a change that `edit_of` knows can't be made in this cluster now. `members`: as the asked node sees them."""
     if given.get("change") == "replace":
         for row in members["members"]:
             if row["node"] in given["nodes"] and row["is_linked"]:
+                if row["name"] != str(row["node"]):
+                    return f"node {row['node']} is in reach with a new disk, {row['name']}: nothing is left to replace"
                 return f"node {row['node']} is in reach, so its disk is not lost: stop the node first"
     if given.get("change") in ("remove", "demote"):
         voters = [row for row in members["members"] if row["wants"] == "voter"]

@@ -26,7 +26,7 @@ from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.roster import Refusal as Refused
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin.checkup import examined
-from riverbus.runtime.admin.members import edit_of, is_number, no_majority, obstacle_of, with_seen
+from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.reload import Reloaded
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
@@ -113,7 +113,13 @@ async def _members(node: Operated, given: Given) -> object:
 async def _change_members(node: Operated, given: Given) -> object:
     try:
         edit = edit_of({"change": "lead", **given})
-        if (obstacle := obstacle_of(node.members(), given)) is not None:
+        members = node.members()
+        if given.get("change") == "replace":  # a command that is repeated goes on with what the first one began
+            given = {**given, "nodes": [each for each in given["nodes"] if each not in being_replaced(members)]}
+            if not given["nodes"]:
+                return members
+            edit = edit_of(given)
+        if (obstacle := obstacle_of(members, given)) is not None:
             raise Refusal(obstacle)
         await _change(node, edit)
     except ValueError as error:

@@ -39,6 +39,7 @@ from riverbus.runtime.security.tls import Certificates, Gate
 CONNECTIONS_MAX = 64
 CHECKS = ("/livez", "/readyz")
 FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
+_ON_KNOWN = "on_known"  # in a request's state
 
 
 class StatusSource(Operated, Protocol):
@@ -85,6 +86,8 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], door:
 
     def operation_route(operation: Operation) -> Route:
         async def endpoint(request: Request) -> Response:
+            if door.may_operate(request) and (on_known := request.scope.get("state", {}).get(_ON_KNOWN)):
+                on_known()
             return door.refusal(request, operation.needs_operator) or await answer(operation, source, request)
 
         return Route(operation.path, endpoint, methods=[operation.method])
@@ -114,13 +117,21 @@ class _InLine:
         await self._served(scope, receive, send)
 
 
+class _Connection(Impatient):
+    """Once it has shown the operator's token, it makes room for nobody: a backup may take minutes."""
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self.app_state = {_ON_KNOWN: partial(self._newcomers.leave, transport)}
+
+
 class AdminServer:
     """Serves `application` at one place: a port or a socket. The node starts and closes it."""
 
     def __init__(self, source: StatusSource, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
         config = uvicorn.Config(
             _InLine(application(source, render_metrics, door)),
-            http=partial(Impatient, Newcomers(), CONNECTIONS_MAX),  # type: ignore[arg-type]
+            http=partial(_Connection, Newcomers(), CONNECTIONS_MAX),  # type: ignore[arg-type]
             ws="none",
             lifespan="off",
             log_config=None,
