@@ -25,6 +25,7 @@ STEPS_PER_TURN = 2048  # steps of clients' commands, some 5 us each: so many for
 STEPS_OF_LONG = 32  # the steps of a long command (INFO, COMMAND)
 STEPS_OF_PAGE = 512  # the steps of a page of a long reply, up to 3 ms
 BYTES_OF_STEP = 256  # encoding an array counts one step for so many bytes
+LARGE_STRING_BYTES = 16 * KIB  # a reply that is so long a string counts as an array does
 STEPS_OF_PATTERN = 6  # the steps of one name of PSUBSCRIBE, plus a step for each 4 bytes of it
 CLIENTS_PER_STEP = 128  # CLIENT LIST shows, or CLIENT KILL ends, so many clients in one turn: 3 ms
 SUBSCRIBE_STEPS_MAX = 512  # one part of a (UN)SUBSCRIBE, at 2 steps a name; others are served between the parts

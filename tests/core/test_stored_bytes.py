@@ -7,9 +7,11 @@ from itertools import combinations
 
 import pytest
 
+from riverbus.commands import GetEx, SetString
 from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
 from riverbus.limits import MIB, READ_GROUP_BYTES_MAX
 from tests.core.churn import Client, Node
+from tests.core.fakes import FakeNode
 from tests.faults.churn import request
 
 LARGE = "x" * MIB
@@ -103,6 +105,56 @@ def test_pipelined_writes_that_answer_with_large_data_get_an_entry_each(command:
     send(node, client, request(*command.split()) * 5)
     assert node.engine.applied_entries - before >= 5
     assert not node.counts["errors"]
+
+
+@pytest.mark.parametrize(
+    "growing",
+    [
+        request("RENAME", "large", "k"),
+        request("MULTI") + request("RENAME", "large", "k") + request("EXEC"),
+        request("SELECT", 1) + request("MOVE", "k", 0),
+        request("SET", "k", LARGE),
+        request("MSET", "j", "v", "k", LARGE),
+        request("APPEND", "k", "x" * 2000) * 200,
+    ],
+    ids=["RENAME", "in a transaction", "MOVE", "SET", "MSET", "APPEND"],
+)
+def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> None:
+    node, client = node_with(
+        request("SET", "large", LARGE), request("SELECT", 1), request("SET", "k", LARGE), request("SELECT", 0)
+    )
+    other, before = Client(node), node.engine.applied_entries
+
+    def both() -> None:
+        other.send(growing)
+        client.send(request("GETEX", "k", "PERSIST") * 100)
+
+    node.turn(both)
+    send(node, client, b"")
+    assert node.engine.applied_entries - before >= 10
+    assert not node.counts["errors"]
+    assert not node.engine.shards[0].growth.bytes
+
+
+def test_claims_of_one_large_entry_among_small_ones_do_not_share_an_entry_by_the_hundred() -> None:
+    node, client = large_pending(["1-1"])
+    send(node, client, request("XADD", "s", "*", "f", "v") * 2000)
+    before = node.engine.applied_entries
+    send(node, client, request("XAUTOCLAIM", "s", "g", "d", 0, 0, "COUNT", 1) * 100)
+    assert node.engine.applied_entries - before >= 100 / 16
+    assert not node.counts["errors"]
+
+
+def test_large_strings_that_one_entry_answers_with_are_encoded_in_several_turns() -> None:
+    """A write of another node has made the key large, so this one could not know."""
+    node = FakeNode()
+    client = node.connect()
+    client.do(SetString(b"k", LARGE.encode()))
+    client.session.handle([GetEx(b"k")] * 20)
+    node.commit()
+    assert client.session.outbox.reply_bytes < 10 * MIB
+    node.settle()
+    assert client.read() == [LARGE.encode()] * 20
 
 
 def test_xclaim_of_too_many_bytes_is_refused_unless_it_asks_only_for_ids() -> None:

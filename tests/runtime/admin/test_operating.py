@@ -1,4 +1,7 @@
-"""Requests that change something: who may make them, what they may ask, and what is answered."""
+"""Requests that change something: who may make them, what they may ask, and what is answered.
+
+It is one file, because all its tests ask the same stand-in for a node.
+"""
 
 from __future__ import annotations
 

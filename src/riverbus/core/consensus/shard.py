@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 
 from riverbus import limits
 from riverbus._native import Log, LogDamaged, Raft
-from riverbus.commands import Command, Transaction
+from riverbus.commands import Command, Transaction, XReadGroup
 from riverbus.core.consensus.barriers import Barriers
+from riverbus.core.consensus.growth import Growth
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.recovery import Recovery
@@ -28,7 +29,7 @@ from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.rules import Rules
-from riverbus.core.state.work import copied_keys
+from riverbus.core.state.work import copied_keys, grown_by
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5
@@ -67,16 +68,22 @@ class Shard:
     install: SnapshotInstall
     memory_acks: MemoryAcks
     recovery: Recovery
+    growth: Growth = field(default_factory=Growth)
 
     def submit_write(self, noun: Command, waiter: Written, deadline: float) -> bool:
         """Like `Route.submit_write`, but refuses a noun that would stop nodes of the release before."""
         machine = self.replica.machine
         refusal = refusal_at(machine.level, noun)
         if refusal is None:
-            copied = 0
+            copied, grown = 0, []
             for each in noun.commands if type(noun) is Transaction else (noun,):
                 for name in copied_keys(each):
                     copied += machine.copied_bytes(each, name)
+                    if type(each) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
+                        copied += self.growth.bytes[name]
+                grown += grown_by(each)
+            if grown:
+                waiter = self.growth.counted(grown, waiter)
             return self.route.submit_write(noun, waiter, deadline, copied)
         waiter.failed(refusal)
         return False

@@ -492,8 +492,8 @@ class Pipeline:
         session, outbox = self._session, self._outbox
         if self.is_closed:
             return
-        is_compound = type(reply) in COMPOUND and not pending.is_muted
-        if is_compound and (session.registry.steps_left <= 0 or is_long(reply)):
+        is_large = type(reply) in COMPOUND or (type(reply) is bytes and len(reply) >= limits.LARGE_STRING_BYTES)
+        if is_large and not pending.is_muted and (session.registry.steps_left <= 0 or is_long(reply)):
             pending.owner = self  # its place in line is kept until all of it is bytes
             self.park(pending, in_steps(lambda: encoded_in_steps(outbox.encoder, reply)))
             return
@@ -503,7 +503,7 @@ class Pipeline:
             self._exclusive = None
             self.update_plain()
         encoded = b"" if pending.is_muted else outbox.encoder.encode(reply)
-        if is_compound:
+        if is_large:
             session.registry.steps_left -= len(encoded) // limits.BYTES_OF_STEP
         outbox.fill(pending, encoded)
         if not outbox.is_dirty:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus.commands import (
+    Append,
     Attend,
     BusAck,
     CountSubscribers,
@@ -15,9 +16,12 @@ from riverbus.commands import (
     GetEx,
     HooksSeen,
     HooksSent,
+    Move,
+    MSet,
     PagesLost,
     Publish,
     QueueHooks,
+    Rename,
     SetString,
     Transaction,
     XAck,
@@ -26,20 +30,22 @@ from riverbus.commands import (
     XClaim,
     XReadGroup,
     XTrim,
+    touched_by,
 )
 from riverbus.core.state.channels.history import read_ids
 from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey, StringKey
 from riverbus.core.state.operations import Noun
-from riverbus.limits import READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import COPIED_BYTES_OF_WRITE, READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX, WRITE_ITEMS_MAX
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.channel import Channel
     from riverbus.core.state.keys.keyspace import Keyspace
 
 _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
+_MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
-_OF_PENDING_READ = 32  # a guess: how many entries a consumer has pending is not known here
+_OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
 _OF_DROPPING = 256  # BUS.ACK without ids: chunks that it may drop
 
 
@@ -64,7 +70,7 @@ def work_of(noun: Noun) -> int:
         case XReadGroup():
             return 1 + (noun.limit or 0) // 256
         case XAutoClaim():
-            return 1 + noun.limit // 8
+            return max(1 + noun.limit // 8, 1 if noun.just_id else _OF_PENDING_READ)
         case XAdd() | XTrim() if noun.trim is not None and noun.trim.references != "keepref":
             return 1 + (noun.trim.limit or 0) // 8
         case _:
@@ -82,6 +88,25 @@ def copied_keys(noun: Noun) -> tuple[bytes, ...]:
             return noun.keys
         case _:
             return ()
+
+
+def grown_by(noun: Noun) -> list[tuple[bytes, int]]:
+    """The names whose data a write may make much larger, and by how many bytes at most."""
+    if type(noun) not in _MAY_GROW:
+        return []
+    sizes: list[tuple[bytes, int]] = []
+    match noun:
+        case Rename() | Move():
+            return [(touched_by(noun)[1], READ_GROUP_BYTES_MAX)]
+        case Append():
+            return [(noun.key, 1 + len(noun.value))]  # small ones add up
+        case SetString():
+            sizes = [(noun.key, len(noun.value))]
+        case MSet():
+            sizes = list(zip(noun.keys, map(len, noun.values), strict=False))
+        case XAdd():
+            sizes = [(noun.key, len(noun.body))]
+    return [each for each in sizes if each[1] >= COPIED_BYTES_OF_WRITE]
 
 
 def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:
