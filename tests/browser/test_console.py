@@ -23,6 +23,8 @@ from tests.faults.workload import come_too_late
 
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
 HOSTILE = "<img src=x onerror=\"document.title='broken'\"><script>document.title='broken'</script>"
+# These are the trial's figures. After two minutes they have a separator of thousands.
+SENT, FOUND = (f"Number(document.querySelectorAll('.trial p b')[{at}].innerText.replace(/\\D/g, ''))" for at in (0, 1))
 # The first two looks at the trial's history are answered together, so both have the same messages.
 ANSWER_LATE = """{
   const plain = fetch, second = Promise.withResolvers()
@@ -44,6 +46,13 @@ PEERS_LATE = """{
     return Response.json({ ...await answer.json(), is_settled: false, deliveries: {} })
   }
 }"""
+# A function. The next question whose address fits is refused, as it is while a shard has no leader.
+REFUSE_ONCE = """((address) => {
+  const plain = fetch
+  let refusals = 0
+  window.fetch = async (path, options) => !address.test(path) || refusals++ ? plain(path, options)
+    : Response.json({ reasons: ['no leader'] }, { status: 503 })
+})"""
 # Questions about a channel wait in `held`. `answer` sends the last one that has a text, and lets the page draw.
 HOLD = """{
   const plain = fetch
@@ -94,11 +103,11 @@ async def watch_a_node_die(tab: Tab) -> None:
     await tab.until("document.querySelectorAll('.nodes .danger').length === 3")
     await tab.run("document.querySelectorAll('.nodes .danger')[1].click()")
     await tab.until(shows("Node 2 is away. The others go on."))
-    sent = await tab.run("Number(document.querySelector('.trial p b').innerText)")
-    await tab.until(f"Number(document.querySelectorAll('.trial p b')[1].innerText) > {sent}")  # all until now are there
+    sent = await tab.run(SENT)
+    await tab.until(f"{FOUND} > {sent}")  # all until now are there
     assert await tab.run("document.querySelectorAll('.trial p b')[2].innerText") == "none lost"
     if PICTURES is not None:  # which shows how the node's part of the river ends
-        await tab.until(f"Number(document.querySelector('.trial p b').innerText) > {sent} + 40")
+        await tab.until(f"{SENT} > {sent} + 40")
     await keep(tab, "cluster")
 
 
@@ -145,6 +154,7 @@ async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await keep(tab, "message")
     await tab.run("location.hash = '#/channel?channel=orders.eu'")
     await tab.until(shows(HOSTILE, ".messages"))
+    await tab.run(f"{REFUSE_ONCE}(/history.*limit=1$/)")
     await tab.run(click("<img"))
     await tab.until(shows(HOSTILE, ".payload"))
     assert await tab.run("document.images.length") == 0
@@ -157,6 +167,7 @@ async def read_back(tab: Tab, bus: riverbus.Bus) -> None:
     await tab.until(shows("4917012345169.", ".messages"))
     secret = await bus.publish("archive", "a secret")
     await tab.until(shows("a secret", ".messages"))
+    await tab.run(f"{REFUSE_ONCE}(/history.channel=archive(?!.*after=)/)")
     await bus.execute("BUS.ERASE", "archive", str(secret))
     await tab.until(f"!{shows('a secret', '.messages')}")
     for shown in (100, 150, 160):

@@ -109,10 +109,10 @@ export function channel(page) {
   page.attempt(() => read(page.given.before ?? null)).then(() => page.every(1000, follow))
   page.every(2000, async () => {
     view.nodes = (await ask('api/channel', { channel: name }, page.signal)).nodes
-    const before = view.gone
-    view.gone = Math.max(...Object.values(view.nodes).map((node) => node.added - node.messages)) // erased, or too old
-    if (view.gone !== before && view.isLive && !view.text) await read()
+    const gone = Math.max(...Object.values(view.nodes).map((node) => node.added - node.messages)) // erased, or too old
+    if (gone !== view.gone && view.isLive && !view.text) await read()
     else draw()
+    view.gone = gone // only now, so that a read that was refused is made again
   })
 }
 

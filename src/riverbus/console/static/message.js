@@ -27,7 +27,8 @@ export function message(page) {
       view.life && h('section', {}, h('h2', {}, 'Its life'), life(view.life)))
   }
 
-  page.attempt(async () => {
+  page.every(2000, async () => { // until the node has answered: it can't during an election
+    if (view.message !== undefined) return
     const { messages } = await ask('api/history', { channel, before: after(id), limit: 1 }, page.signal)
     view.message = messages[0]?.id === id ? messages[0] : null
     draw()
