@@ -50,7 +50,8 @@ class HttpServer:
         family, _, _, _, name = (
             await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         )[0]
-        listening = socket.socket(family, socket.SOCK_STREAM)
+        # asyncio's own loop sets TCP_NODELAY only if the socket names its protocol.
+        listening = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if is_shared:
