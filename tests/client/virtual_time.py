@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+import socket
 from collections.abc import Coroutine
 from typing import Any
 
@@ -31,6 +32,10 @@ class _Loop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         return self._virtual.now
+
+    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
+        """It uses no thread, because the clock would jump while that works."""
+        return socket.getaddrinfo(host, port, **options)
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -27,6 +28,7 @@ from riverbus.runtime.config.users import Tls
 from riverbus.runtime.reload import Reloaded
 from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Histogram
+from tests.client import virtual_time
 from tests.core.churn import Node
 from tests.runtime.certificates import Authority
 
@@ -88,7 +90,11 @@ class Source:
         raise Refusal("the members stay")
 
 
-def run(story: Callable[[Source, httpx.AsyncClient, Address], Awaitable[None]], token: str | None = None) -> None:
+def run(
+    story: Callable[[Source, httpx.AsyncClient, Address], Awaitable[None]],
+    token: str | None = None,
+    runner: Callable[[Coroutine[Any, Any, None]], None] = uvloop.run,
+) -> None:
     async def served() -> None:
         source = Source()
         server = AdminServer(source, Metrics(source.status, {}).render, Door(token))
@@ -105,7 +111,7 @@ def run(story: Callable[[Source, httpx.AsyncClient, Address], Awaitable[None]], 
         async with asyncio.timeout(30):
             await served()
 
-    uvloop.run(bounded())
+    runner(bounded())
 
 
 def test_readyz_says_no_with_its_reasons_and_yes_without() -> None:
@@ -176,12 +182,14 @@ def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_request(mon
         while loop.time() < until:
             writer.write(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
             assert (await reader.readuntil(b'{"live":true}')).startswith(b"HTTP/1.1 200 OK\r\n")
+            await asyncio.sleep(0.007)  # virtual time passes only while somebody waits
         writer.write(b"GET /livez HTTP/1.1\r\nHost:")  # and this one never ends
+        begun_at = loop.time()
         assert await reader.read() == b""
-        assert loop.time() - until < 0.3
+        assert loop.time() - begun_at == pytest.approx(0.1)
         writer.close()
 
-    run(story)
+    run(story, runner=virtual_time.run)
 
 
 def test_a_probe_gets_through_while_strangers_hold_more_connections_than_there_are_places() -> None:
