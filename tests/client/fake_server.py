@@ -17,6 +17,7 @@ from typing import Any
 import hiredis
 
 from riverbus.messages import ID_MIN, MessageId
+from tests.client import virtual_time
 
 
 @dataclass
@@ -318,8 +319,14 @@ Story = Callable[[list[Node]], Awaitable[None]]
 
 
 def tell(story: Story, nodes: int = 1) -> None:
-    async def told() -> None:
-        async with asyncio.timeout(20), fake_cluster(nodes) as cluster:
-            await story(cluster)
+    asyncio.run(_told(story, nodes))
 
-    asyncio.run(told())
+
+def tell_in_virtual_time(story: Story, nodes: int = 1) -> None:
+    """This is for stories with a short deadline, which a stall of the process would overrun."""
+    virtual_time.run(_told(story, nodes))
+
+
+async def _told(story: Story, nodes: int) -> None:
+    async with asyncio.timeout(20), fake_cluster(nodes) as cluster:
+        await story(cluster)

@@ -15,7 +15,7 @@ import riverbus
 from riverbus import Gap, HistoryLost, Message, MessageId, NotAccepted, OutcomeUnknown, Refused, Unreachable
 from tests.client import contract
 from tests.client.contract import take
-from tests.client.fake_server import Node, fake_cluster, push, tell, until, url_of
+from tests.client.fake_server import Node, fake_cluster, push, tell, tell_in_virtual_time, until, url_of
 
 
 @contract.each_check
@@ -67,7 +67,7 @@ def test_a_publish_that_no_node_takes_raises_not_accepted_at_the_deadline() -> N
             with pytest.raises(NotAccepted, match="no leader"):
                 await bus.publish("c", "x")
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_an_unknown_outcome_of_another_write_is_raised_and_not_retried() -> None:
@@ -99,7 +99,7 @@ def test_a_node_that_never_answers_is_an_unknown_outcome_within_the_reply_timeou
             with pytest.raises(OutcomeUnknown):
                 await bus.execute("BUS.PUBLISH", "c", "x")
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 WEATHER = ["apply+drop", "drop", "UNKNOWN it may be", "apply+UNKNOWN it is", "CLUSTERDOWN no leader", "apply+drop"]
@@ -131,7 +131,7 @@ def test_a_publish_that_is_never_answered_is_of_unknown_outcome_at_the_deadline(
         with pytest.raises(OutcomeUnknown, match="the bus was closed"):
             await publish
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_a_key_of_the_program_is_sent_with_the_message() -> None:
@@ -277,7 +277,7 @@ def test_no_node_at_all_raises_unreachable_with_the_reason() -> None:
             async with riverbus.connect(url_of(nodes), deadline=0.2):
                 pass
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_a_node_that_breaks_the_protocol_is_left() -> None:
@@ -443,7 +443,7 @@ def test_a_silent_node_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatc
             cluster.publish(b"c", b"x")
             assert [message.payload for message in await take(subscription, 1)] == [b"x"]
 
-    tell(story, nodes=2)
+    tell_in_virtual_time(story, nodes=2)
 
 
 def test_a_node_cut_off_from_the_majority_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:

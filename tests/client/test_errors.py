@@ -31,7 +31,7 @@ from riverbus import (
 )
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
 from tests.client import virtual_time
-from tests.client.fake_server import Node, fake_cluster, tell, url_of
+from tests.client.fake_server import Node, fake_cluster, tell, tell_in_virtual_time, url_of
 from tests.runtime.certificates import Authority
 
 CODES = re.compile(r"\b(CLUSTERDOWN|UNKNOWN|OOM|MISCONF|BUSY|LOADING)\b")
@@ -50,7 +50,7 @@ def test_whatever_was_not_accepted_is_one_kind_of_error(code: str) -> None:
         assert isinstance(caught.value, Unavailable)
         assert (caught.value.code, caught.value.reason) == (code, "why")
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_what_may_be_repeated_is_repeated_when_nobody_knows_whether_it_was_done() -> None:
@@ -77,7 +77,7 @@ def test_after_a_lost_reply_no_error_says_that_the_message_was_not_accepted(last
             assert isinstance(caught.value, Unavailable)
             assert CODES.findall(str(caught.value)) == ["UNKNOWN"]
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_errors_can_be_sent_to_another_process() -> None:
@@ -120,7 +120,7 @@ def test_an_error_has_one_code_however_many_tries_it_tells_of() -> None:
                 assert CODES.findall(str(error)) == ["CLUSTERDOWN"]
                 assert "no leader" in error.reason
 
-    tell(story, nodes=2)
+    tell_in_virtual_time(story, nodes=2)
 
 
 # --- limits -----------------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ import pytest
 import riverbus
 from riverbus import Gap, HistoryLost, MessageId, Refused, Unreachable
 from tests.client.contract import take
-from tests.client.fake_server import Node, tell, until, url_of
+from tests.client.fake_server import Node, tell, tell_in_virtual_time, until, url_of
 
 
 def payloads(found: list[riverbus.Message]) -> list[bytes]:
@@ -232,7 +232,7 @@ def test_after_its_subscription_has_failed_the_hub_begins_anew() -> None:
                 await hub.close()
                 assert [each async for each in messages] == []
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_a_channel_without_ids_has_no_history_to_read_on_from(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ import riverbus
 from riverbus import Failover, Gap, Message, NotAccepted, Observer
 from tests.client import virtual_time
 from tests.client.contract import take
-from tests.client.fake_server import Node, fake_cluster, push, tell, until, url_of
+from tests.client.fake_server import Node, fake_cluster, push, tell, tell_in_virtual_time, until, url_of
 
 
 class Recorder(Observer):
@@ -50,7 +50,7 @@ def test_hooks_are_told_of_publishes_messages_and_gaps() -> None:
         none = type(None)
         assert recorder.seen == [("c", 1, none), ("c", 2, none), ("c", 1, NotAccepted), *told, *told]
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_a_hook_that_fails_changes_nothing_but_the_log(caplog: pytest.LogCaptureFixture) -> None:

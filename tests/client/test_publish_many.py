@@ -9,7 +9,7 @@ import pytest
 import riverbus
 from riverbus import MessageId, NotAccepted, PartlyPublished, Refused
 from riverbus.limits import PUBLISH_RUN_MESSAGES_MAX
-from tests.client.fake_server import Node, tell, until, url_of
+from tests.client.fake_server import Node, tell, tell_in_virtual_time, until, url_of
 
 
 def runs(node: Node) -> list[int]:
@@ -73,7 +73,7 @@ def test_if_no_message_was_accepted_the_error_says_so() -> None:
             with pytest.raises(Refused, match="NOPERM"):
                 await bus.publish_many("c", ["1", "2"])
 
-    tell(story)
+    tell_in_virtual_time(story)
 
 
 def test_if_some_messages_were_accepted_the_error_says_which() -> None:

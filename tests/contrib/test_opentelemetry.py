@@ -13,7 +13,7 @@ from riverbus import Message, NotAccepted
 from riverbus.contrib.opentelemetry import TRACEPARENT, Telemetry, origin_of, traceparent
 from riverbus.edge_messages import Event
 from tests.client.contract import take
-from tests.client.fake_server import Node, tell, url_of
+from tests.client.fake_server import Node, tell_in_virtual_time, url_of
 
 
 class Instrument(metrics.Counter, metrics.Histogram):
@@ -66,7 +66,7 @@ def test_a_publish_is_a_span_and_all_is_counted() -> None:
             with pytest.raises(NotAccepted):
                 await bus.publish("c", "3")
 
-    tell(story)
+    tell_in_virtual_time(story)
     (name, options), (_, first), (_, second), (_, failed) = tracers.spans
     assert name == "publish c"
     assert options["kind"] is trace.SpanKind.PRODUCER

@@ -132,8 +132,10 @@ def test_a_server_that_was_away_too_long_is_told_of_the_gap() -> None:
 
 def test_an_emit_that_is_not_accepted_raises() -> None:
     async def story(cluster: EmbeddedCluster) -> None:
-        emitter = RiverbusManager(bus=cluster.connect(deadline=0.1), write_only=True)
+        bus = cluster.connect()
+        emitter = RiverbusManager(bus=bus, write_only=True)
         await emitter.emit("n", 0)
+        bus._commander._deadline = 0.1  # only the emit that must fail is in a hurry
         await cluster.kill(2)
         await cluster.kill(3)
         with pytest.raises((riverbus.NotAccepted, riverbus.OutcomeUnknown)):
