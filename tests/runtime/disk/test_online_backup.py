@@ -123,10 +123,12 @@ def test_a_node_stops_at_once_though_somebody_reads_a_backup(tmp_path: Path) -> 
         reader, writer = await asyncio.open_unix_connection(tmp_path / "data" / SOCKET_NAME, limit=1000)
         writer.write(b"GET /backup HTTP/1.1\r\nhost: node\r\n\r\n")
         await reader.readuntil(b"RBBACKUP")
-        begun_at = time.monotonic()
-        await node.close()
-        assert time.monotonic() - begun_at < 0.9, "uvicorn would wait for a second"
-        writer.transport.abort()
+        node._socket._server.config.timeout_graceful_shutdown = None  # if uvicorn waits for the reader, it is for ever
+        try:
+            async with asyncio.timeout(20):
+                await node.close()
+        finally:
+            writer.transport.abort()
         await asyncio.sleep(0)  # the transport closes its socket in the next turn
 
     [port] = free_ports(1)
