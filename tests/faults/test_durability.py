@@ -112,13 +112,13 @@ def test_with_slow_disks_memory_is_answered_at_once_and_quorum_waits_on_every_no
                 async with client_of(node) as client:
                     await client.publish("ticks.a", "x")  # the mark that the nodes put on disk first is there now
             for control in controls:
-                control.set_disk(sync_delay_s=0.2)  # a publish may wait for three of them, and has 0.8 s
+                control.set_disk(sync_delay_s=0.1)  # a publish may wait for three of them, and has 0.8 s
             for node in cluster.nodes:
                 async with client_of(node) as client:
                     memory = [await seconds_of_publish(client, "ticks.a") for _ in range(7)]
                     quorum = [await seconds_of_publish(client, "kept.a") for _ in range(2)]
-                    assert statistics.median(memory) < 0.15, memory
-                    assert min(quorum) > 0.18, quorum
+                    assert statistics.median(memory) < 0.075, memory
+                    assert min(quorum) > 0.09, quorum
                     early = (await node.status())["sessions"]["early_answers"]
                     assert early >= 4
 
