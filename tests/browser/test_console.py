@@ -46,6 +46,13 @@ PEERS_LATE = """{
     return Response.json({ ...await answer.json(), is_settled: false, deliveries: {} })
   }
 }"""
+# No node answers the first request to disconnect a client.
+NODES_SILENT = """{
+  const plain = fetch
+  let requests = 0
+  window.fetch = async (path, options) => !path.includes('api/disconnect') || requests++ ? plain(path, options)
+    : Response.json({ nodes: {}, silent: { 1: 'late', 2: 'late', 3: 'late' } })
+}"""
 # A function. The next question whose address fits is refused, as it is while a shard has no leader.
 REFUSE_ONCE = """((address) => {
   const plain = fetch
@@ -188,6 +195,9 @@ async def see_the_others(tab: Tab) -> None:
     await tab.until(shows("a-subscriber"))
     await keep(tab, "clients")
     await tab.run("window.confirm = () => true")
+    await tab.run(NODES_SILENT)
+    await tab.run(click("Disconnect", ".clients .row"))
+    await tab.until(shows("may still be connected.", "#news"))
     await tab.run(click("Disconnect", ".clients .row"))
     await tab.until(shows("is disconnected.", "#news"))
     await tab.run(click("Groups", "nav"))

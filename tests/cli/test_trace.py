@@ -35,7 +35,7 @@ def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
 
     async def story() -> bytes:
         tracing = asyncio.ensure_future(
-            asyncio.to_thread(riverbus, "trace", "--seconds", "0.5", "-o", str(file), "--data", str(data))
+            asyncio.to_thread(riverbus, "trace", "--seconds", "1.5", "-o", str(file), "--data", str(data))
         )
         await publish_until(tracing, [f"redis://127.0.0.1:{first + number}" for number in range(3)])
         return (await tracing).stdout

@@ -31,7 +31,8 @@ export function clients(page) {
     const who = client.name || client.address
     if (!confirm(`Disconnect ${who}? Most clients come back at once.`)) return
     const done = await page.attempt(() => tell('api/disconnect', { node: client.node, id: client.id }, page.signal))
-    if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had gone already.`)
+    if (done?.silent[client.node]) say(`Node ${client.node} has not answered: ${who} may still be connected.`)
+    else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had gone already.`)
     await page.attempt(look)
   }
 
