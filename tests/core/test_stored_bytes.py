@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import tracemalloc
 from itertools import combinations
+from unittest.mock import patch
 
 import pytest
 
-from riverbus.commands import GetEx, SetString
+from riverbus.commands import GetEx, SetString, XAdd, XInfoStream
+from riverbus.commands.fields import encode_fields
 from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
 from riverbus.limits import MIB, READ_GROUP_BYTES_MAX
 from tests.core.churn import Client, Node
@@ -155,6 +157,22 @@ def test_large_strings_that_one_entry_answers_with_are_encoded_in_several_turns(
     assert client.session.outbox.reply_bytes < 10 * MIB
     node.settle()
     assert client.read() == [LARGE.encode()] * 20
+
+
+def test_long_replies_of_a_pipeline_are_not_all_made_in_one_turn() -> None:
+    node = FakeNode()
+    client = node.connect()
+    client.do(XAdd(b"s", encode_fields([b"field"] * 1200)))
+    machine = node.machine(b"s")
+    with patch.object(type(machine), "query_in_steps", side_effect=machine.query_in_steps) as made:
+        client.session.handle([XInfoStream(b"s", False, 0)] * 50)
+        most = 0
+        for _ in range(50):
+            before = made.call_count
+            node.release_reads()
+            node.end_turn()
+            most = max(most, made.call_count - before)
+    assert 0 < most <= 8
 
 
 def test_xclaim_of_too_many_bytes_is_refused_unless_it_asks_only_for_ids() -> None:

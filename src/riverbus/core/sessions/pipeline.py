@@ -494,6 +494,8 @@ class Pipeline:
             return
         is_large = type(reply) in COMPOUND or (type(reply) is bytes and len(reply) >= limits.LARGE_STRING_BYTES)
         if is_large and not pending.is_muted and (session.registry.steps_left <= 0 or is_long(reply)):
+            if session.registry.steps_left > 0:
+                session.registry.steps_left -= limits.STEPS_OF_PAGE  # to make a long reply has taken time, too
             pending.owner = self  # its place in line is kept until all of it is bytes
             self.park(pending, in_steps(lambda: encoded_in_steps(outbox.encoder, reply)))
             return
