@@ -189,6 +189,7 @@ PENDING_SHOWN_MAX = 100  # entries of a group
 
 # --- keys -------------------------------------------------------------------------------------------------------------
 GROUPS_PER_STREAM_MAX = 1024  # each is looked at when an entry is deleted by ACKED or DELREF
+GROUPS_ASKED_MAX = 16_384  # ids times groups in one operation with ACKED or DELREF: some 30 ms
 CONSUMERS_PER_GROUP_MAX = 65_536  # kept until XGROUP DELCONSUMER; a snapshot copies those of a group at once
 READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP, XCLAIM or XAUTOCLAIM, unless one entry is larger
 REPEATS_MAX = 8  # keys of XREADGROUP, or ids of XCLAIM, that are given again: every replica copies entries for each

@@ -15,21 +15,21 @@ from riverbus.messages import BusError, Reply
 
 
 class Growth:
-    """`bytes`: by name, the most that the writes under way add."""
+    """`sizes`: by name, the most that the writes under way add. A shard counts bytes in one, and groups in another."""
 
     def __init__(self) -> None:
-        self.bytes: Counter[bytes] = Counter()
+        self.sizes: Counter[bytes] = Counter()
 
     def counted(self, sizes: Sequence[tuple[bytes, int]], waiter: Written) -> Written:
         """Counts a write's sizes until the waiter that is returned is told."""
         for name, size in sizes:
-            self.bytes[name] += size
+            self.sizes[name] += size
         return _Counted(self, sizes, waiter)
 
     def forget(self, sizes: Sequence[tuple[bytes, int]]) -> None:
         for name, size in sizes:
-            if left := self.bytes.pop(name) - size:
-                self.bytes[name] = left
+            if left := self.sizes.pop(name) - size:
+                self.sizes[name] = left
 
 
 class _Counted:

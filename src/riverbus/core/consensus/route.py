@@ -146,10 +146,10 @@ class Route:
         """As `submit`, for durability `memory`. The waiter hears first that a majority has it, then how it ended."""
         return self.submit(channel, kind, payloads, waiter, deadline, _WaitingForMajority)
 
-    def submit_write(self, noun: Command, waiter: Written, deadline: float, copied_bytes: int = 0) -> bool:
+    def submit_write(self, noun: Command, waiter: Written, deadline: float, stored_work: int = 0) -> bool:
         """As `submit`, for a write. It is decoded here once, as the log must have nothing that a replica can't read.
 
-        `copied_bytes` is the stored data that it will answer with. With much of that it gets an entry of its own.
+        `stored_work` is what stored data adds to its work. With much of that it gets an entry of its own.
         """
         if self.pending_bytes >= self._pending_bytes_max:
             return self._refuse(waiter, *_published_by(noun))
@@ -162,8 +162,8 @@ class Route:
             waiter.failed(BusError(f"the command cannot be replicated: {error}"))
             return False
         work = work_of(noun)
-        if copied_bytes:
-            work += min(copied_bytes // limits.COPIED_BYTES_OF_WRITE, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
+        if stored_work:
+            work += min(stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
         waiting = _WaitingWrite(code, fields, work, waiter, deadline)
         self.pending_bytes += waiting.charge_bytes
         self._queue.append(waiting)

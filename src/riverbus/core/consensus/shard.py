@@ -29,7 +29,7 @@ from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.rules import Rules
-from riverbus.core.state.work import copied_keys, grown_by
+from riverbus.core.state.work import copied_keys, grown_by, regrouped_by, searched_keys
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5
@@ -69,22 +69,29 @@ class Shard:
     memory_acks: MemoryAcks
     recovery: Recovery
     growth: Growth = field(default_factory=Growth)
+    group_growth: Growth = field(default_factory=Growth)
 
     def submit_write(self, noun: Command, waiter: Written, deadline: float) -> bool:
         """Like `Route.submit_write`, but refuses a noun that would stop nodes of the release before."""
         machine = self.replica.machine
         refusal = refusal_at(machine.level, noun)
         if refusal is None:
-            copied, grown = 0, []
+            copied, searched, grown, regrouped = 0, 0, [], []
             for each in noun.commands if type(noun) is Transaction else (noun,):
                 for name in copied_keys(each):
                     copied += machine.copied_bytes(each, name)
                     if type(each) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
-                        copied += self.growth.bytes[name]
+                        copied += self.growth.sizes[name]
+                for name in searched_keys(each):
+                    searched += machine.group_work(each, name, self.group_growth.sizes[name])
                 grown += grown_by(each)
+                regrouped += regrouped_by(each)
             if grown:
                 waiter = self.growth.counted(grown, waiter)
-            return self.route.submit_write(noun, waiter, deadline, copied)
+            if regrouped:
+                waiter = self.group_growth.counted(regrouped, waiter)
+            stored_work = copied // limits.COPIED_BYTES_OF_WRITE + searched
+            return self.route.submit_write(noun, waiter, deadline, stored_work)
         waiter.failed(refusal)
         return False
 

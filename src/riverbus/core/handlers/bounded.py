@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import Trim, XAdd, XAutoClaim, XReadGroup, XTrim
 from riverbus.core.state.streams.trimming import TRIM_NODES
-from riverbus.limits import ADD_TRIMS_MAX, READ_GROUP_NEW_MAX, STREAM_NODE_ENTRIES_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import (
+    ADD_TRIMS_MAX,
+    GROUPS_ASKED_MAX,
+    READ_GROUP_NEW_MAX,
+    STREAM_NODE_ENTRIES_MAX,
+    WRITE_ITEMS_MAX,
+)
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -27,12 +33,17 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
         case XReadGroup():
             return _read_group(command, among)
         case XTrim():
-            return command._replace(trim=_trim(session, command.key, command.trim, items))
+            return command._replace(trim=_trim(session, command.key, command.trim, items, among))
         case XAdd() if command.trim is not None:
-            trim = _trim(session, command.key, command.trim, min(items, ADD_TRIMS_MAX), len(command.body))
+            trim = _trim(session, command.key, command.trim, min(items, ADD_TRIMS_MAX), among, len(command.body))
             return command._replace(trim=trim)
         case _:
             return command
+
+
+def ids_to_ask_about(session: Session, key: bytes) -> int:
+    """How many ids one operation may have, if every group of the stream is asked about each."""
+    return min(WRITE_ITEMS_MAX, GROUPS_ASKED_MAX // max(1, session.backend.machine(key).group_count(key)))
 
 
 def _read_group(command: XReadGroup, among: int) -> XReadGroup:
@@ -46,7 +57,7 @@ def _read_group(command: XReadGroup, among: int) -> XReadGroup:
     return command._replace(limit=min(command.limit or most, most))
 
 
-def _trim(session: Session, key: bytes, trim: Trim, items: int, added_bytes: int = 0) -> Trim:
+def _trim(session: Session, key: bytes, trim: Trim, items: int, among: int, added_bytes: int = 0) -> Trim:
     """`~` keeps whole nodes, of the size that is configured where the client is, or less if entries are large.
 
     Entries that groups are asked about (DELREF, ACKED) go one by one: then it is `~` with nodes of one entry.
@@ -57,6 +68,8 @@ def _trim(session: Session, key: bytes, trim: Trim, items: int, added_bytes: int
         node = session.backend.machine(key).entries_of_node(key, most, added_bytes)
         if trim.limit is None and node < most:
             trim = trim._replace(limit=TRIM_NODES * most)
+    if trim.references == "delref":  # with ACKED, a smaller part would end at the first entries that are kept
+        items = max(1, min(items, ids_to_ask_about(session, key) // among))
     if trim.references != "keepref":
         limit = min(trim.limit or items, items)
         return trim._replace(is_approximate=True, node_entries=min(node, limit), limit=limit)

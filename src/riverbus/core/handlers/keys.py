@@ -34,13 +34,13 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.core.delivery.outbox import PendingWrite
-from riverbus.core.handlers.bounded import bounded
+from riverbus.core.handlers.bounded import bounded, ids_to_ask_about
 from riverbus.core.handlers.parts import PartedWrite, by_shard, parts_of, put_together
 from riverbus.core.handlers.publish import refusal
 from riverbus.core.handlers.reads import read_in_steps, read_shards, room_bytes
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.state.levels import AT_HOME
-from riverbus.core.state.work import copied_keys
+from riverbus.core.state.work import copied_keys, searched_keys
 from riverbus.core.steps import NOTHING, Steps, in_steps
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _KEYS_PER_STEP = 1024  # after so many keys of one shard, the next shard waits for the next turn
-_TRIM_PARTS_MAX = 1024  # without a bound, a trim might never end while others go on adding
+_TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
 _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
@@ -67,10 +67,11 @@ def write_entries(session: Session, command: Any) -> Reply:
     for name in copied_keys(command):
         if session.backend.machine(name).copied_bytes(command, name) > READ_GROUP_BYTES_MAX:
             return CLAIM_TOO_LARGE
-    if len(command.ids) <= WRITE_ITEMS_MAX or session.pipeline.execution is not None:
+    most = ids_to_ask_about(session, command.key) if searched_keys(command) else WRITE_ITEMS_MAX
+    if len(command.ids) <= most or session.pipeline.execution is not None:
         return write(session, command)
     shard = session.backend.shard_of(command.key)
-    return PartedWrite(session, [(shard, part) for part in parts_of(command, "ids")]).begin()
+    return PartedWrite(session, [(shard, part) for part in parts_of(command, "ids", most)]).begin()
 
 
 def auto_claim(session: Session, command: XAutoClaim) -> Reply:
@@ -86,7 +87,8 @@ def trimming_write(session: Session, command: XAdd | XTrim) -> Reply:
     if not isinstance(command, XTrim) or command.trim.is_approximate or not part.trim.is_approximate:
         return write(session, part)
     shard = session.backend.shard_of(command.key)
-    return PartedWrite(session, repeat((shard, part), _TRIM_PARTS_MAX), until_below=part.trim.limit).begin()
+    parts = repeat((shard, part), _TRIMMED_MAX // part.trim.limit)
+    return PartedWrite(session, parts, until_below=part.trim.limit).begin()
 
 
 def publish_once(session: Session, command: PublishOnce) -> Reply:

@@ -106,6 +106,7 @@ def _encoded(session: Session, reply: Reply) -> Steps:
     while reply:
         item = reply.pop()
         if isinstance(item, dict):
+            size += len(item)
             item = yield from _encoded(session, item)
         page.append(item)
         size += sum([len(each) for each in item if isinstance(each, list)], 1) if isinstance(item, list) else 1

@@ -17,17 +17,19 @@ from riverbus.commands import (
     Rename,
     SetString,
     XAdd,
+    XGroupCreate,
     XInfoGroups,
     XInfoStream,
     XPending,
     XRange,
     XRead,
     XReadGroup,
+    XTrim,
     touched_by,
 )
 from riverbus.commands.fields import field_lengths
 from riverbus.core.handlers.reads import query
-from riverbus.core.state.work import copied_keys, work_of
+from riverbus.core.state.work import copied_keys, searched_keys, work_of
 from riverbus.limits import KIB, TRANSACTION_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 
@@ -43,7 +45,7 @@ _PAGE = 16  # entries that are looked at together: all may be large
 class Workload:
     """The work of one transaction or script."""
 
-    __slots__ = ("_added", "_first_names", "_pending", "_session", "_widest", "_written", "work")
+    __slots__ = ("_added", "_first_names", "_groups_made", "_pending", "_session", "_widest", "_written", "work")
 
     def __init__(self, session: Session, work: int = 0) -> None:
         self.work = work
@@ -51,6 +53,7 @@ class Workload:
         self._added = 0  # entries
         self._widest = 1  # the work to read the largest of them
         self._written: dict[bytes, int] = {}  # the bytes that were written to each key, by its first name
+        self._groups_made = 0
         self._pending = 0  # entries that became pending
         self._first_names: dict[bytes, bytes] = {}  # the first name of each key that was renamed
 
@@ -85,7 +88,12 @@ class Workload:
         for name in map(self._first_name, copied_keys(command)):
             stored = self._session.backend.machine(name).copied_bytes(command, name)
             self.work += (stored + self._written.get(name, 0)) // _COPIED_BYTES
+        if not isinstance(command, XAdd | XReadGroup | XTrim):  # these are cut down instead (bounded.py)
+            for name in map(self._first_name, searched_keys(command)):
+                self.work += self._session.backend.machine(name).group_work(command, name, self._groups_made)
         match command:
+            case XGroupCreate():
+                self._groups_made += 1
             case SetString() | Append():
                 self._wrote(command.key, len(command.value))
             case MSet():

@@ -44,7 +44,7 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
-from riverbus.core.state.work import copied_bytes
+from riverbus.core.state.work import copied_bytes, group_work
 from riverbus.core.steps import Steps
 from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageId, Reply
 
@@ -294,6 +294,14 @@ class StateMachine:
     def copied_bytes(self, noun: Noun, name: bytes) -> int:
         """See work.py."""
         return copied_bytes(self._keyspace, noun, name)
+
+    def group_work(self, noun: Noun, name: bytes, regrouped: int) -> int:
+        """See work.py."""
+        return group_work(self._keyspace, noun, name, regrouped)
+
+    def group_count(self, name: bytes) -> int:
+        key = self._keyspace.find(name)
+        return len(key.groups) if isinstance(key, StreamKey) else 0
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""

@@ -25,9 +25,14 @@ from riverbus.commands import (
     SetString,
     Transaction,
     XAck,
+    XAckDel,
     XAdd,
     XAutoClaim,
     XClaim,
+    XDelEx,
+    XGroupCreate,
+    XGroupDelConsumer,
+    XGroupSetId,
     XReadGroup,
     XTrim,
     touched_by,
@@ -35,7 +40,13 @@ from riverbus.commands import (
 from riverbus.core.state.channels.history import read_ids
 from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey, StringKey
 from riverbus.core.state.operations import Noun
-from riverbus.limits import COPIED_BYTES_OF_WRITE, READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import (
+    COPIED_BYTES_OF_WRITE,
+    GROUPS_PER_STREAM_MAX,
+    READ_GROUP_BYTES_MAX,
+    READ_GROUP_PENDING_MAX,
+    WRITE_ITEMS_MAX,
+)
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.channel import Channel
@@ -43,10 +54,14 @@ if TYPE_CHECKING:
 
 _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
 _MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
+_MAY_REGROUP = frozenset((Move, Rename, XGroupCreate, XGroupSetId))
+_MAY_SEARCH = frozenset((XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
 _OF_DROPPING = 256  # BUS.ACK without ids: chunks that it may drop
+_OF_ASKING = 8  # so many times a group is asked about an id in the time of one write
+_OF_SEARCH = 256  # so many pending entries are searched for those of a consumer in the time of one write
 
 
 def work_of(noun: Noun) -> int:
@@ -75,6 +90,59 @@ def work_of(noun: Noun) -> int:
             return 1 + (noun.trim.limit or 0) // 8
         case _:
             return max(1, len(getattr(noun, "keys", ())), len(getattr(noun, "ids", ())))
+
+
+def searched_keys(noun: Noun) -> tuple[bytes, ...]:
+    """The streams on whose groups it depends how long a write takes."""
+    if type(noun) not in _MAY_SEARCH:
+        return ()
+    match noun:
+        case XReadGroup():
+            return () if noun.no_ack else noun.keys
+        case XAdd() | XTrim() if noun.trim is not None and noun.trim.references != "keepref":
+            return (noun.key,)
+        case XAckDel() | XDelEx() if noun.references != "keepref":
+            return (noun.key,)
+        case XGroupDelConsumer():
+            return (noun.key,)
+        case _:
+            return ()
+
+
+def regrouped_by(noun: Noun) -> list[tuple[bytes, int]]:
+    """The names whose groups a write may make or set back, and how many groups at most."""
+    if type(noun) not in _MAY_REGROUP:
+        return []
+    match noun:
+        case XGroupCreate() | XGroupSetId():
+            return [(noun.key, 1)]
+        case Rename() | Move():
+            return [(touched_by(noun)[1], GROUPS_PER_STREAM_MAX)]
+        case _:
+            return []
+
+
+def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
+    """The further work of a write in the groups of one of its `searched_keys`.
+
+    `regrouped` is the number of groups that writes before it may still make or set back.
+    """
+    key = space.find(name)
+    groups = key.groups if isinstance(key, StreamKey) else {}
+    asked = min(len(groups) + regrouped, GROUPS_PER_STREAM_MAX)
+    match noun:
+        case XAckDel() | XDelEx():
+            return len(noun.ids) * asked // _OF_ASKING
+        case XAdd() | XTrim() if noun.trim is not None:
+            return (noun.trim.limit or 0) * (asked // _OF_ASKING)  # `work_of` allows for a few groups
+        case XGroupDelConsumer() if (group := groups.get(noun.group)) is not None:
+            return group.pending.length // _OF_SEARCH
+        case XReadGroup():  # new entries below a pending one become pending one by one
+            group = groups.get(noun.group)
+            is_back = group is not None and group.pending.length > 0 and group.last_id < group.pending.last_id
+            return (noun.limit or READ_GROUP_PENDING_MAX) if is_back or regrouped else 0
+        case _:
+            return 0
 
 
 def copied_keys(noun: Noun) -> tuple[bytes, ...]:

@@ -172,7 +172,10 @@ def xpending(space: Keyspace, noun: XPending, now_ms: int) -> Steps:
         if not pending.length:
             return [0, None, None, NULL_ARRAY]
         owners = [[each.name, b"%d" % each.pending] for each in _consumers(group) if each.pending]
-        return [pending.length, pending.first_id.to_bytes(), pending.last_id.to_bytes(), owners]
+        summary = [pending.length, pending.first_id.to_bytes(), pending.last_id.to_bytes(), owners]
+        if len(group.consumers) > _PAGE:
+            yield  # the reply may be short, but it took a whole step
+        return summary
     number = None
     if noun.consumer is not None:
         consumer = group.consumers.get(noun.consumer)

@@ -8,6 +8,7 @@ are ignored (KEEPREF), or forget the entries that go (DELREF), or keep the entri
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 
 from riverbus.commands import Trim, XDel, XDelEx, XTrim
 from riverbus.core.state.channels import history
@@ -35,7 +36,7 @@ def trim(space: Keyspace, found: Found, how: Trim) -> int:
         return count
     ids = [message.id for message in history.read_range(channel, -1, ID_MIN, channel.last_id, count)]
     if how.references == "acked":
-        return len(delete(space, found, [id_ for id_ in ids if not is_referenced(found.key, id_)]))
+        return len(delete(space, found, _unreferenced(found.key, ids)))
     drop(space, channel, count)
     forget_references(space, found.key, ids)
     return count
@@ -117,6 +118,21 @@ def delete(space: Keyspace, found: Found, ids: Sequence[tuple[int, int]]) -> lis
 def is_referenced(key: StreamKey, id_: tuple[int, int]) -> bool:
     """Is there a group that has not read the entry, or a consumer that has not acknowledged it?"""
     return any(id_ > group.last_id or group.pending.find(id_) is not None for group in key.groups.values())
+
+
+def _unreferenced(key: StreamKey, ids: list[MessageId]) -> list[MessageId]:
+    """Those of the rising ids that are not referenced. A group with few entries among them is not asked about each."""
+    read_by_all = min(group.last_id for group in key.groups.values())
+    ids = [id_ for id_ in ids if id_ <= read_by_all]
+    for group in key.groups.values():
+        if not ids:
+            break
+        held = {entry.id for entry in islice(group.pending.entries(ids[0], ids[-1]), len(ids))}
+        if len(held) == len(ids):
+            ids = [id_ for id_ in ids if group.pending.find(id_) is None]
+        elif held:
+            ids = [id_ for id_ in ids if id_ not in held]
+    return ids
 
 
 def forget_references(space: Keyspace, key: StreamKey, ids: Sequence[tuple[int, int]]) -> int:
