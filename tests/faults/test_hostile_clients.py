@@ -111,6 +111,8 @@ async def well_behaved(node: Node, path: Path) -> AsyncIterator[None]:
             for publisher in (here, there):
                 group.create_task(publisher.run())
             try:
+                # Otherwise one time would have the several round trips with which a client connects.
+                await until(lambda: min(here.count, there.count) > 0, "both clients are connected")
                 yield
                 after = here.count + PUBLISHES_AFTER
                 await until(lambda: here.count >= after, "the well-behaved client is still answered")
@@ -306,6 +308,7 @@ def test_a_client_that_never_reads_its_replies_is_stopped(tmp_path: Path) -> Non
 
 HOGS = 24
 HOG_BYTES = 6 * MIB
+PIECE_BYTES = MIB // 8
 CLIENT_MEMORY = '[limits]\nclient_memory = "64MiB"\n'
 
 
@@ -315,8 +318,10 @@ async def _end_of(node: Node, data: bytes, is_reading: bool) -> bytes:
     if not is_reading:
         writer.transport.pause_reading()  # type: ignore[attr-defined]
     try:
-        writer.write(data)
-        await writer.drain()
+        for at in range(0, len(data), PIECE_BYTES):  # to copy all at once would hold up the well-behaved client here
+            writer.write(data[at : at + PIECE_BYTES])
+            await writer.drain()
+            await asyncio.sleep(0)
         while is_reading and (line := await reader.readline()):
             if line.startswith(b"-"):
                 return line
@@ -354,9 +359,9 @@ def test_clients_that_together_hold_too_much_are_held_back_and_the_others_are_se
                 deadline = asyncio.get_running_loop().time() + READY_S
                 while not status["sessions"]["held_back"] or not status["warnings"]:
                     assert asyncio.get_running_loop().time() < deadline, "nobody is held back"
-                    peak = max(peak, node.rss_bytes())
                     await asyncio.sleep(POLL_S)
                     status = await node.status()
+                    peak = max(peak, node.rss_bytes())
                 assert status["sessions"]["memory_bytes"] <= 64 * MIB
                 assert "limits.client_memory" in status["warnings"][0]
                 for hog in hogs:
