@@ -7,6 +7,7 @@ RIVERBUS_FAULTS=long publishes 20,000 messages a second, and then restarts each 
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 from collections import Counter
@@ -72,9 +73,11 @@ async def publishing(cluster: Cluster, bus: riverbus.Bus) -> AsyncIterator[list[
         for publisher in publishers:
             group.create_task(publisher.run())
         await until(lambda: all(each.acknowledged for each in publishers), "all publish")
+        gc.freeze()  # a collection of all that pytest has loaded would look like a silence
         try:
             yield publishers
         finally:
+            gc.unfreeze()
             for publisher in publishers:
                 publisher.is_stopping = True
     for client in clients:
