@@ -21,7 +21,8 @@ from riverbus.runtime.config.units import Address
 from tests.browser.chromium import Tab, chromium
 
 TOKEN = "for-this-measurement-only"
-CONFIG = f'[admin]\noperator_token = "{TOKEN}"\n[history]\nage = "1h"\n'
+# The snapshot that a node takes after ten minutes would be counted for the view that is open then.
+CONFIG = f'[admin]\noperator_token = "{TOKEN}"\n[history]\nage = "1h"\n[limits]\nsnapshot_age = "1h"\n'
 RATE, BATCH = 5000, 1000
 TASK_MS_MAX, SHARE_MAX = 100, 0.02
 VIEWS = {  # by address: what the view shows once it has its answers, and what is typed into it
@@ -84,13 +85,13 @@ async def share_of(tab: Tab, node: Cluster, view: str | None, seconds: float) ->
     return (processor_s(node.pid) - began) / (asyncio.get_running_loop().time() - at)
 
 
-async def measure(node: Cluster, profile: Path, seconds: float) -> bool:
+async def measure(node: Cluster, profile: Path, seconds: float, views: list[str]) -> bool:
     url = f"http://127.0.0.1:{node.admin}/#token={TOKEN}"
     async with chromium(profile) as browser, browser.tab(url, 1280, 880) as tab:
         await tab.until("document.querySelector('.nodes li') !== null")
         await tab.run(WATCH)
-        are_fluid = [await is_fluid(tab, node, view, max(2.0, seconds / 6)) for view in VIEWS]
-        shares = {view: await share_of(tab, node, view, seconds) for view in VIEWS}
+        are_fluid = [await is_fluid(tab, node, view, max(2.0, seconds / 6)) for view in views]
+        shares = {view: await share_of(tab, node, view, seconds) for view in views}
         alone = await share_of(tab, node, None, seconds)
         assert tab.errors == []
     for view, share in shares.items():
@@ -102,10 +103,11 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--channels", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=90.0, help="for which each view stays open")
+    parser.add_argument("--view", action="append", choices=VIEWS, help="only this one; may be repeated")
     given = parser.parse_args()
     with riverbus_node(CONFIG) as node, scratch_directory() as directory:
         fill(node.leader, given.channels)
-        holds = asyncio.run(measure(node, directory / "profile", given.seconds))
+        holds = asyncio.run(measure(node, directory / "profile", given.seconds, given.view or list(VIEWS)))
         _, found = ask(Address("127.0.0.1", node.admin), "/api/channels", TOKEN, timeout_s=30)
     print(f"the node had {found['count']} channels until the end")
     raise SystemExit(not holds or found["count"] < given.channels)
