@@ -212,7 +212,13 @@ def make_streams(port: int) -> None:
     for channel in CHANNELS:
         stream = {"name": channel, "subjects": [channel], "num_replicas": 3, "storage": "file", "retention": "limits"}
         until = time.monotonic() + START_SECONDS_MAX
-        while "error" in (answer := nats_call(port, f"$JS.API.STREAM.CREATE.{channel}", stream)):
+        while True:
+            try:
+                answer = nats_call(port, f"$JS.API.STREAM.CREATE.{channel}", stream)
+            except TimeoutError:  # JetStream may drop a request while it elects a leader
+                answer = {"error": "no answer"}
+            if "error" not in answer:
+                break
             if time.monotonic() > until:
                 raise BenchmarkError(f"NATS makes no stream: {answer}")
 
