@@ -46,7 +46,7 @@ class _Snapshots:
         self.slices = 0
         self.committed: list[Callable[[str | None], None]] = []
 
-    def create(self, shard: int, index: int, is_awaited: bool = False) -> SnapshotFile:
+    def create(self, shard: int, index: int) -> SnapshotFile:
         return self
 
     def write(self, framed_slice: bytes) -> None:

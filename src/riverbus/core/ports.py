@@ -146,9 +146,7 @@ class SnapshotFile(Protocol):
 class Snapshots(Protocol):
     """The node's snapshot files, one a (shard, index), as sequences of framed slices (snapshot.py frames them)."""
 
-    def create(self, shard: int, index: int, is_awaited: bool = False) -> SnapshotFile:
-        """`is_awaited`: a peer or a backup will read it as soon as it is committed."""
-        ...
+    def create(self, shard: int, index: int) -> SnapshotFile: ...
 
     def indexes(self, shard: int) -> list[int]:
         """The indexes of the shard's committed snapshots, in rising order."""

@@ -117,7 +117,7 @@ class SimSnapshots:
     def _is_current(self) -> bool:
         return self._node.life == self._life and self._node.is_alive
 
-    def create(self, shard: int, index: int, is_awaited: bool = False) -> SimSnapshotFile:
+    def create(self, shard: int, index: int) -> SimSnapshotFile:
         return SimSnapshotFile(self._node.disk, self._node.clock, (shard, index), self._is_current)
 
     def indexes(self, shard: int) -> list[int]:

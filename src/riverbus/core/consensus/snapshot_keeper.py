@@ -192,8 +192,7 @@ class SnapshotKeeper:
         assert term is not None, "the applied entry's term is known until its log is compacted"
         self._taking = Descriptor(replica.applied_index, term, conf_state)
         self.writer = replica.machine.begin_snapshot()
-        is_awaited = bool(self._awaited) or replica.raft.snapshot_wanted() is not None
-        self._file = self._snapshots.create(replica.shard, replica.applied_index, is_awaited)
+        self._file = self._snapshots.create(replica.shard, replica.applied_index)
         self._last_at = now
         self._last_bytes = replica.logged_bytes
         return True

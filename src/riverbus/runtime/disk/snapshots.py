@@ -50,13 +50,13 @@ class SyncFailed(Exception):
 class SnapshotFile:
     """Implements `SnapshotFile` of core/ports.py. The loop calls the methods before `_open`, the thread the rest."""
 
-    def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path, is_awaited: bool) -> None:
+    def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path, descriptor: int = -1) -> None:
         self.shard = shard
         self.index = index
         self.part = part
         self.size = 0  # bytes written; only the thread changes it
         self._store = store
-        self._descriptor = -1
+        self._descriptor = descriptor
         self._hash = xxhash.xxh3_128()
         self._unsynced = 0
         self._failure: str | None = None
@@ -66,7 +66,7 @@ class SnapshotFile:
         self._written_bytes = 0
         self._is_over = False  # committed, aborted or released
         self._is_aborted = False
-        self._is_awaited = is_awaited
+        self._is_fetched = _FETCHED.fullmatch(part.name) is not None
 
     @property
     def backlog_bytes(self) -> int:
@@ -174,7 +174,7 @@ class SnapshotFile:
         if self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._sync(lambda: os.fdatasync(self._descriptor))
             self._unsynced = 0
-            if not self._is_awaited:  # nobody reads it soon, and in the page cache it would double the state's memory
+            if not self._is_fetched:  # nobody reads it soon, and in the page cache it would double the state's memory
                 os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def _commit(self, expected: tuple[int, bytes] | None) -> str | None:
@@ -253,10 +253,9 @@ class SnapshotStore:
         """The writer's thread sleeps until a write has taken as long as `bytes_per_s` demands."""
         time.sleep(max(0.0, began_at + written / self.bytes_per_s - time.monotonic()))
 
-    def create(self, shard: int, index: int, is_awaited: bool = False) -> SnapshotFile:
+    def create(self, shard: int, index: int) -> SnapshotFile:
         self._created += 1
-        part = self.directory / f"shard-{shard}-{index}.{self._created}.part"
-        return SnapshotFile(self, shard, index, part, is_awaited)
+        return SnapshotFile(self, shard, index, self.directory / f"shard-{shard}-{index}.{self._created}.part")
 
     def indexes(self, shard: int) -> list[int]:
         return list(self._indexes.get(shard, ()))
@@ -302,7 +301,7 @@ class SnapshotStore:
     async def open_fetched(self, shard: int, index: int, digest: bytes) -> SnapshotFile:
         """The file for a fetch, which may have a part from an earlier try. Raises OSError."""
         part = self.directory / f"shard-{shard}-{index}.{digest.hex()}.part"
-        file = SnapshotFile(self, shard, index, part, is_awaited=True)
+        file = SnapshotFile(self, shard, index, part)
 
         def open_file() -> None:
             for other in self.directory.glob(f"shard-{shard}-*.part"):

@@ -82,7 +82,7 @@ class MemorySnapshots:
         self._node = node
         self.files: dict[tuple[int, int], list[bytes]] = {}
 
-    def create(self, shard: int, index: int, is_awaited: bool = False) -> SnapshotFile:
+    def create(self, shard: int, index: int) -> SnapshotFile:
         return MemorySnapshotFile(self.files, (shard, index))
 
     def indexes(self, shard: int) -> list[int]:

@@ -59,7 +59,7 @@ class ForgottenSnapshot:
 class ForgottenSnapshots:
     """Implements `Snapshots` of core/ports.py for a node that never restarts and has no peers."""
 
-    def create(self, shard: int, index: int, is_awaited: bool = False) -> SnapshotFile:
+    def create(self, shard: int, index: int) -> SnapshotFile:
         return ForgottenSnapshot()
 
     def indexes(self, shard: int) -> list[int]:
