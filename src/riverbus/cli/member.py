@@ -48,7 +48,7 @@ def member(
     - replace: take back nodes whose disks are lost, with empty directories
     - promote, demote: let nodes vote, or only have the data
 
-    You may repeat a command. But replace takes a node that is out of reach for lost, each time.
+    You may repeat a command. Repeat replace only while the node runs: otherwise its new disk counts as lost, too.
     """
     if change is Change.LIST and nodes:
         output.fail("`riverbus member list` names all nodes: it takes none", code=output.USAGE)

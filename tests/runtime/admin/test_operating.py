@@ -351,7 +351,9 @@ def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
         before = node.roster
         assert ((await replace()).status_code, node.roster) == (200, before)
         node.roster = before = msgspec.structs.replace(before, rows=tuple(before.members))  # the old disk has left
-        assert "with a new disk, 3.1: nothing is left to replace" in (await replace()).json()["reasons"][0]
+        [reason] = (await replace()).json()["reasons"]
+        assert "with a new disk, 3.1: nothing is left to replace" in reason
+        assert reason.endswith("stop the node first")
         assert node.roster == before
 
     run(story, BOTH)

@@ -104,7 +104,10 @@ def obstacle_of(members: Mapping[str, Any], given: Given) -> str | None:
         for row in members["members"]:
             if row["node"] in given["nodes"] and row["is_linked"]:
                 if row["name"] != str(row["node"]):
-                    return f"node {row['node']} is in reach with a new disk, {row['name']}: nothing is left to replace"
+                    return (
+                        f"node {row['node']} is in reach with a new disk, {row['name']}: nothing is left to replace. "
+                        "To replace that disk too, stop the node first"
+                    )
                 return f"node {row['node']} is in reach, so its disk is not lost: stop the node first"
     if given.get("change") in ("remove", "demote"):
         voters = [row for row in members["members"] if row["wants"] == "voter"]

@@ -118,7 +118,7 @@ class _InLine:
 
 
 class _Connection(Impatient):
-    """Once it has shown the operator's token, it makes room for nobody: a backup may take minutes."""
+    """A connection with the operator's token is never closed to make room for others: a backup may take minutes."""
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
