@@ -1,5 +1,5 @@
-//! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And a way to
-//! write to many sockets at once (sockets.rs), and one to remove large files (removal.rs).
+//! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
+//! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to fill the journal (runs.rs).
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -42,6 +42,7 @@ mod log;
 mod raft;
 mod random;
 mod removal;
+mod runs;
 mod sockets;
 
 use pyo3::prelude::*;
@@ -55,6 +56,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<raft::ready::Ready>()?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
+    module.add_function(wrap_pyfunction!(runs::pack_runs, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
     module.add("ProposalDropped", py.get_type::<errors::ProposalDropped>())?;

@@ -141,3 +141,9 @@ def remove_file(path: Path) -> None:
 
     Whoever has the file open can read it to its end. Raises OSError.
     """
+
+def pack_runs(entry: bytes, ids: bytes) -> bytes | None:
+    """The journal's records (`RUN` in core/journal/pages.py) of an entry. `ids` has u64 ms, u64 seq for each run.
+
+    None if the entry has anything but runs, or if there is not exactly one id for each.
+    """

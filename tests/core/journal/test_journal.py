@@ -8,14 +8,18 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.commands import PublishOnce
+from riverbus._native import pack_runs
+from riverbus.commands import PublishOnce, SetString
+from riverbus.commands.fields import encode_fields
 from riverbus.core.journal.journal import FOR_ROOM, Journal, ms_of
 from riverbus.core.journal.notes import Party, WasSubscribed
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.state.entries import Run, WriteOp
-from riverbus.core.state.machine import AppliedEntry, BatchResult, RunResult, WriteResult
+from riverbus.core.state.entries import BatchBuilder, Run, WriteOp, encode_entry
+from riverbus.core.state.machine import AppliedEntry, BatchResult, RunResult, StateMachine, WriteResult
+from riverbus.core.state.rules import Rules
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, KIB
 from riverbus.messages import Kind, MessageId, NotAccepted
+from tests.golden.record import entry_of
 
 CHANNELS = (b"a", b"b", b"c")
 ORIGIN, OTHER = 1, 2
@@ -96,6 +100,41 @@ def test_each_message_is_found_with_who_published_it(
         for page in journal.pages.get(4, ())
         for run in page.runs_of(hash(b"other"))
     )
+
+
+STRING = b"a string"  # XADD to it is refused
+OPS = st.tuples(
+    st.sampled_from((*CHANNELS, STRING, b"\xff" * 300)),
+    st.sampled_from((*Kind, None)),
+    st.lists(st.binary(max_size=40), min_size=1, max_size=3),
+)
+
+
+@given(st.lists(st.lists(st.tuples(st.sampled_from((ORIGIN, OTHER)), st.lists(OPS)))), st.integers(1, 2**60))
+def test_the_records_from_the_bytes_of_an_entry_are_those_from_its_results(
+    entries: list[list[tuple[int, list[tuple[bytes, Kind | None, list[bytes]]]]]], time_ms: int
+) -> None:
+    machine, by_bytes, by_results = StateMachine(Rules()), opened(), opened()
+    machine.apply(1, entry_of(1, SetString(STRING, b"x")))
+    for index, batches in enumerate(entries, 2):
+        encoded = []
+        for seq, (origin, ops) in enumerate(batches):
+            builder = BatchBuilder(origin)
+            for channel, kind, payloads in ops:
+                if kind is None:
+                    builder.add_write(PublishOnce(channel, Kind.PUBLISH, payloads[0], payloads[-1]))
+                else:
+                    builder.add_run(channel, kind, [encode_fields([b"f", each]) for each in payloads])
+            encoded.append(builder.finish(seq))
+        applied = machine.apply(index, encode_entry(time_ms + index // 2, encoded))
+        results = [result for batch in applied.results for result in batch.results]
+        is_plain = all(isinstance(each, RunResult) and each.first is not None for each in results)
+        assert (pack_runs(applied.data, applied.outcomes) is not None) == is_plain
+        assert pack_runs(applied.data[:-1], applied.outcomes) is None
+        by_bytes.add(0, index, 1, applied, ORIGIN)
+        by_results.add(0, index, 1, AppliedEntry(applied.time_ms, applied.results), ORIGIN)
+        ours, theirs = by_bytes.pages[0][-1], by_results.pages[0][-1]
+        assert (ours.runs, ours.entries, by_bytes._own_runs) == (theirs.runs, theirs.entries, by_results._own_runs)
 
 
 def test_the_oldest_goes_first_and_the_size_is_kept() -> None:

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from riverbus._native import pack_runs
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
 from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
 from riverbus.core.state.machine import AppliedEntry, RunResult, WriteResult
@@ -104,16 +105,15 @@ class Journal:
         self._own_runs.clear()
         runs, count = page.runs, page.run_count
         page.entries.frombytes(_pack_entry(moment, term, applied.time_ms, count))
+        if (packed := pack_runs(applied.data, applied.outcomes)) is not None:
+            runs += packed
         for batch in applied.results:
             first = count
-            for result in batch.results:
-                if type(result) is RunResult:
-                    if (id_ := result.first) is not None:
-                        run = result.run
-                        runs += _pack(hash(run.channel), id_[0], id_[1], run.count, run.body_bytes, run.kind)
-                        count += 1
-                elif isinstance(result, WriteResult):
-                    for each in result.runs:
+            if packed is not None:
+                count += len(batch.results)
+            else:  # the entry has commands, or runs that were refused
+                for result in batch.results:
+                    for each in result.runs if isinstance(result, WriteResult) else (result,):
                         if (id_ := each.first) is not None:
                             run = each.run
                             runs += _pack(hash(run.channel), id_[0], id_[1], run.count, run.body_bytes, run.kind)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Collection, Iterator, Mapping
+from struct import Struct
 from zlib import crc32
 
 import msgspec
@@ -51,6 +52,7 @@ from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageI
 COPY_BYTES = 2048  # a larger run is copied straight from the entry into its chunk; a smaller one is sliced first
 
 _new = tuple.__new__  # makes a MessageId in half the time
+_pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
 class RunResult(msgspec.Struct, gc=False):
@@ -94,6 +96,8 @@ class AppliedEntry(msgspec.Struct):
     results: list[BatchResult]
     events: list[Event] = []
     has_new_rules: bool = False  # other channel rules hold from now on
+    data: bytes = b""  # the entry
+    outcomes: bytes = b""  # as u64: ms and seq of a run's first id, one 0 for a refused run, the effects of commands
 
 
 class StateMachine:
@@ -132,11 +136,12 @@ class StateMachine:
         if keyspace.has_flushed:
             keyspace.discard_some()
         store.make_room(time_ms)
-        outcomes.extend((store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor))
-        outcomes.extend((keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count))
-        self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, array("Q", outcomes))))
+        packed = array("Q", outcomes).tobytes()
+        stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
+        keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
+        self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, packed, stored, keys)))
         self.applied_index = index
-        return AppliedEntry(time_ms, results, events, store.generation != generation)
+        return AppliedEntry(time_ms, results, events, store.generation != generation, data, packed)
 
     def _apply_ops(self, ops: list[Op], time_ms: int, outcomes: list[int]) -> list[RunResult | WriteResult]:
         """A hot path: it runs once for each run, which may be a single message. Rare cases are left to `_append`."""
