@@ -68,8 +68,7 @@ class Load:
 
 
 async def add(cluster: Cluster, *numbers: int) -> None:
-    for number in numbers:
-        await cluster.newcomer(number).start()
+    await asyncio.gather(*[cluster.newcomer(number).start() for number in numbers])
     await operate(cluster.nodes[0], "member", "add", *map(str, numbers))
 
 
@@ -110,14 +109,16 @@ async def restore(path: Path) -> None:
             await load.publish(RETAINED, window=256, bytes=1024)
             await operate(cluster.nodes[0], "backup", "save", str(file))
     print(f"the backup has {file.stat().st_size / (RETAINED * 1024):.3f} times the bytes of the messages")
-    cluster, began = make_cluster(path, 1, 1, KEEP_EVERYTHING), time.monotonic()
-    await operate(cluster.nodes[0], "restore", str(file))
-    async with supervised(cluster):
-        for numbers in ((), (2, 3), (4, 5)):
-            if numbers:
-                await add(cluster, *numbers)
-            print(f"restored into {len(cluster.nodes)} nodes after {time.monotonic() - began:.0f} s")
-            await load.assert_all_at(cluster)
+    for count in (1, 3, 5):
+        with scratch_directory() as new:
+            cluster, began = make_cluster(new, 1, 1, KEEP_EVERYTHING), time.monotonic()
+            await operate(cluster.nodes[0], "restore", str(file))
+            async with supervised(cluster):
+                if count > 1:
+                    await add(cluster, *range(2, count + 1))
+                await cluster.wait_ready(PATIENCE_S)
+                print(f"restored into {count} nodes after {time.monotonic() - began:.0f} s")
+                await load.assert_all_at(cluster)
 
 
 def main() -> None:

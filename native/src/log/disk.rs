@@ -55,7 +55,7 @@ impl Disk {
         let (marker, reported) = Marker::open(path)?;
         let state = Arc::new(WriterState::new()?);
         *state.withheld() = Some(Vec::new());
-        let files = Arc::new(Files { state: state.clone() });
+        let files = Arc::new(Files::new(state.clone()));
         let opened = caught_everywhere(|| Engine::open_with_file_system(config(path, file_bytes), files));
         let engine = match opened {
             Ok(Ok(engine)) => Arc::new(engine),

@@ -8,13 +8,14 @@
 //! So recovery's changes are withheld, and made once the log was found whole. A log that is refused stays as it is:
 //! the next start may be able to read it.
 
+use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
@@ -30,8 +31,33 @@ const PREWRITTEN_WRITES: usize = 40;
 const SMALL_WRITE_BYTES: usize = 64 << 10;
 static ZEROS: [u8; PREWRITTEN_BYTES] = [0; PREWRITTEN_BYTES];
 
+/// The newest files stay in the page cache: they have the log that a restarted peer catches up from.
+const CACHED_FILES: usize = 8;
+
 pub struct Files {
-    pub state: Arc<WriterState>,
+    state: Arc<WriterState>,
+    cached: Mutex<VecDeque<Weak<File>>>,
+}
+
+impl Files {
+    pub fn new(state: Arc<WriterState>) -> Files {
+        Files { state, cached: Mutex::default() }
+    }
+
+    /// For each new file an old one leaves the page cache, and not many at once when they are purged (decision 28).
+    /// That takes milliseconds, so a thread of its own does it. A failure is harmless.
+    fn cache(&self, file: &Arc<File>) {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.push_back(Arc::downgrade(file));
+        if cached.len() <= CACHED_FILES {
+            return;
+        }
+        if let Some(old) = cached.pop_front().and_then(|old| old.upgrade()) {
+            // SAFETY: plain system call on a descriptor that is open as long as `old`.
+            let uncache = move || unsafe { libc::posix_fadvise(old.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+            let _ = std::thread::Builder::new().name("riverbus-uncache".into()).spawn(uncache);
+        }
+    }
 }
 
 impl WriterState {
@@ -224,8 +250,9 @@ impl FileSystem for Files {
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<LogFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
-        let file = self.state.with_room(|| options.open(path.as_ref()))?;
-        Ok(LogFile { file: Arc::new(file), is_writable: true, state: self.state.clone() })
+        let file = Arc::new(self.state.with_room(|| options.open(path.as_ref()))?);
+        self.cache(&file);
+        Ok(LogFile { file, is_writable: true, state: self.state.clone() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> Result<LogFile> {
@@ -263,7 +290,7 @@ mod tests {
     #[test]
     fn zeros_ahead_of_writes_harm_nothing() {
         let path = std::env::temp_dir().join(format!("riverbus-files-{}", std::process::id()));
-        let files = Files { state: Arc::new(WriterState::new().expect("an eventfd")) };
+        let files = Files::new(Arc::new(WriterState::new().expect("an eventfd")));
         let mut writer = files.new_writer(Arc::new(files.create(&path).expect("a file"))).expect("a writer");
         let allocated = 4 * PREWRITTEN_BYTES;
         writer.allocate(0, allocated).expect("room");

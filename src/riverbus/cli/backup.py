@@ -90,6 +90,7 @@ class _Copied:
         if self._is_file and self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._target.flush()
             os.fdatasync(self._target.fileno())
+            os.posix_fadvise(self._target.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             self._unsynced = 0
         return data
 

@@ -184,6 +184,7 @@ class Engine:
                     kind = Raft.peek(data)[0]
                     if kind == _MSG_SNAPSHOT:
                         shard.install.on_raft_snapshot(peer, data)
+                        self.mark(number)
                         touched.add(number)
                     elif shard.recovery.is_under_way and not shard.recovery.admits(kind):
                         continue

@@ -15,6 +15,7 @@ import gc
 YOUNG_CONTAINERS = 10_000  # new containers between two collections of the young generation
 YOUNG_PER_MIDDLE = 2  # so the longest pause is for 30,000: thousands of pages or clients may come at once
 NEVER = 2**31 - 1  # collections of the middle generation before one of the old
+KEPT_BYTES = 24 << 20  # of freed memory, which the allocator keeps
 
 
 def settle() -> None:
@@ -22,3 +23,6 @@ def settle() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_CONTAINERS, YOUNG_PER_MIDDLE, NEVER)
+    # Once glibc has freed a block, it keeps up to twice that size for later (mallopt(3), M_MMAP_THRESHOLD). Otherwise a
+    # leader gets and returns 8 MiB for each piece of log that a peer catches up by, and page faults are most of its time.
+    bytes(KEPT_BYTES // 2)

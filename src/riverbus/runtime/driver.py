@@ -64,6 +64,8 @@ class Driver:
         self._tick: asyncio.TimerHandle | None = None
         self._tick_at = 0.0
         self._look_at = 0.0
+        self._applied_entries = 0  # at the last look
+        self._snapshot_store: SnapshotStore | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: float | None = None
         self._woken_at = 0.0  # what the last timer was set for
@@ -80,7 +82,7 @@ class Driver:
         self._opened.callback(log.close)
         if len(members) == 1 and not identity.is_bootstrapped and not self.config.node.join:
             identity.bootstrap({number: identity.incarnation}, LEVEL)
-        snapshots = SnapshotStore(self.loop, data, limits.SNAPSHOT_BYTES_PER_S)
+        snapshots = self._snapshot_store = SnapshotStore(self.loop, data, limits.SNAPSHOT_BYTES_PER_S)
         snapshots.on_written = self._on_snapshot_written
         self._opened.callback(snapshots.close)
         return identity, log, snapshots
@@ -278,9 +280,13 @@ class Driver:
             self._look_around(engine)
 
     def _look_around(self, engine: Engine) -> None:
-        """Once a second, check whether the disk is nearly full, and begin to count the channels' traffic anew."""
+        """Once a second: count the channels' traffic anew, set the pace of snapshots, and see if the disk is full."""
         self._look_at = self.loop.time() + _LOOK_S
         engine.fanout.traffic.look(self.loop.time())
+        is_idle = engine.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
+        self._applied_entries = engine.applied_entries
+        if (store := self._snapshot_store) is not None:
+            store.bytes_per_s = limits.SNAPSHOT_IDLE_BYTES_PER_S if is_idle else limits.SNAPSHOT_BYTES_PER_S
         if self.data is not None:
             engine.disk.on_look(shortage_of(os.statvfs(self.data), self.config.limits.disk_reserve))
 

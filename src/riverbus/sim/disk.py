@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from random import Random
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus._native import Log
@@ -132,8 +133,23 @@ class SimSnapshots:
     def delete(self, shard: int, index: int) -> None:
         self._node.disk.snapshots.pop((shard, index), None)
 
-    def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> None:
+    def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes]:
+        """None of the slices, some or all arrive before the fetch ends, whether it ends well or not."""
         node = self._node
+        offered = node.others[peer].disk.snapshots.get((shard, index), [])
+        early, is_over = offered[: len(offered) * (index % 3) // 2], False
+
+        def arriving() -> Iterator[bytes]:
+            yield from early
+            while not is_over:
+                yield b""
+            yield from islice(self.read(shard, index), len(early), None)
+
+        def tell(outcome: str | None) -> None:
+            nonlocal is_over
+            node.input()
+            is_over = True
+            done(outcome)
 
         def finish() -> None:
             if not self._is_current():
@@ -148,10 +164,7 @@ class SimSnapshots:
             else:
                 node.disk.snapshots[shard, index] = list(slices)
                 outcome = None
-            node.while_running(lambda: self._tell(done, outcome))
+            node.while_running(lambda: tell(outcome))
 
         node.clock.after(node.random.uniform(*_FETCH_S), finish)
-
-    def _tell(self, done: Callable[[str | None], None], outcome: str | None) -> None:
-        self._node.input()
-        done(outcome)
+        return arriving()

@@ -51,7 +51,6 @@ class Node:
         self.shards = 8
         self.members = cluster.ids
         self.certificates: Certificates | None = None
-        self.snapshot_bytes_per_s = 1 << 30
         self.heard: list[tuple[Any, ...]] = []  # of this run
         self.messages: list[tuple[int, PeerMessage]] = []
         self.chunks: list[int] = []  # how many messages came together
@@ -76,7 +75,6 @@ class Node:
             Random(self.id),
             certificates=self.certificates,
             snapshots=self.store,
-            snapshot_bytes_per_s=self.snapshot_bytes_per_s,
         )
         self.is_running = True
         await self.links.start()

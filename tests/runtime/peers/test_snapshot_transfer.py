@@ -273,9 +273,9 @@ def test_a_peer_that_is_gone_fails_the_fetch(tmp_path: Path, monkeypatch: pytest
 def test_sending_keeps_to_its_rate(tmp_path: Path) -> None:
     async def told() -> None:
         async with Cluster(tmp_path, 2) as cluster:
-            cluster[1].snapshot_bytes_per_s = 16 * limits.MIB
             await cluster.found()
             await put(cluster[1].store, 5, 40, CONTENT)
+            cluster[1].store.bytes_per_s = 16 * limits.MIB
             loop = asyncio.get_running_loop()
             began = loop.time()
             assert await fetch(cluster[2]) is None
@@ -287,9 +287,9 @@ def test_sending_keeps_to_its_rate(tmp_path: Path) -> None:
 def test_a_node_that_stops_while_it_fetches_and_serves_stops(tmp_path: Path) -> None:
     async def told() -> None:
         async with Cluster(tmp_path, 2) as cluster:
-            cluster[1].snapshot_bytes_per_s = limits.MIB
             await cluster.found()
             await put(cluster[1].store, 5, 40, CONTENT)
+            cluster[1].store.bytes_per_s = limits.MIB
             calls: list[str | None] = []
             cluster[2].store.fetch(1, 5, 40, calls.append)
             bulk = cluster[2].links.bulk

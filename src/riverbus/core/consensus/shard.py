@@ -107,6 +107,7 @@ class Shard:
         self.route.on_tick(now, fault)
         self.barriers.on_tick(now, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)
+        self.install.on_tick()
 
     @property
     def has_turn(self) -> bool:
@@ -117,7 +118,8 @@ class Shard:
     @property
     def is_awaited(self) -> bool:
         """The next tick has something to do here."""
-        return bool(self.route.pending_bytes) or self.barriers.is_waiting or self.keeper.is_wanted
+        has_snapshot = self.keeper.is_wanted or self.install.is_under_way
+        return has_snapshot or bool(self.route.pending_bytes) or self.barriers.is_waiting
 
     def end_turn_in_memory(self) -> bool:
         """Ends a turn for durability `memory`, before the log is flushed. True if the next turn has work, too."""

@@ -1,8 +1,9 @@
 """How a replica that is too far behind gets the shard's state from its leader.
 
-Raft's snapshot message only describes the snapshot. Its data is fetched first, over a connection of its own. Then a new
-state is built from it, one slice a turn, while the old one still serves. Only then is Raft given the message, and
-`Replica` takes the new state. Raft's own records are written in the same batch of the log.
+Raft's snapshot message only describes the snapshot. Its data is fetched over a connection of its own. A new state is
+built from it as it arrives, one slice a turn, while the old one still serves. When the state is whole and the file is
+on disk, Raft is given the message, and `Replica` takes the new state. Raft's own records are written in the same batch
+of the log.
 
 The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
 """
@@ -10,6 +11,7 @@ The leader sends this replica nothing else until it hears the outcome, so each f
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from riverbus._native import BadMessage, Raft
 from riverbus.core.consensus.replica import Replica
@@ -33,6 +35,7 @@ class SnapshotInstall:
         self._message: bytes | None = None
         self._leader = 0
         self._index = 0
+        self._is_fetching = False
         self._slices: Iterator[bytes] | None = None
         self._restore: Restore | None = None
         self._restored: StateMachine | None = None
@@ -59,29 +62,41 @@ class SnapshotInstall:
         self._message, self._leader, self._index = raft_message, leader, described[0]
         index = described[0]
         if index in self._snapshots.indexes(self._replica.shard):
-            self._begin_restore()
-        else:
-            self._snapshots.fetch(leader, self._replica.shard, index, lambda failure: self._on_fetched(index, failure))
+            self._begin_restore(self._snapshots.read(self._replica.shard, index))
+            return
+        self._is_fetching = True
+        if arriving := self._snapshots.fetch(leader, self._replica.shard, index, partial(self._on_fetched, index)):
+            self._begin_restore(arriving)
+
+    def on_tick(self) -> None:
+        """More slices may have arrived."""
+        self.has_work = self._slices is not None or bool(self._freeing)
 
     def on_turn(self) -> None:
         if self._freeing and not self._freeing[0]():
             del self._freeing[0]
-        if self._slices is not None and self._restore is not None:
-            self._build(self._slices, self._restore)
-        self.has_work = self._slices is not None or bool(self._freeing)
+        has_fed = self._slices is not None and self._restore is not None and self._build(self._slices, self._restore)
+        self.has_work = has_fed or bool(self._freeing)
 
-    def _build(self, slices: Iterator[bytes], restore: Restore) -> None:
-        """Feed one slice to the new state. After the last one, give Raft its message."""
+    def _build(self, slices: Iterator[bytes], restore: Restore) -> bool:
+        """Feed one slice to the new state. False if there was none: not yet, or no more."""
         try:
-            framed = next(slices, None)
-            if framed is not None:
+            if framed := next(slices, None):
                 restore.feed(framed)
-                return
-            self._restored = restore.finish()
+            elif framed is None:
+                self._restored = restore.finish()
         except (OSError, ValueError, DamagedSnapshot) as error:
-            self._snapshots.delete(self._replica.shard, self._index)
-            self._fail(f"snapshot {self._index} of shard {self._replica.shard}: {error}")
-            return
+            if self._is_fetching:
+                self._give_up_restore()  # a second try of the fetch may have begun another file: wait for its end
+            else:
+                self._snapshots.delete(self._replica.shard, self._index)
+                self._fail(f"snapshot {self._index} of shard {self._replica.shard}: {error}")
+            return False
+        if framed is None:
+            self._tell_raft()
+        return bool(framed)
+
+    def _tell_raft(self) -> None:
         assert self._message is not None
         message, leader = self._message, self._leader
         self._slices = self._restore = self._message = None
@@ -111,26 +126,29 @@ class SnapshotInstall:
         assert restored.applied_index == index, "what was restored is the snapshot that Raft installs"
         return restored
 
-    def _begin_restore(self) -> None:
-        self._restore = Restore(self._initial_rules)
-        self._slices = iter(self._snapshots.read(self._replica.shard, self._index))
+    def _begin_restore(self, slices: Iterator[bytes]) -> None:
+        self._restore, self._slices = Restore(self._initial_rules), slices
         self.has_work = True
+
+    def _give_up_restore(self) -> None:
+        if self._restored is not None:
+            self._freeing.append(self._restored.release_some)
+        elif self._restore is not None:
+            self._freeing.append(self._restore.release_some)
+        self._slices = self._restore = self._restored = None
 
     def _on_fetched(self, index: int, failure: str | None) -> None:
         if self._message is None or index != self._index:
             return
+        self._is_fetching = False
         if failure is not None:
             self._fail(failure)
-            return
-        self._begin_restore()
+        elif self._slices is None:
+            self._begin_restore(self._snapshots.read(self._replica.shard, index))
 
     def _fail(self, reason: str) -> None:
         self.failed += 1
         self.last_failure = reason
-        leader = self._leader
-        if self._restored is not None:
-            self.free(self._restored)
-        elif self._restore is not None:
-            self._freeing.append(self._restore.release_some)
-        self._slices = self._restore = self._restored = self._message = None
-        self._say(leader, SnapshotStatus(self._replica.shard, False))
+        self._give_up_restore()
+        self._message = None
+        self._say(self._leader, SnapshotStatus(self._replica.shard, False))

@@ -20,7 +20,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import NamedTuple
 
 import structlog
 import xxhash
@@ -91,6 +91,15 @@ class SnapshotFile:
             store = self._store
             store.writer.submit_then(lambda: self._write(b"".join(gathered)), lambda _: store.on_written(self.shard))
 
+    def slice_at(self, at: int) -> bytes:
+        """The slice at this offset, which is in the page cache if it was just fetched. b"" if it is not written yet."""
+        try:
+            with self.part.open("rb", buffering=0) as file:
+                uncache(file.fileno(), at)
+                return next(_read_slices(file.fileno(), at, self.size), b"")
+        except FileNotFoundError:  # it was committed or removed a moment ago
+            return b""
+
     def commit(self, done: Done) -> None:
         self._finish(done, None)
 
@@ -135,12 +144,11 @@ class SnapshotFile:
     def _continue(self) -> None:
         """Open the file of an earlier fetch, cut it after its last good slice, and compute its digest."""
         self._descriptor = os.open(self.part, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        with open(self._descriptor, "rb", closefd=False) as file:
-            for framed in _read_slices(file, os.fstat(self._descriptor).st_size):
-                if xxhash.xxh3_64_intdigest(framed[_SLICE.size :]) != _SLICE.unpack_from(framed)[1]:
-                    break
-                self._hash.update(framed)
-                self.size += len(framed)
+        for framed in _read_slices(self._descriptor, 0, os.fstat(self._descriptor).st_size):
+            if xxhash.xxh3_64_intdigest(framed[_SLICE.size :]) != _SLICE.unpack_from(framed)[1]:
+                break
+            self._hash.update(framed)
+            self.size += len(framed)
         os.ftruncate(self._descriptor, self.size)
         os.lseek(self._descriptor, self.size, os.SEEK_SET)
 
@@ -174,8 +182,8 @@ class SnapshotFile:
         if self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._sync(lambda: os.fdatasync(self._descriptor))
             self._unsynced = 0
-            if not self._is_fetched:  # nobody reads it soon, and in the page cache it would double the state's memory
-                os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            if not self._is_fetched:  # nobody reads it soon
+                uncache(self._descriptor, self.size + len(data))
 
     def _commit(self, expected: tuple[int, bytes] | None) -> str | None:
         if self._failure is not None:
@@ -236,7 +244,7 @@ class SnapshotStore:
     """Implements `Snapshots` of core/ports.py, in the folder `snapshots`. peers/links.py sets `fetcher`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, data: Path, bytes_per_s: float = math.inf) -> None:
-        """`bytes_per_s`: no faster are snapshots written, so that the log's syncs beside them stay short."""
+        """`bytes_per_s`: no faster are snapshots written, or sent to all peers together. It may be changed."""
         self.directory = data / "snapshots"
         self.bytes_per_s = bytes_per_s
         self.fetcher: Fetcher | None = None
@@ -245,6 +253,7 @@ class SnapshotStore:
         self.reader = FileThread(loop, "snapshot reader")  # its own thread, so that it never waits for an fsync
         self._loop = loop
         self._indexes: dict[int, list[int]] = {}
+        self._fetched: dict[int, SnapshotFile] = {}  # by shard: the file of its last fetch
         self._created = 0
         make_directory(self.directory)  # durably: the log is cut behind a snapshot
         self._recover()
@@ -270,9 +279,27 @@ class SnapshotStore:
         path = self.path_of(shard, index)
         self.writer.submit(lambda: remove_file(path))
 
-    def fetch(self, peer: int, shard: int, index: int, done: Done) -> None:
+    def fetch(self, peer: int, shard: int, index: int, done: Done) -> Iterator[bytes]:
         assert self.fetcher is not None, "a node alone has nowhere to fetch from"
-        self.fetcher(peer, shard, index, done)
+        is_over = False
+
+        def on_over(failure: str | None) -> None:
+            nonlocal is_over
+            is_over = True
+            done(failure)
+
+        def arriving() -> Iterator[bytes]:
+            at = 0
+            while not is_over:
+                file = self._fetched.get(shard)
+                framed = file.slice_at(at) if file is not None and file.index == index else b""
+                at += len(framed)
+                yield framed
+            yield from read_snapshot(self.path_of(shard, index), at)
+
+        self._fetched.pop(shard, None)
+        self.fetcher(peer, shard, index, on_over)
+        return arriving()
 
     def close(self) -> None:
         """Finish what is queued; unfinished files are removed at the next start."""
@@ -310,6 +337,7 @@ class SnapshotStore:
             file._continue()
 
         await self.writer.run(open_file)
+        self._fetched[shard] = file
         return file
 
     # --- files --------------------------------------------------------------------------------------------------------
@@ -341,17 +369,26 @@ def name_of(shard: int, index: int) -> str:
     return f"shard-{shard}-{index}.snap"
 
 
-def read_snapshot(path: Path) -> Iterator[bytes]:
-    """The slices of a committed file. Raises OSError if it is missing or damaged."""
+def read_snapshot(path: Path, at: int = 0) -> Iterator[bytes]:
+    """The slices of a committed file, from an offset on. Raises OSError if it is missing or damaged."""
     with path.open("rb") as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_SEQUENTIAL)
         size, _ = _read_footer(file.fileno())
-        done = 0
-        for framed in _read_slices(file, size):
-            done += len(framed)
+        for framed in _read_slices(file.fileno(), at, size):
+            at += len(framed)
+            uncache(file.fileno(), at)
             yield framed
-        if done != size:
+        if at != size:
             raise OSError(errno.EIO, "a slice is damaged or cut short", file.name)
+
+
+def uncache(descriptor: int, size: int) -> None:
+    """Take the first `size` bytes of a file out of the page cache.
+
+    There a snapshot would double the state's memory, and its removal would free all of that at once (decision 28).
+    """
+    if size:  # 0 would mean all
+        os.posix_fadvise(descriptor, 0, size, os.POSIX_FADV_DONTNEED)
 
 
 def _read_footer(descriptor: int) -> tuple[int, bytes]:
@@ -365,16 +402,15 @@ def _read_footer(descriptor: int) -> tuple[int, bytes]:
     raise OSError(errno.EIO, "a snapshot file is cut short or damaged")
 
 
-def _read_slices(file: BinaryIO, size: int) -> Iterator[bytes]:
-    """The slices in the first `size` bytes. Ends early at a slice that is cut short."""
-    at = 0
+def _read_slices(descriptor: int, at: int, size: int) -> Iterator[bytes]:
+    """The slices between two offsets. Ends early at a slice that is cut short."""
     while at + _SLICE.size <= size:
-        head = file.read(_SLICE.size)
+        head = os.pread(descriptor, _SLICE.size, at)
         length = _SLICE.unpack(head)[0] if len(head) == _SLICE.size else size
         if length > PEER_FRAME_BYTES_MAX or at + _SLICE.size + length > size:
             return
-        payload = file.read(length)
-        if len(payload) < length:
+        framed = os.pread(descriptor, _SLICE.size + length, at)
+        if len(framed) < _SLICE.size + length:
             return
-        yield head + payload
-        at += _SLICE.size + length
+        yield framed
+        at += len(framed)

@@ -66,7 +66,6 @@ class PeerLinks:
         *,
         certificates: Certificates | None = None,
         snapshots: SnapshotStore | None = None,
-        snapshot_bytes_per_s: int = limits.SNAPSHOT_BYTES_PER_S,
     ) -> None:
         self.identity = identity
         self.address = listen
@@ -97,7 +96,7 @@ class PeerLinks:
         self.visitors = Visitors(loop.time)
         self._departing: Collection[int] | None = None
         if snapshots is not None:
-            self.bulk = Bulk(loop, snapshots, self.connect, snapshot_bytes_per_s)
+            self.bulk = Bulk(loop, snapshots, self.connect)
             snapshots.fetcher = self.bulk.fetch
 
     # --- core.ports.Links ---------------------------------------------------------------------------------------------

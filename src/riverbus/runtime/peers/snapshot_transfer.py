@@ -24,7 +24,7 @@ import xxhash
 
 from riverbus import limits
 from riverbus.core.state.roster import name_of
-from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
+from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source, uncache
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
 from riverbus.wire.peers.frame_nouns import BulkChunk, BulkMissing, BulkOffer, BulkRequest, BulkStart, Frame, Role
 
@@ -55,16 +55,14 @@ class FullDiskError(HopelessError):
 class Bulk:
     """Sends this node's snapshots, and fetches those of others."""
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, store: SnapshotStore, connect: Connect, bytes_per_s: int
-    ) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, store: SnapshotStore, connect: Connect) -> None:
         self.bytes_in = 0  # of chunks, since the start
         self._loop = loop
         self._store = store
         self._connect = connect
-        self._bytes_per_s = bytes_per_s
         self._paced_until = 0.0
         self._serving = 0
+        self._sent: dict[Source, int] = {}  # what several peers fetch stays in the page cache until the last has it
         self._fetching: set[tuple[int, int]] = set()
         self._fetch_slots = asyncio.Semaphore(limits.SNAPSHOT_FETCHES_MAX)
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -202,6 +200,7 @@ class Bulk:
         finally:
             self._serving -= 1
             if source is not None:
+                self._sent.pop(source, None)
                 self._store.release_source(source)
             if connection.is_open:
                 connection.drop("the snapshot was sent")
@@ -209,7 +208,11 @@ class Bulk:
     async def _send(self, connection: PeerConnection, source: Source, at: int) -> None:
         while at < source.size:
             count = min(limits.SNAPSHOT_CHUNK_BYTES, source.size - at)
-            data, checksum = await self._store.reader.run(partial(_read_chunk, source.descriptor, count, at))
+            self._sent[source] = at
+            sent_to_all = min(sent for each, sent in self._sent.items() if each.digest == source.digest)
+            data, checksum = await self._store.reader.run(
+                partial(_read_chunk, source.descriptor, count, at, sent_to_all)
+            )
             await self._pace(count)
             connection.send(BulkChunk(at, checksum, data))
             await self._wait_taken(connection)
@@ -217,7 +220,7 @@ class Bulk:
 
     async def _pace(self, count: int) -> None:
         now = self._loop.time()
-        self._paced_until = max(self._paced_until, now) + count / self._bytes_per_s
+        self._paced_until = max(self._paced_until, now) + count / self._store.bytes_per_s
         if self._paced_until - now > _PACE_AHEAD_S:
             await asyncio.sleep(self._paced_until - now)
 
@@ -305,8 +308,9 @@ def _expect(frame: Frame, kind: type[F]) -> F:
     return frame
 
 
-def _read_chunk(descriptor: int, count: int, at: int) -> tuple[bytes, int]:
+def _read_chunk(descriptor: int, count: int, at: int, sent_to_all: int) -> tuple[bytes, int]:
     data = os.pread(descriptor, count, at)
     if len(data) < count:
         raise BulkError("the file is shorter than it was")
+    uncache(descriptor, sent_to_all)
     return data, xxhash.xxh3_64_intdigest(data)
