@@ -13,6 +13,7 @@ use pyo3::types::PyBytes;
 
 const STEP: usize = 4; // sockets that a thread takes at once: some 30 us
 const SHARED_MIN: usize = 32; // fewer are written before the other thread is awake
+const LARGE_BYTES: usize = 32 << 10; // to copy so much into a socket takes as long as a step
 
 struct Piece {
     socket: i32,
@@ -23,6 +24,7 @@ struct Piece {
 
 struct Work {
     pieces: Vec<Piece>,
+    step: usize,
     next: AtomicUsize, // the first one that no thread has taken
     done: AtomicUsize,
 }
@@ -34,11 +36,11 @@ unsafe impl Sync for Work {}
 impl Work {
     fn take_part(&self) {
         loop {
-            let start = self.next.fetch_add(STEP, Ordering::Relaxed);
+            let start = self.next.fetch_add(self.step, Ordering::Relaxed);
             if start >= self.pieces.len() {
                 return;
             }
-            let end = self.pieces.len().min(start + STEP);
+            let end = self.pieces.len().min(start + self.step);
             for piece in &self.pieces[start..end] {
                 let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
                 // SAFETY: see above.
@@ -93,9 +95,11 @@ pub fn send_each(py: Python<'_>, sockets: Vec<i32>, data: Vec<Bound<'_, PyBytes>
     };
     let pieces: Vec<Piece> = sockets.iter().zip(&data).map(piece).collect();
     let count = pieces.len();
-    let work = Arc::new(Work { pieces, next: AtomicUsize::new(0), done: AtomicUsize::new(0) });
+    let large = pieces.iter().map(|piece| piece.size).sum::<usize>() / LARGE_BYTES;
+    let step = if large >= count { 1 } else { STEP };
+    let work = Arc::new(Work { pieces, step, next: AtomicUsize::new(0), done: AtomicUsize::new(0) });
     py.detach(|| {
-        if count >= SHARED_MIN {
+        if count + STEP * large >= SHARED_MIN {
             if let Some(helper) = helper() {
                 *helper.work.lock().unwrap() = Some(work.clone());
                 helper.wake.notify_one();
