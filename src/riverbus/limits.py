@@ -133,6 +133,7 @@ EXPLAIN_RUNS = 512  # so many runs of messages are judged for one subscriber in 
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
 OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys
 GATHER_S = 0.001  # publishes that keep arriving wait that long to share an entry; a lone one waits for one empty turn
+ROUND_BYTES = 64 * KIB  # with WRITE_BYTES for each: so many publishes begin a round at once. A hundred small ones
 ROUND_S = 0.005  # publishes wait so long for earlier proposals to be committed; then they share another round
 RAFT_MESSAGE_BYTES_MAX = 1 * MIB  # raft-rs max_size_per_msg
 RAFT_INFLIGHT_MESSAGES_MAX = 64

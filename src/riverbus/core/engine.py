@@ -247,7 +247,7 @@ class Engine:
             taken = writes_in(forward.batch)
         if isinstance(taken, int):
             replica.submit(peer, forward.seq, forward.batch)
-            self.turns.rounds.on_arrival(taken)
+            self.turns.rounds.on_arrival(taken, len(forward.batch) + taken * limits.WRITE_BYTES)
             self.mark(forward.shard)
         else:
             self.links.send(peer, Rejected(forward.shard, forward.seq, taken.code, str(taken.args[0])))

@@ -12,7 +12,7 @@ from benchmarks.micro_consensus import FOLLOWERS, LEADER, Trio
 from riverbus.core.consensus.rounds import Rounds
 from riverbus.core.state.entries import BatchBuilder
 from riverbus.core.timers import Timers
-from riverbus.limits import GATHER_S, ROUND_S
+from riverbus.limits import GATHER_S, ROUND_BYTES, ROUND_S
 from riverbus.messages import PUBLISH
 from riverbus.peer_messages import Forward
 
@@ -64,6 +64,16 @@ def test_a_lone_publish_waits_for_one_empty_turn() -> None:
     assert not node.turn()
     assert node.has_turn
     assert node.turn()
+
+
+@pytest.mark.parametrize("forwarded_bytes", [0, 1, ROUND_BYTES - 1])
+def test_a_full_round_waits_for_nothing(forwarded_bytes: int) -> None:
+    rounds = Node().rounds
+    rounds.on_begun(0.0)
+    for _ in range(2):  # what the first round took does not count for the second one
+        rounds.on_arrival(1, forwarded_bytes)
+        assert rounds.is_waiting(0.0, False, ROUND_BYTES - forwarded_bytes - 1)
+        assert not rounds.is_waiting(0.0, False, ROUND_BYTES - forwarded_bytes)
 
 
 def test_what_comes_during_a_round_goes_together_once_it_is_over() -> None:

@@ -3,7 +3,8 @@
 A round costs nearly the same for one message as for a hundred: entries, flushes, messages between nodes. So publishes
 wait until the round under way has ended, but no longer than ROUND_S. Clients that wait for their replies then publish
 again within a few turns of each other. So a round also waits until as many publishes have come as the last round had,
-but no longer than GATHER_S. A lone publish waits for one empty turn.
+but no longer than GATHER_S. A lone publish waits for one empty turn. A round with ROUND_BYTES waits for nothing: it is
+worth its cost, and the next one is read while this one is on its way.
 
 The end of each wait is computed once and stored, as `_late_at` or `_gathered_at`. The timer and the comparison must use
 the same float: two computations may round differently, and then the timer fires too early and the wait has no end.
@@ -21,7 +22,7 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
-from riverbus.limits import GATHER_S, ROUND_S
+from riverbus.limits import GATHER_S, ROUND_BYTES, ROUND_S
 from riverbus.messages import DiskFull
 from riverbus.peer_messages import Forward
 
@@ -36,15 +37,17 @@ class Rounds:
         self._touch = touch
         self._has_arrivals = False  # in this turn
         self._arrivals = 0  # since the last round began
+        self._forwarded_bytes = 0  # of these
         self._expected = 0
         self._gathered_at: float | None = None  # when the publishes that wait now go, however many they are
         self._late_at = 0.0  # when the wait for the round under way ends
         self._timer: Timer | None = None  # ends the present wait
 
-    def on_arrival(self, count: int = 1) -> None:
+    def on_arrival(self, count: int = 1, forwarded_bytes: int = 0) -> None:
         """A publish, or those of another node's batch. The same clients may fill one batch now, and three later."""
         self._has_arrivals = True
         self._arrivals += count
+        self._forwarded_bytes += forwarded_bytes
 
     def on_begun(self, now: float) -> None:
         self._late_at = now + ROUND_S
@@ -54,24 +57,27 @@ class Rounds:
         """What the next round waits for: more publishes, or else the end of the round under way."""
         return self._gathered_at is not None
 
-    def is_waiting(self, now: float, is_settled: bool) -> bool:
-        """At the end of a turn: should the next round wait? `is_settled`: all that was proposed is applied."""
+    def is_waiting(self, now: float, is_settled: bool, queued_bytes: int = 0) -> bool:
+        """At the end of a turn: should the next round wait?
+
+        `is_settled`: all that was proposed is applied. `queued_bytes`: what waits of this node's own clients.
+        """
         has_arrivals, self._has_arrivals = self._has_arrivals, False
         if not self._arrivals:
             return False
-        if not is_settled and now < self._late_at:
-            self._gathered_at = None
-            return self._wait_until(self._late_at)
-        if self._gathered_at is None:
-            self._gathered_at = now + GATHER_S
-        if now < self._gathered_at:
-            if self._arrivals < self._expected:
+        if queued_bytes + self._forwarded_bytes < ROUND_BYTES:
+            if not is_settled and now < self._late_at:
+                self._gathered_at = None
+                return self._wait_until(self._late_at)
+            if self._gathered_at is None:
+                self._gathered_at = now + GATHER_S
+            if now < self._gathered_at and self._arrivals < self._expected:
                 return self._wait_until(self._gathered_at)
-            if has_arrivals:
+            if now < self._gathered_at and has_arrivals:
                 self._touch()
                 return True
         self._gathered_at = None
-        self._expected, self._arrivals = self._arrivals, 0
+        self._expected, self._arrivals, self._forwarded_bytes = self._arrivals, 0, 0
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -148,12 +154,16 @@ class ShardTurns:
         """The writes of marked shards go to their leaders. What this node leads begins a round, if it is time."""
         dirty = sorted(self.dirty)
         is_settled = True  # all that was proposed here is applied
-        has_forwards = False
+        has_forwards, queued_bytes = False, 0
         for number in dirty:
-            replica = self._shards[number].replica
+            shard = self._shards[number]
+            replica, route = shard.replica, shard.route
             is_settled = is_settled and replica.proposed_index <= replica.applied_index
-            has_forwards = has_forwards or (not replica.is_leader and self._shards[number].route.is_waiting)
-        holds_own = self.rounds.is_waiting(self._timers.now, is_settled)
+            if replica.is_leader:
+                queued_bytes += route.pending_bytes - route.flying_bytes
+            elif route.is_waiting:
+                has_forwards = True
+        holds_own = self.rounds.is_waiting(self._timers.now, is_settled, queued_bytes)
         # Writes for other leaders will wait for the rounds of those. Here they wait for one turn, to share a batch.
         self._holds_forwards = has_forwards and not self._holds_forwards
         if self._holds_forwards:

@@ -112,7 +112,7 @@ class Route:
         self._flying: dict[int, _Batch] = {}  # in order of seq
         self._at_index: dict[int, list[int]] = {}  # by index of the log: the batches that the leader put there
         self._blind_until = 0  # a snapshot has replaced the log up to here
-        self._flying_bytes = 0
+        self.flying_bytes = 0
         self._flying_work = 0  # `more_work` of those
         self._pace = Pace(under_way_bytes_min)
         self.pending_bytes = 0
@@ -196,7 +196,7 @@ class Route:
         if self._flying and target != self._target:
             self.why = FOR_NEXT_LEADER
             return None
-        if self._flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK:
+        if self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK:
             self.why = FOR_ROOM  # more heavy work could end up in the same entry
             return None
         self._target = target
@@ -207,7 +207,7 @@ class Route:
             if batch.waiters:
                 batch.deadline = batch.items[0].deadline
                 self._flying[batch.seq] = batch
-                self._flying_bytes += batch.charge_bytes
+                self.flying_bytes += batch.charge_bytes
                 self._flying_work += batch.more_work
                 return batch.seq, builder.finish(batch.seq)
         self.why = FOR_ROUND
@@ -276,7 +276,7 @@ class Route:
         if batch is None:
             return
         self.pending_bytes -= batch.charge_bytes
-        self._flying_bytes -= batch.charge_bytes
+        self.flying_bytes -= batch.charge_bytes
         self._flying_work -= batch.more_work
         self._pace.done_bytes += batch.charge_bytes
         if self._journal.is_on:
@@ -313,7 +313,7 @@ class Route:
         self._returned.extendleft(reversed(lost))
         self._flying.clear()
         self._at_index.clear()
-        self._flying_bytes = self._flying_work = 0
+        self.flying_bytes = self._flying_work = 0
 
     def on_snapshot(self, index: int) -> None:
         """A snapshot has replaced the log up to `index`. It doesn't say which batches were in these entries."""
@@ -350,7 +350,7 @@ class Route:
         batch = self._flying.pop(seq, None)
         if batch is not None:
             self.pending_bytes -= batch.charge_bytes
-            self._flying_bytes -= batch.charge_bytes
+            self.flying_bytes -= batch.charge_bytes
             self._flying_work -= batch.more_work
             for item in batch.items:
                 self._tell_failed(item, error)
@@ -363,9 +363,9 @@ class Route:
 
     def invariants(self) -> None:
         queued = sum(waiting.charge_bytes for waiting in (*self._returned, *self._queue))
-        assert self._flying_bytes == sum(batch.charge_bytes for batch in self._flying.values())
+        assert self.flying_bytes == sum(batch.charge_bytes for batch in self._flying.values())
         assert self._flying_work == sum(batch.more_work for batch in self._flying.values())
-        assert self.pending_bytes == queued + self._flying_bytes
+        assert self.pending_bytes == queued + self.flying_bytes
         seqs = list(self._flying)
         assert seqs == sorted(seqs)
 

@@ -319,8 +319,8 @@ class Recorder:
         return noted
 
     def _waiting(self, rounds: Rounds, is_waiting: Function) -> Function:
-        def noted(now: float, is_settled: bool) -> bool:
-            waits: bool = is_waiting(now, is_settled)
+        def noted(now: float, is_settled: bool, queued_bytes: int) -> bool:
+            waits: bool = is_waiting(now, is_settled, queued_bytes)
             reason = 0 if not waits else Reason.GATHERS if rounds.is_gathering else Reason.UNDER_WAY
             if reason != self._reason:
                 at = clock()
