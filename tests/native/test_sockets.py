@@ -26,3 +26,14 @@ def test_each_socket_gets_its_own_bytes_and_those_that_did_not_take_all_are_name
         ours.close()
         theirs.close()
     assert send_each([], []) == []
+
+
+def test_few_sockets_with_much_to_write_get_their_own_bytes() -> None:
+    pairs = [socket.socketpair() for _ in range(7)]
+    for turn in range(100):
+        data = [bytes([turn, number]) * (20_000 + turn) for number in range(len(pairs))]
+        assert send_each([ours.fileno() for ours, _ in pairs], data) == []
+        assert [theirs.recv(MIB) for _, theirs in pairs] == data
+    for ours, theirs in pairs:
+        ours.close()
+        theirs.close()

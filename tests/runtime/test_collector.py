@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import platform
 import subprocess
 import sys
 
+import pytest
 import uvloop
 
 from riverbus.client.connection import encode_command
@@ -30,6 +32,23 @@ assert gc.get_freeze_count() > 1000
 
 def test_the_old_generation_is_never_collected_by_itself_and_the_young_are() -> None:
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+BURSTS = """
+import resource
+from riverbus.runtime import collector
+collector.settle()
+for _ in range(4):
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    [b"x" * (1 << 20) for _ in range(8)]
+assert resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before < 200
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have their own ways")
+def test_the_memory_of_one_burst_serves_the_next_without_page_faults() -> None:
+    done = subprocess.run([sys.executable, "-c", BURSTS], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 
 

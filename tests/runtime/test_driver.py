@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+from pathlib import Path
 
 import pytest
 import uvloop
 
-from riverbus.limits import DISK_RESERVE_FILES, MIB
+from riverbus.limits import DISK_RESERVE_FILES, IDLE_ENTRIES_PER_S, MIB, SNAPSHOT_BYTES_PER_S, SNAPSHOT_IDLE_BYTES_PER_S
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.driver import shortage_of
 from riverbus.runtime.embedded.node import EmbeddedNode
@@ -47,3 +48,21 @@ def test_a_timer_between_two_steps_of_the_loops_clock_takes_one_turn(after_s: fl
         return sum(node.turn.durations.counts) - before
 
     assert uvloop.run(count_turns()) <= 4 * timers  # one to set it, one when it fires, and some ticks
+
+
+def test_snapshots_go_faster_while_nearly_nobody_publishes(tmp_path: Path) -> None:
+    async def paces() -> list[float]:
+        node = EmbeddedNode(Config(), tmp_path / "data")
+        await node.start()
+        engine, store, found = node.engine, node._snapshot_store, []
+        assert engine is not None
+        assert store is not None
+        node._look_around(engine)
+        for entries in (IDLE_ENTRIES_PER_S + 1, 0, 1000, IDLE_ENTRIES_PER_S):
+            engine.applied_entries += entries
+            node._look_around(engine)
+            found.append(store.bytes_per_s)
+        await node.close()
+        return found
+
+    assert uvloop.run(paces()) == [SNAPSHOT_BYTES_PER_S, SNAPSHOT_IDLE_BYTES_PER_S] * 2

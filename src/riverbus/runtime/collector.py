@@ -23,6 +23,6 @@ def settle() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_CONTAINERS, YOUNG_PER_MIDDLE, NEVER)
-    # Once glibc has freed a block, it keeps up to twice that size for later (mallopt(3), M_MMAP_THRESHOLD). Otherwise a
-    # leader gets and returns 8 MiB for each piece of log that a peer catches up by, and page faults are most of its time.
+    # Once glibc has freed a large block, it keeps twice that size for later (mallopt(3), M_MMAP_THRESHOLD). Otherwise
+    # a leader gets and returns 8 MiB for each piece of log that a peer catches up by, with 2,000 page faults.
     bytes(KEPT_BYTES // 2)

@@ -9,8 +9,8 @@ old log, as it was at the last power loss.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from random import Random
 from itertools import islice
+from random import Random
 from typing import TYPE_CHECKING
 
 from riverbus._native import Log

@@ -22,7 +22,7 @@ def slices(count: int, size: int = 1000, seed: int = 1) -> list[bytes]:
     return [slice_of(source.randbytes(size + number)) for number in range(count)]
 
 
-async def answer(call: Callable[[Callable[[str | None], None]], None]) -> str | None:
+async def answer(call: Callable[[Callable[[str | None], None]], object]) -> str | None:
     """What `call` says by its `done`."""
     future: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
     call(future.set_result)

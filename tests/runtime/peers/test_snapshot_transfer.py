@@ -17,6 +17,7 @@ from riverbus.runtime.disk import snapshots as snapshots_module
 from riverbus.runtime.peers import snapshot_transfer as bulk_module
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.wire.peers.frame_nouns import BulkChunk, Frame, Role
+from tests.page_cache import cached_bytes, need_a_disk
 from tests.runtime.disk.snapshot_files import answer, names, put, slices
 from tests.runtime.peers.linked import NOWHERE, Cluster, Node, run
 
@@ -123,6 +124,39 @@ def test_a_fetch_that_is_cut_goes_on_where_it_ended(tmp_path: Path, monkeypatch:
         whole = -(-sum(map(len, CONTENT)) // limits.SNAPSHOT_CHUNK_BYTES)
         assert sent.count(0) <= 2, "it began anew at most if nothing had arrived"
         assert len(sent) < 2 * whole
+
+    fetching(tmp_path, story)
+
+
+@pytest.mark.parametrize("cuts", [0, 3])
+def test_slices_can_be_read_as_they_arrive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cuts: int) -> None:
+    async def story(_: Cluster, first: Node, second: Node) -> None:
+        cut_after(monkeypatch, 4, cuts)
+        first.store.bytes_per_s = 16 * limits.MIB
+        told: list[str | None] = []
+        read, early = [], 0
+        for framed in second.store.fetch(1, 5, 40, told.append):
+            if framed:
+                read.append(framed)
+                early += not told
+            else:
+                await second.store.reader.run(lambda: None)
+        assert (read, told) == (CONTENT, [None])
+        assert early > 0
+
+    fetching(tmp_path, story)
+
+
+def test_a_snapshot_that_was_sent_and_read_has_left_the_page_cache(tmp_path: Path) -> None:
+    need_a_disk(tmp_path)
+
+    async def story(_: Cluster, first: Node, second: Node) -> None:
+        content = CONTENT * 6
+        await put(first.store, 5, 41, content)
+        assert await fetch(second, index=41) is None
+        assert list(second.store.read(5, 41)) == content
+        for node in (first, second):
+            assert cached_bytes(node.store.path_of(5, 41)) < 6 * limits.MIB
 
     fetching(tmp_path, story)
 
