@@ -9,7 +9,7 @@ not load the client, and a client does not load a node. `embedded` is a node: it
 
 from __future__ import annotations
 
-from importlib import import_module, metadata
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module 'riverbus' has no attribute {name!r}")
     value: object
     if name == "__version__":
-        value = metadata.version("riverbus")
+        value = import_module("importlib.metadata").version("riverbus")
     elif name == "sync":
         value = import_module("riverbus.sync")
     else:

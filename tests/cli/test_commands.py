@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -226,3 +227,10 @@ def test_a_redis_is_told_from_a_node(tmp_path: Path) -> None:
 
 def test_version() -> None:
     assert riverbus("--version").stdout.startswith(b"riverbus 0.")
+
+
+def test_the_program_loads_no_node_until_a_command_needs_one() -> None:
+    """That would double the time of each `riverbus status` and `riverbus pub`."""
+    script = "import sys, riverbus.cli.main; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+    assert not {"riverbus._native", "riverbus.commands", "riverbus.core.engine", "riverbus.sim"}.intersection(loaded)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.padding import Padding
@@ -11,8 +11,10 @@ from rich.text import Text
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, NoAnswer, asks_cluster
-from riverbus.console.doctor import Finding
-from riverbus.runtime.admin.checkup import Examined, examined
+
+if TYPE_CHECKING:
+    from riverbus.console.doctor import Finding
+    from riverbus.runtime.admin.checkup import Examined
 
 HEALTHY, WARNINGS, BROKEN = 0, 1, 2
 _INDENT = (0, 0, 0, 2)
@@ -27,6 +29,8 @@ def doctor(
 
     The exit code is 0 for a healthy cluster, 1 for one that works and needs care, and 2 if something does not work.
     """
+    from riverbus.runtime.admin.checkup import examined
+
     try:
         found = asyncio.run(examined(cluster.about))
     except NoAnswer as error:
@@ -42,7 +46,7 @@ def doctor(
 def _printable(finding: Finding) -> Finding:
     """Clients choose the names in it, so these may have control characters."""
     texts = map(output.printable_name, (finding.what, finding.effect, finding.cure))
-    return Finding(finding.severity, finding.trouble, *texts)
+    return type(finding)(finding.severity, finding.trouble, *texts)
 
 
 def _show(found: Examined) -> None:

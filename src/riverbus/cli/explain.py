@@ -12,8 +12,7 @@ from rich.table import Table
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster
 from riverbus.core.delivery.topics import text_of
-from riverbus.core.explain.answers import Who
-from riverbus.core.explain.life import described
+from riverbus.core.explain.answers import Who, described
 
 
 @asks_cluster

@@ -9,15 +9,15 @@ from __future__ import annotations
 import os
 import time
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 import xxhash
 
 from riverbus.cli import output
-from riverbus.sim import scenario
-from riverbus.sim.campaign import Outcome, Totals, replay_command, run_seeds, shrink
-from riverbus.sim.world import Options
+
+if TYPE_CHECKING:
+    from riverbus.sim.campaign import Outcome, Totals
 
 _PROBLEMS_SHOWN = 10
 
@@ -54,6 +54,9 @@ def sim(
     json: Annotated[bool, typer.Option("--json", help="Print the figures as one JSON object.")] = False,
 ) -> None:
     """Run whole clusters in virtual time, inject faults, and check that the clusters keep their promises."""
+    from riverbus.sim.campaign import Totals, run_seeds
+    from riverbus.sim.world import Options
+
     if story is not None:
         _tell_story(story)
         return
@@ -85,6 +88,8 @@ def _numbers(text: str) -> tuple[int, ...]:
 
 
 def _tell_story(file: Path) -> None:
+    from riverbus.sim import scenario
+
     try:
         output.write_line(scenario.run(file.read_text()).rstrip("\n").encode())
     except scenario.ScenarioError as error:
@@ -93,6 +98,8 @@ def _tell_story(file: Path) -> None:
 
 def _tell(outcome: Outcome, shrink_s: float) -> None:
     """Print on standard error what broke, the fewest faults that break it, and the command to replay it."""
+    from riverbus.sim.campaign import replay_command, shrink
+
     say = output.errors.print
     say(f"seed {outcome.options.seed} failed")
     if shrink_s and len(outcome.struck) > 1:

@@ -40,6 +40,16 @@ class Who(msgspec.Struct, frozen=True, omit_defaults=True):
     is_page: bool = False
 
 
+def described(who: Who) -> str:
+    """Describes a client for people."""
+    if not who.id:
+        return "the node itself, or a request over HTTP,"
+    kind = "page" if who.is_page else "client"
+    name = f"{kind} {who.name}" if who.name else f"{kind} {who.id}"
+    about = ", ".join(part for part in (who.address, f"user {who.user}" if who.user else "") if part)
+    return f"{name} ({about})" if about else name
+
+
 def digest_of(who: Who) -> int:
     """A digest that is the same for all connections of a client that has a name."""
     return crc32(f"{who.user} {who.name}".encode())

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from riverbus.core.explain import answers
-from riverbus.core.explain.answers import Missed, SeenEntry, Trip, Who, digest_of
+from riverbus.core.explain.answers import Missed, SeenEntry, Trip, Who, described, digest_of
 from riverbus.core.explain.explain import id_of
 
 _decode = msgspec.json.Decoder(Trip).decode
@@ -205,16 +205,6 @@ def _remarks(trips: Mapping[str, Trip], behind: Sequence[str], past: Sequence[st
         yield f"node {node} has forgotten whom it gave the message: it has started since, or it is long ago"
     if trips and not any(trip.sent for trip in trips.values()):
         yield "no node that answers remembers who published it"
-
-
-def described(who: Who) -> str:
-    """Describes a client for people."""
-    if not who.id:
-        return "the node itself, or a request over HTTP,"
-    kind = "page" if who.is_page else "client"
-    name = f"{kind} {who.name}" if who.name else f"{kind} {who.id}"
-    about = ", ".join(part for part in (who.address, f"user {who.user}" if who.user else "") if part)
-    return f"{name} ({about})" if about else name
 
 
 def _span(ms: int) -> str:
