@@ -9,8 +9,10 @@ from contextlib import suppress
 import pytest
 
 from riverbus import limits
+from riverbus.runtime.http_server import Impatient
 from tests.faults.cluster import until
 from tests.runtime.edge.edges import serving
+from tests.runtime.edge.test_pace import UPGRADE
 from tests.runtime.edge.test_server import run
 
 
@@ -55,5 +57,29 @@ def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypa
                 assert transport.get_write_buffer_size()
                 await front.client.get("/resume.d.ts")
                 assert not transport.get_write_buffer_size()
+
+    run(story)
+
+
+def test_no_task_is_left_of_a_stranger_who_asks_for_a_websocket_behind_answers_that_he_does_not_read() -> None:
+    query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
+    request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
+
+    async def story() -> None:
+        async with serving() as front:
+            state = front.server._server._server.server_state
+            with socket.socket() as stranger:
+                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+                stranger.connect(front.address)
+                await until(lambda: bool(state.connections), "the connection is accepted")
+                (connection,) = state.connections
+                assert isinstance(connection, Impatient)
+                connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
+                connection.transport.set_write_buffer_limits(1)
+                stranger.sendall(request)
+                await until(lambda: connection.flow.write_paused, "an answer is blocked")
+                stranger.sendall(b"GET /resume.d.ts HTTP/1.1\r\nhost: localhost\r\n\r\n" + UPGRADE)
+                await until(lambda: connection not in state.connections, "the upgrade is read")
+            await until(lambda: not state.tasks, "the task of the request has ended")
 
     run(story)

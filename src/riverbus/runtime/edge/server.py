@@ -223,7 +223,10 @@ class _EdgeProtocol(Impatient):
         return dict(self.headers).get(b"upgrade", b"").lower()
 
     def handle_websocket_upgrade(self) -> None:
-        self._hand_over(self._edge_server.upgrade)
+        if self.cycle is None or self.cycle.response_complete:
+            self._hand_over(self._edge_server.upgrade)
+        else:  # the task of an earlier request would write among the frames, or wait for ever until it may write
+            self.transport.abort()
 
     def on_headers_complete(self) -> None:
         is_idle = self.cycle is None or self.cycle.response_complete
