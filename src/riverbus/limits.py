@@ -71,6 +71,8 @@ LET_IN_COMMANDS = 4096  # so many held-back commands of all connections go on in
 LET_IN_COMMANDS_MIN = 64  # the least share of each connection
 HEAVY_WORK = 256  # the work of heavy writes under way; a client with so much waits until it is done
 COPIED_BYTES_OF_WRITE = 4 * KIB  # to copy and hash so many stored bytes for a reply takes as long as a small write
+FIELDS_OF_WRITE = 32  # so many names and values of stored entries are read in the time of a small write
+COPIED_FIELDS_MAX = 65_536  # names and values that one operation hands out again, as one entry may have: some 40 ms
 WRITE_BYTES = 512  # what a write costs beside its payload, in memory and in work
 NODE_INFLIGHT_BYTES_MAX = 256 * MIB  # publishes waiting for a commit on one node; then -BUSY
 OUTBOX_HIGH_BYTES = 1 * MIB  # a subscriber's socket buffer above which it is served from its cursor
@@ -193,6 +195,11 @@ GROUPS_PER_STREAM_MAX = 1024  # each is looked at when an entry is deleted by AC
 GROUPS_ASKED_MAX = 16_384  # ids times groups in one operation with ACKED or DELREF: some 30 ms
 CONSUMERS_PER_GROUP_MAX = 65_536  # kept until XGROUP DELCONSUMER; a snapshot copies those of a group at once
 READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP, XCLAIM or XAUTOCLAIM, unless one entry is larger
+ATTEMPTS_PER_CLAIM = 10  # pending entries that XAUTOCLAIM looks at for each one that it may claim
+# BUS.ACK drops at most one chunk for each id, as a message fills no more than one. It also drops so many chunks that
+# a slow group had held up. An entry may have thousands of such commands, and a chunk takes 5 us.
+ACK_MORE_CHUNKS = 4
+ACK_CHUNKS_WITHOUT_IDS = 256
 REPEATS_MAX = 8  # keys of XREADGROUP, or ids of XCLAIM, that are given again: every replica copies entries for each
 READ_GROUP_ENTRIES_MAX = 65_536  # the new entries that one command hands out: 10 ms to apply, 100 ms to reply
 READ_GROUP_NEW_MAX = 4096  # one XREADGROUP asks for so many new entries: the encoding of more takes too long

@@ -35,6 +35,12 @@ def encode_many(fields: Sequence[bytes], values: Sequence[bytes]) -> list[bytes]
     return [beginnings[len(value)] + value for value in values]
 
 
+def field_count(body: bytes | memoryview) -> int:
+    """How many names and values a sound body has."""
+    count: int = _COUNT.unpack_from(body)[0]
+    return count
+
+
 def field_lengths(body: bytes) -> tuple[int, ...]:
     """The lengths of the names and values, which end the body. Raises DamagedFields; len(body) bounds the work."""
     if len(body) < _COUNT.size:

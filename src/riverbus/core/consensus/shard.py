@@ -76,10 +76,11 @@ class Shard:
         machine = self.replica.machine
         refusal = refusal_at(machine.level, noun)
         if refusal is None:
-            copied, searched, grown, regrouped = 0, 0, [], []
+            copied, fields, searched, grown, regrouped = 0, 0, 0, [], []
             for each in noun.commands if type(noun) is Transaction else (noun,):
                 for name in copied_keys(each):
                     copied += machine.copied_bytes(each, name)
+                    fields += sum(machine.field_counts(each, name))
                     if type(each) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
                         copied += self.growth.sizes[name]
                 for name in searched_keys(each):
@@ -90,7 +91,7 @@ class Shard:
                 waiter = self.growth.counted(grown, waiter)
             if regrouped:
                 waiter = self.group_growth.counted(regrouped, waiter)
-            stored_work = copied // limits.COPIED_BYTES_OF_WRITE + searched
+            stored_work = copied // limits.COPIED_BYTES_OF_WRITE + fields // limits.FIELDS_OF_WRITE + searched
             return self.route.submit_write(noun, waiter, deadline, stored_work)
         waiter.failed(refusal)
         return False

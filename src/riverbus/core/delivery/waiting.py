@@ -10,6 +10,7 @@ destroyed) is for all.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from riverbus import limits
@@ -94,15 +95,18 @@ class BlockedReads:
         """The state was replaced: whatever they wait for may have come with it."""
         self.woken.update(dict.fromkeys(self.waiting, _EVERYONE))
 
-    def retry_woken(self) -> None:
-        """Retries as many woken reads as a turn has room for, in order of arrival."""
+    def retry_woken(self, has_time: Callable[[], bool] = lambda: True) -> None:
+        """Retries as many woken reads as a turn has room and time for, in order of arrival: at least one."""
         woken, self.woken = self.woken, {}
         reads = dict(self.late)
         for channel, count in woken.items():
             reads.update(dict.fromkeys(self._chosen(channel, count)))
         in_order = sorted(reads, key=lambda each: each.ordinal)
         self.late = dict.fromkeys(in_order[limits.WOKEN_PER_TURN :])
-        for read in in_order[: limits.WOKEN_PER_TURN]:
+        for at, read in enumerate(in_order[: limits.WOKEN_PER_TURN]):
+            if at and not has_time():  # each reply has a copy of the entries, which may be large
+                self.late = dict.fromkeys(in_order[at:])
+                break
             if any(read in self.waiting.get(channel, ()) for channel in read.channels):
                 read.retry()
 

@@ -6,12 +6,17 @@ for the next one (XREADGROUP, XAUTOCLAIM), or for the next part of the same one 
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import Trim, XAdd, XAutoClaim, XReadGroup, XTrim
+from riverbus.commands import Trim, XAdd, XAutoClaim, XClaim, XReadGroup, XTrim
 from riverbus.core.state.streams.trimming import TRIM_NODES
+from riverbus.core.state.work import copied_keys, taken_apart
 from riverbus.limits import (
     ADD_TRIMS_MAX,
+    COPIED_FIELDS_MAX,
     GROUPS_ASKED_MAX,
     READ_GROUP_NEW_MAX,
     STREAM_NODE_ENTRIES_MAX,
@@ -29,9 +34,9 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
     items = max(1, WRITE_ITEMS_MAX // among)
     match command:
         case XAutoClaim():
-            return command._replace(limit=min(command.limit, items))
+            return _of_few_fields(session, command._replace(limit=min(command.limit, items)), among)
         case XReadGroup():
-            return _read_group(command, among)
+            return _of_few_fields(session, _read_group(command, among), among)
         case XTrim():
             return command._replace(trim=_trim(session, command.key, command.trim, items, among))
         case XAdd() if command.trim is not None:
@@ -44,6 +49,37 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
 def ids_to_ask_about(session: Session, key: bytes) -> int:
     """How many ids one operation may have, if every group of the stream is asked about each."""
     return min(WRITE_ITEMS_MAX, GROUPS_ASKED_MAX // max(1, session.backend.machine(key).group_count(key)))
+
+
+def claims_of(session: Session, command: XClaim) -> Iterator[XClaim]:
+    """The parts of an XCLAIM that answers with entries. Each is cut when the one before it is done."""
+    ids = command.ids
+    while ids:
+        part = command._replace(ids=ids[:WRITE_ITEMS_MAX])
+        most = _fitting(_field_counts(session, part, command.key), COPIED_FIELDS_MAX) or WRITE_ITEMS_MAX
+        yield part._replace(ids=ids[:most])
+        ids = ids[most:]
+
+
+def _of_few_fields(session: Session, command: Any, among: int) -> Any:
+    """Lowers COUNT until even the widest of the entries that it may take have few enough fields."""
+    names = copied_keys(command) if taken_apart(command) else ()
+    for name in names:
+        counts = sorted(_field_counts(session, command, name), reverse=True)
+        if most := _fitting(counts, COPIED_FIELDS_MAX // (among * len(names))):
+            command = command._replace(limit=min(command.limit, most))
+    return command
+
+
+def _field_counts(session: Session, command: Any, name: bytes) -> list[int]:
+    counts = session.backend.machine(name).field_counts(command, name)
+    session.registry.steps_left -= len(counts)  # the entries are looked up again when the write is weighed
+    return counts
+
+
+def _fitting(counts: list[int], most: int) -> int | None:
+    """How many of the first entries have at most so many fields together, but at least one. None: all of them."""
+    return None if sum(counts) <= most else max(1, bisect_right(list(accumulate(counts)), most))
 
 
 def _read_group(command: XReadGroup, among: int) -> XReadGroup:

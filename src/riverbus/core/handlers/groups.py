@@ -20,6 +20,7 @@ from riverbus.core.handlers.keys import Gather, GatheredWrite, write_to
 from riverbus.core.handlers.parts import by_shard, put_together
 from riverbus.core.handlers.reads import query
 from riverbus.core.steps import NOTHING
+from riverbus.limits import STEPS_OF_PAGE
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, OutcomeUnknown, Reply
 
 if TYPE_CHECKING:
@@ -95,6 +96,8 @@ class GroupRead:
         if self.is_asking or is_answered or self._session.is_closed:
             return
         self.is_asking = True
+        if self._is_waiting and self._command.claim_ms is not None:
+            self._session.registry.steps_left -= STEPS_OF_PAGE  # the entries that it may claim are looked up
         if len(self._parts) == 1:
             self._session.backend.write_shard(*self._parts[0], self)
         else:

@@ -8,7 +8,7 @@ operations, KEYS reads one shard after the other. SCAN's cursor names the shard 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any
 
 from xxhash import xxh3_64_intdigest
@@ -31,10 +31,11 @@ from riverbus.commands import (
     Scan,
     XAdd,
     XAutoClaim,
+    XClaim,
     XTrim,
 )
 from riverbus.core.delivery.outbox import PendingWrite
-from riverbus.core.handlers.bounded import bounded, ids_to_ask_about
+from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
 from riverbus.core.handlers.parts import PartedWrite, by_shard, parts_of, put_together
 from riverbus.core.handlers.publish import refusal
 from riverbus.core.handlers.reads import read_in_steps, read_shards, room_bytes
@@ -67,11 +68,21 @@ def write_entries(session: Session, command: Any) -> Reply:
     for name in copied_keys(command):
         if session.backend.machine(name).copied_bytes(command, name) > READ_GROUP_BYTES_MAX:
             return CLAIM_TOO_LARGE
+        if session.pipeline.execution is None and command.ids:
+            return _claim(session, command)
     most = ids_to_ask_about(session, command.key) if searched_keys(command) else WRITE_ITEMS_MAX
     if len(command.ids) <= most or session.pipeline.execution is not None:
         return write(session, command)
     shard = session.backend.shard_of(command.key)
     return PartedWrite(session, [(shard, part) for part in parts_of(command, "ids", most)]).begin()
+
+
+def _claim(session: Session, command: XClaim) -> Reply:
+    parts = claims_of(session, command)
+    first = next(parts)
+    if len(first.ids) == len(command.ids):
+        return write(session, command)
+    return PartedWrite(session, zip(repeat(session.backend.shard_of(command.key)), chain((first,), parts))).begin()
 
 
 def auto_claim(session: Session, command: XAutoClaim) -> Reply:

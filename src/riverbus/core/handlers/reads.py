@@ -109,7 +109,12 @@ def _encoded(session: Session, reply: Reply) -> Steps:
             size += len(item)
             item = yield from _encoded(session, item)
         page.append(item)
-        size += sum([len(each) for each in item if isinstance(each, list)], 1) if isinstance(item, list) else 1
+        if not isinstance(item, list):
+            size += 1
+        elif len(item) > _PAGE_ITEMS:  # the fields of one entry
+            size += len(item)
+        else:
+            size += sum([len(each) for each in item if isinstance(each, list)], 1)
         if size >= _PAGE_ITEMS:
             parts.append(session.outbox.encoder.encode(Several(tuple(page))))
             session.pipeline.on_page(len(parts[-1]))

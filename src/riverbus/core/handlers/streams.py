@@ -19,8 +19,8 @@ from riverbus.core.handlers.reads import NO_KEY, STREAM, STRING, query, read_fre
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
 from riverbus.core.state.replies import WRONG_TYPE
-from riverbus.core.steps import NOTHING, Steps, in_steps, whole
-from riverbus.limits import KIB
+from riverbus.core.steps import NOTHING, Steps, in_steps
+from riverbus.limits import KIB, STEPS_OF_PAGE
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, BusError, EncodedArray, MessageId, Reply, Several, Status
 
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 _PAGE = 1000  # messages taken from the bus in a step: 2 ms
 _PAGE_BYTES = 256 * KIB  # about so many bytes of messages are taken in a step: 20 ms, if they are fields of one byte
+_PAGE_FIELDS = 32 * _PAGE  # a step ends with the entry that brings it to so many names and values
+_FEW_FIELDS = 4 * _PAGE  # a page with more is encoded at once, so that its work counts for this turn
 _ENTRY_BYTES = 48  # about the bytes of framing around an entry's fields
 
 EXPIRED = Status("expired")
@@ -48,20 +50,29 @@ def _entries(
     view = session.backend.machine(channel).view(channel)
     length = size = 0
     parts: list[bytes] = []
-    page_max = 0 if view is None else max(1, min(_PAGE, _PAGE_BYTES // (view.body_bytes + 1)))
+    page_max = usual = 0 if view is None else max(1, min(_PAGE, _PAGE_BYTES // (view.body_bytes + 1)))
     while view is not None and first <= last:
         wanted = page_max if limit is None else min(page_max, limit - length)
         page = view.range(first, last, wanted, reverse)
+        is_last = len(page) < wanted
         entries: list[Reply] = []
+        fields = 0
         for id_, kind, body in page:
-            entries.append((b"%d-%d" % id_, message_fields(kind, body)))
+            if fields >= _PAGE_FIELDS:  # these entries are far wider than the stream's average
+                page, page_max, is_last = page[: len(entries)], len(entries), False
+                break
+            found = message_fields(kind, body)
+            entries.append((b"%d-%d" % id_, found))
+            fields += len(found)
             size += len(body)
+        else:
+            page_max = min(usual, 2 * page_max)
         size += _ENTRY_BYTES * len(page)
         length += len(page)
         if size > room:
             raise _ReplyTooLarge
-        is_last = len(page) < wanted or length == limit or page[-1].id in (ID_MIN, ID_MAX)
-        if is_last and not parts:
+        is_last = is_last or length == limit or page[-1].id in (ID_MIN, ID_MAX)
+        if is_last and not parts and fields < _FEW_FIELDS:
             return entries, size
         parts.append(session.outbox.encoder.encode(Several(tuple(entries))))
         session.pipeline.on_page(len(parts[-1]))
@@ -138,9 +149,12 @@ def _start_of(session: Session, channel: bytes, after: MessageId | None) -> Mess
 
 def _read(session: Session, command: XRead, starts: list[MessageId], is_retry: bool = False) -> Steps:
     found: list[tuple[bytes, Reply]] = []
-    room = room_bytes(session)
+    room = step_room = room_bytes(session)
     has_string = False
     for channel, after in zip(command.channels, starts, strict=True):
+        if step_room - room >= _PAGE_BYTES:
+            step_room = room
+            yield
         kind = _kind_of(session, channel)
         if kind == STRING and not is_retry:
             return WRONG_TYPE
@@ -211,8 +225,13 @@ class WaitingRead:
             self._timer = session.backend.schedule(at, lambda: self.unblock(NULL_ARRAY))
 
     def retry(self) -> None:
-        reply = whole(in_steps(lambda: _read(self._session, self._command, self._starts, is_retry=True)))
-        if reply is not NULL_ARRAY:
+        produce = in_steps(lambda: _read(self._session, self._command, self._starts, is_retry=True))
+        reply = produce()
+        if reply is NOTHING:  # it has found more than a page
+            self.give_up()
+            self._session.registry.steps_left -= STEPS_OF_PAGE
+            self._session.pipeline.park(self._pending, produce)
+        elif reply is not NULL_ARRAY:
             self.unblock(reply)
 
     def unblock(self, reply: Reply) -> None:

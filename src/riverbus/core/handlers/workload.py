@@ -27,17 +27,15 @@ from riverbus.commands import (
     XTrim,
     touched_by,
 )
-from riverbus.commands.fields import field_lengths
+from riverbus.commands.fields import field_count
 from riverbus.core.handlers.reads import query
-from riverbus.core.state.work import copied_keys, searched_keys, work_of
-from riverbus.limits import KIB, TRANSACTION_WORK_MAX
+from riverbus.core.state.work import copied_keys, searched_keys, taken_apart, work_of
+from riverbus.limits import FIELDS_OF_WRITE, KIB, TRANSACTION_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-_FIELDS = 32  # names and values that take as long to read as an entry
-_FEW_BYTES = 4 * _FIELDS  # a smaller entry has fewer fields
 _COPIED_BYTES = 8 * KIB  # stored bytes in a reply that count as one: all of them may be 32 MiB
 _PAGE = 16  # entries that are looked at together: all may be large
 
@@ -86,8 +84,10 @@ class Workload:
     def _add_write(self, command: Command) -> None:
         self.work += work_of(command)
         for name in map(self._first_name, copied_keys(command)):
-            stored = self._session.backend.machine(name).copied_bytes(command, name)
-            self.work += (stored + self._written.get(name, 0)) // _COPIED_BYTES
+            machine = self._session.backend.machine(name)
+            self.work += (machine.copied_bytes(command, name) + self._written.get(name, 0)) // _COPIED_BYTES
+            self.work += sum(machine.field_counts(command, name)) // FIELDS_OF_WRITE
+            self.work += min(self._added, taken_apart(command)) * (self._widest - 1)
         if not isinstance(command, XAdd | XReadGroup | XTrim):  # these are cut down instead (bounded.py)
             for name in map(self._first_name, searched_keys(command)):
                 self.work += self._session.backend.machine(name).group_work(command, name, self._groups_made)
@@ -147,5 +147,5 @@ class Workload:
 
 
 def _work_to_read(kind: int, body: bytes) -> int:
-    fields = 0 if kind != XADD or len(body) < _FEW_BYTES else len(field_lengths(body))
-    return 1 + max(fields // _FIELDS, len(body) // _COPIED_BYTES)
+    fields = field_count(body) if kind == XADD else 0
+    return 1 + max(fields // FIELDS_OF_WRITE, len(body) // _COPIED_BYTES)

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from bisect import bisect_left
+from collections.abc import Generator, Iterable
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Pairs
-from riverbus.messages import EncodedArray, Entries, EntryRun, Reply, Several
+from riverbus.limits import KIB
+from riverbus.messages import XADD, EncodedArray, Entries, EntryRun, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.ports import ReplyEncoder
 
 COMPOUND = frozenset((list, dict, Pairs))  # the types of replies that may be long
 ITEMS_PER_STEP = 1000  # 1 to 3 ms
+_FIELDS_PER_STEP = 32 * ITEMS_PER_STEP  # names and values of entries: 10 ms
+_ENTRY_BYTES_PER_STEP = 256 * KIB  # 20 ms, if they are fields of one byte
 
 
 def is_long(reply: Reply) -> bool:
@@ -20,13 +25,29 @@ def is_long(reply: Reply) -> bool:
     if type(reply) is list:
         if len(reply) > ITEMS_PER_STEP:
             return True
-        nested = [item for item in reply if type(item) is dict or (type(item) is list and len(item) > ITEMS_PER_STEP)]
-        return any(map(is_long, nested))
+        return any(map(is_long, filter(_may_be_long, reply))) or sum(map(_fields_in, reply)) > _FIELDS_PER_STEP
     if type(reply) is dict:
         return any(map(is_long, reply.values()))
     if type(reply) is Entries:
-        return sum([len(run.bodies) for run in reply.runs]) > ITEMS_PER_STEP
+        if sum([len(run.bodies) for run in reply.runs]) > ITEMS_PER_STEP:
+            return True
+        return sum([sum(map(len, run.bodies)) for run in reply.runs if run.kind == XADD]) > _ENTRY_BYTES_PER_STEP
     return type(reply) is Pairs and any(is_long(value) for _, value in reply.items)
+
+
+def _may_be_long(item: Reply) -> bool:
+    return type(item) is dict or type(item) is Pairs or (type(item) is list and len(item) > ITEMS_PER_STEP)
+
+
+def _fields_in(item: Reply) -> int:
+    """The number of its names and values, if it is an entry."""
+    return len(item[1]) if type(item) is list and len(item) > 1 and type(item[1]) is list else 0
+
+
+def _page_length(sizes: Iterable[int], most: int) -> int:
+    """How many of the first items make a page. The one that fills it is the last."""
+    totals = list(accumulate(sizes))
+    return min(len(totals), bisect_left(totals, most) + 1)
 
 
 def encoded_in_steps(encoder: ReplyEncoder, reply: Reply) -> Generator[None, None, Reply]:
@@ -47,9 +68,12 @@ def encoded_in_steps(encoder: ReplyEncoder, reply: Reply) -> Generator[None, Non
         return reply
     length = len(reply)
     parts: list[bytes] = []
-    for at in range(0, length, ITEMS_PER_STEP):
+    at = 0
+    while at < length:
         page = reply[at : at + ITEMS_PER_STEP]
-        reply[at : at + ITEMS_PER_STEP] = [None] * len(page)
+        del page[_page_length(map(_fields_in, page), _FIELDS_PER_STEP) :]
+        reply[at : at + len(page)] = [None] * len(page)
+        at += len(page)
         for number, item in enumerate(page):
             if is_long(item):
                 page[number] = yield from encoded_in_steps(encoder, item)
@@ -59,17 +83,21 @@ def encoded_in_steps(encoder: ReplyEncoder, reply: Reply) -> Generator[None, Non
 
 
 def _entries_in_steps(encoder: ReplyEncoder, entries: Entries) -> Generator[None, None, Reply]:
-    length = in_page = 0
+    length = in_page = size = 0
     parts: list[bytes] = []
     page: list[Reply] = []
     for first, kind, bodies in entries.runs:
-        for at in range(0, len(bodies), ITEMS_PER_STEP):
+        at = 0
+        while at < len(bodies):
             some = bodies[at : at + ITEMS_PER_STEP]
+            del some[_page_length(map(len, some), _ENTRY_BYTES_PER_STEP) :]
             page.append(EntryRun(first.plus(at), kind, some))
             in_page += len(some)
-            if in_page >= ITEMS_PER_STEP:
+            at += len(some)
+            size += sum(map(len, some))
+            if in_page >= ITEMS_PER_STEP or size >= _ENTRY_BYTES_PER_STEP:
                 parts.append(encoder.encode(Several(tuple(page))))
-                length, in_page = length + in_page, 0
+                length, in_page, size = length + in_page, 0, 0
                 page.clear()
                 yield
     parts.append(encoder.encode(Several(tuple(page))))

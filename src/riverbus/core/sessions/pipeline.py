@@ -418,6 +418,7 @@ class Pipeline:
     def on_page(self, size: int) -> None:
         """So much more of a long reply is made."""
         self._page_bytes += size
+        self._session.registry.steps_left -= size // limits.BYTES_OF_STEP  # one entry may be many times a usual page
         self._session.registry.holdings.weigh(self._session)
 
     def answer_in_steps(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:

@@ -142,7 +142,8 @@ class Registry(Delivery):
         if self.fanout.first_out is not None:
             self._count_delivery(*self.fanout.first_out)
         if self.blocked.woken or self.blocked.late:
-            self.blocked.retry_woken()
+            self.steps_left = limits.STEPS_PER_TURN
+            self.blocked.retry_woken(lambda: self.steps_left > 0)
             if self.blocked.woken or self.blocked.late:
                 self.ask_for_turn()
         if self.admission.line and self.admission.let_in():

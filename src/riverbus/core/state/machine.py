@@ -45,7 +45,7 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
-from riverbus.core.state.work import copied_bytes, group_work
+from riverbus.core.state.work import copied_bytes, field_counts, group_work
 from riverbus.core.steps import Steps
 from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageId, Reply
 
@@ -299,6 +299,10 @@ class StateMachine:
     def copied_bytes(self, noun: Noun, name: bytes) -> int:
         """See work.py."""
         return copied_bytes(self._keyspace, noun, name)
+
+    def field_counts(self, noun: Noun, name: bytes) -> list[int]:
+        """See work.py."""
+        return field_counts(self._keyspace, noun, name)
 
     def group_work(self, noun: Noun, name: bytes, regrouped: int) -> int:
         """See work.py."""

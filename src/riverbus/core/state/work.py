@@ -5,6 +5,8 @@ An entry is applied without a pause, so it must not hold much heavy work. The es
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus.commands import (
@@ -37,16 +39,23 @@ from riverbus.commands import (
     XTrim,
     touched_by,
 )
-from riverbus.core.state.channels.history import read_ids
+from riverbus.commands.fields import field_count
+from riverbus.core.state.channels.history import pieces_from, read_ids
 from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey, StringKey
 from riverbus.core.state.operations import Noun
 from riverbus.limits import (
+    ACK_CHUNKS_WITHOUT_IDS,
+    ACK_MORE_CHUNKS,
+    ATTEMPTS_PER_CLAIM,
     COPIED_BYTES_OF_WRITE,
+    FIELDS_OF_WRITE,
     GROUPS_PER_STREAM_MAX,
     READ_GROUP_BYTES_MAX,
     READ_GROUP_PENDING_MAX,
+    TRANSACTION_WORK_MAX,
     WRITE_ITEMS_MAX,
 )
+from riverbus.messages import ID_MAX, XADD, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.channel import Channel
@@ -55,7 +64,7 @@ if TYPE_CHECKING:
 _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
 _MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
 _MAY_REGROUP = frozenset((Move, Rename, XGroupCreate, XGroupSetId))
-_MAY_SEARCH = frozenset((XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
+_MAY_SEARCH = frozenset((BusAck, XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
@@ -103,7 +112,7 @@ def searched_keys(noun: Noun) -> tuple[bytes, ...]:
             return (noun.key,)
         case XAckDel() | XDelEx() if noun.references != "keepref":
             return (noun.key,)
-        case XGroupDelConsumer():
+        case BusAck() | XGroupDelConsumer():
             return (noun.key,)
         case _:
             return ()
@@ -131,6 +140,8 @@ def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
     groups = key.groups if isinstance(key, StreamKey) else {}
     asked = min(len(groups) + regrouped, GROUPS_PER_STREAM_MAX)
     match noun:
+        case BusAck():  # all groups are asked about each chunk that it may drop; `work_of` allows for a few
+            return (len(noun.ids) + ACK_MORE_CHUNKS if noun.ids else ACK_CHUNKS_WITHOUT_IDS) * (asked // _OF_ASKING)
         case XAckDel() | XDelEx():
             return len(noun.ids) * asked // _OF_ASKING
         case XAdd() | XTrim() if noun.trim is not None:
@@ -173,7 +184,7 @@ def grown_by(noun: Noun) -> list[tuple[bytes, int]]:
         case MSet():
             sizes = list(zip(noun.keys, map(len, noun.values), strict=False))
         case XAdd():
-            sizes = [(noun.key, len(noun.body))]
+            sizes = [(noun.key, max(len(noun.body), field_count(noun.body) // FIELDS_OF_WRITE * COPIED_BYTES_OF_WRITE))]
     return [each for each in sizes if each[1] >= COPIED_BYTES_OF_WRITE]
 
 
@@ -198,6 +209,55 @@ def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:
             return min(average * min(noun.limit or READ_GROUP_PENDING_MAX, there), READ_GROUP_BYTES_MAX)
         case _:
             return 0
+
+
+def taken_apart(noun: Noun) -> int:
+    """At most so many entries of each of its `copied_keys` are made into names and values when a write is applied.
+
+    New entries of a plain XREADGROUP are taken apart later, in steps.
+    """
+    match noun:
+        case XClaim():
+            return min(len(noun.ids), TRANSACTION_WORK_MAX)
+        case XReadGroup() if noun.claim_ms is None and not any(noun.after):
+            return 0
+        case XAutoClaim() | XReadGroup():
+            return min(noun.limit or READ_GROUP_PENDING_MAX, READ_GROUP_PENDING_MAX)
+        case _:
+            return 0
+
+
+def field_counts(space: Keyspace, noun: Noun, name: bytes) -> list[int]:
+    """For each stored entry that the write may take apart: how many names and values it has.
+
+    Those of XCLAIM are in the order of its ids.
+    """
+    most = taken_apart(noun)
+    if not most or not isinstance(key := space.find(name), StreamKey) or (channel := space.store.get(name)) is None:
+        return []
+    ids: Sequence[MessageId] = ()
+    if isinstance(noun, XClaim):
+        ids = noun.ids[:most]
+    elif isinstance(noun, XAutoClaim | XReadGroup) and (group := key.groups.get(noun.group)) is not None:
+        ids = _candidates(channel, group, noun, most)
+    found = read_ids(channel, sorted(ids))
+    return [field_count(each.body) if each is not None and each.kind == XADD else 0 for each in map(found.get, ids)]
+
+
+def _candidates(channel: Channel, group: Group, noun: XAutoClaim | XReadGroup, most: int) -> list[MessageId]:
+    """The ids of which the command takes some. Any entry may be idle by the time that it is applied."""
+    if isinstance(noun, XAutoClaim):
+        if noun.min_idle_ms:
+            most = min(most * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
+        return [entry.id for entry in islice(group.pending.entries(noun.start, ID_MAX), most)]
+    after, consumer = noun.after[noun.keys.index(channel.name)], group.consumers.get(noun.consumer)
+    if after is None and noun.claim_ms is not None:
+        pieces = () if group.last_id >= channel.last_id else pieces_from(channel, *group.last_id.next())
+        new = (MessageId(piece.ms, piece.seq + at) for piece in pieces for at in range(piece.skip, piece.count))
+        return [*[entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)], *islice(new, most)]
+    if after is None or after == ID_MAX or consumer is None or not consumer.pending:
+        return []
+    return [entry.id for entry in islice(group.pending.entries(after.next(), ID_MAX, consumer.number), most)]
 
 
 def _offered(channel: Channel, group: Group | None, noun: XAutoClaim | XReadGroup) -> int:

@@ -23,11 +23,10 @@ from riverbus.core.state.replies import Deferred, Outcome, Part
 from riverbus.core.state.streams.groups import Place, advance, consumer_of, find_group, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
-from riverbus.limits import READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
+from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, ErrorReply, MessageId, Reply
 
 _new = tuple.__new__  # makes a Part in half the time
-_ATTEMPTS_PER_CLAIM = 10  # pending entries that XAUTOCLAIM looks at for each one that it may claim
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------
 
@@ -337,7 +336,7 @@ def xautoclaim(space: Keyspace, noun: XAutoClaim) -> Reply:
     now_ms = space.time_ms
     consumer.seen_ms = now_ms
     budget = _Budget(max(noun.limit, 1), READ_GROUP_PENDING_MAX)
-    attempts_max = min(budget.entries * _ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
+    attempts_max = min(budget.entries * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
     attempts = list(islice(group.pending.entries(noun.start, ID_MAX), attempts_max))
     messages = history.read_ids(place.channel, [entry.id for entry in attempts])
     found: list[Reply] = []
