@@ -24,13 +24,10 @@ from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.groups import Place, find_group, touched
 from riverbus.core.state.streams.stream import Found
-from riverbus.core.state.streams.trimming import acknowledge, count_below, delete, drop, is_referenced
+from riverbus.core.state.streams.trimming import acknowledge, count_below, delete, drop, is_referenced, unreferenced
+from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
 from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
 
-# A command drops at most one chunk for each id, as a message fills no more than one. It also drops so many chunks that
-# a slow group had held up. An entry may have thousands of such commands, and a chunk takes 5 us.
-MORE_CHUNKS = 4
-CHUNKS_WITHOUT_IDS = 256  # work.py counts them
 LEFT_BEHIND_LOOKED_AT = 256  # a command without ids looks at so many messages
 
 
@@ -43,7 +40,7 @@ def bus_ack(space: Keyspace, noun: BusAck) -> Reply:
     if _has_left_behind(found.channel):
         _look_behind(space, found, noun.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
-        _drop_done(space, found, len(noun.ids) + MORE_CHUNKS if noun.ids else CHUNKS_WITHOUT_IDS)
+        _drop_done(space, found, len(noun.ids) + ACK_MORE_CHUNKS if noun.ids else ACK_CHUNKS_WITHOUT_IDS)
     return count
 
 
@@ -71,16 +68,12 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
         reason = _reason_to_drop(store, window, cut_ms, channel, oldest, behind)
         if reason is None or any(last > group.last_id for group in key.groups.values()):
             break
-        held = {
-            entry.id
-            for group in key.groups.values()
-            for entry in group.pending.entries(channel.dropped_id.next(), last)
-        }
-        if not held and not behind:
+        first = channel.dropped_id.next()
+        if not behind and not any(next(group.pending.entries(first, last), None) for group in key.groups.values()):
             drop(space, channel, oldest.count)
         else:
             ids = [id_ for piece in _next_chunk(channel) for id_ in _ids_of(piece)]
-            behind += len(ids) - len(delete(space, found, [id_ for id_ in ids if id_ not in held]))
+            behind += len(ids) - len(delete(space, found, unreferenced(key, ids)))
             store.preserve(channel)
             channel.dropped_ms, channel.dropped_seq = last
         setattr(cut, reason, getattr(cut, reason) + oldest.count)

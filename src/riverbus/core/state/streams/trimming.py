@@ -36,7 +36,7 @@ def trim(space: Keyspace, found: Found, how: Trim) -> int:
         return count
     ids = [message.id for message in history.read_range(channel, -1, ID_MIN, channel.last_id, count)]
     if how.references == "acked":
-        return len(delete(space, found, _unreferenced(found.key, ids)))
+        return len(delete(space, found, unreferenced(found.key, ids)))
     drop(space, channel, count)
     forget_references(space, found.key, ids)
     return count
@@ -120,7 +120,7 @@ def is_referenced(key: StreamKey, id_: tuple[int, int]) -> bool:
     return any(id_ > group.last_id or group.pending.find(id_) is not None for group in key.groups.values())
 
 
-def _unreferenced(key: StreamKey, ids: list[MessageId]) -> list[MessageId]:
+def unreferenced(key: StreamKey, ids: list[MessageId]) -> list[MessageId]:
     """Those of the rising ids that are not referenced. A group with few entries among them is not asked about each."""
     read_by_all = min(group.last_id for group in key.groups.values())
     ids = [id_ for id_ in ids if id_ <= read_by_all]
