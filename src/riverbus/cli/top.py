@@ -15,17 +15,18 @@ import time
 import tty
 from contextlib import suppress
 from types import TracebackType
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.live import Live
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, NoAnswer, asks_cluster
-from riverbus.cli.top_screen import Screen
-from riverbus.console.facts import Facts
-from riverbus.runtime.admin.checkup import facts_of
 from riverbus.runtime.config.units import parse_duration
+
+if TYPE_CHECKING:
+    from riverbus.cli.top_screen import Screen
+    from riverbus.console.facts import Facts
 
 ROWS = 50
 _RATES_S = 1.1  # clients' rates are those between two questions that are a second apart
@@ -43,23 +44,26 @@ def top(
     Keys: s sorts by another column, / filters by a part of a name, the arrows choose a row, Enter opens it, Esc goes
     back, q ends it.
     """
+    from riverbus.cli.top_screen import Screen
+
     try:
         interval_s = max(0.2, parse_duration(interval) / 1000)
     except ValueError as error:
         output.fail(f"--interval: {error}", code=output.USAGE)
     if json or once or not output.is_terminal() or not sys.stdin.isatty():
-        _print(cluster, interval_s, once or not json, json)
+        _print(cluster, Screen(), interval_s, once or not json, json)
     else:
-        _Watching(cluster, interval_s).run()
+        _Watching(cluster, Screen(), interval_s).run()
 
 
 def _look(cluster: Cluster) -> Facts:
     """Raises NoAnswer."""
+    from riverbus.runtime.admin.checkup import facts_of
+
     return asyncio.run(facts_of(cluster.about, ROWS))
 
 
-def _print(cluster: Cluster, interval_s: float, is_once: bool, as_json: bool) -> None:
-    screen = Screen()
+def _print(cluster: Cluster, screen: Screen, interval_s: float, is_once: bool, as_json: bool) -> None:
     try:
         screen.show(_look(cluster))
         while True:
@@ -78,10 +82,10 @@ def _print(cluster: Cluster, interval_s: float, is_once: bool, as_json: bool) ->
 
 
 class _Watching:
-    def __init__(self, cluster: Cluster, interval_s: float) -> None:
+    def __init__(self, cluster: Cluster, screen: Screen, interval_s: float) -> None:
         self._cluster = cluster
         self._interval_s = interval_s
-        self._screen = Screen()
+        self._screen = screen
         self._news, self._tell = os.pipe()  # a byte for each look
         self._has_ended = threading.Event()
 
