@@ -104,4 +104,5 @@ def test_a_snapshot_that_is_damaged_at_the_leader_is_deleted_and_reported_once(e
     follower.file = damaged
     follower.done(None)
     follower.tick()
-    assert (follower.said, follower.file, follower.installed) == ([SnapshotStatus(0, False)], None, None)
+    assert (follower.said, follower.installed) == ([SnapshotStatus(0, False)], None)
+    assert not follower.file

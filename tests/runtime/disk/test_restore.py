@@ -21,7 +21,7 @@ from riverbus.runtime.disk.identity import IdentityError, open_identity
 from riverbus.runtime.disk.log import open_log
 from riverbus.runtime.disk.private_files import OTHERS
 from riverbus.runtime.disk.restore import restore, row_of
-from riverbus.runtime.disk.snapshots import name_of, read_snapshot
+from riverbus.runtime.disk.snapshot_format import name_of, read_snapshot
 from tests.core.state.traffic import visible
 from tests.runtime.disk.backups import CLUSTER, TERM, backup_of, empty_state, small_backup, some_state
 

@@ -1,8 +1,4 @@
-"""Snapshot files, one for each shard and index. A thread writes them.
-
-    file   := slice*, footer                                       little endian
-    slice  := u32 length, u64 xxh3_64 of the payload, payload      as core/state/restore.py frames them
-    footer := magic, u64 bytes of the slices, xxh3_128 of them
+"""Snapshot files, one for each shard and index. A thread writes them. snapshot_format.py says what is in them.
 
 A file ends in `.part` until it is committed: footer, fsync, rename to `.snap`, fsync of the directory. So every `.snap`
 file was complete once. If a node restarts while it fetches a snapshot from a peer, it continues the `.part` file later.
@@ -16,7 +12,6 @@ import errno
 import math
 import os
 import re
-import struct
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,18 +21,25 @@ import structlog
 import xxhash
 
 from riverbus._native import remove_file
-from riverbus.limits import DISK_RESERVE_BYTES, PEER_FRAME_BYTES_MAX, SNAPSHOT_SYNC_BYTES
+from riverbus.limits import DISK_RESERVE_BYTES, SNAPSHOT_SYNC_BYTES
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.identity import make_directory, sync_directory
+from riverbus.runtime.disk.snapshot_format import (
+    FOOTER,
+    FOOTER_MAGIC,
+    SLICE,
+    name_of,
+    read_footer,
+    read_slices,
+    read_snapshot,
+    uncache,
+)
 
 log = structlog.get_logger("riverbus.snapshots")
 
 Done = Callable[[str | None], None]
 Fetcher = Callable[[int, int, int, Done], None]
 
-FOOTER = struct.Struct("<8sQ16s")
-FOOTER_MAGIC = b"RBSNAP1\n"
-_SLICE = struct.Struct("<IQ")
 _SNAP = re.compile(r"shard-(\d+)-(\d+)\.snap")
 _FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
 _ROOM_FOR_RAFT_BYTES = DISK_RESERVE_BYTES // 4  # a snapshot leaves this much room for the log
@@ -96,7 +98,7 @@ class SnapshotFile:
         try:
             with self.part.open("rb", buffering=0) as file:
                 uncache(file.fileno(), at)
-                return next(_read_slices(file.fileno(), at, self.size), b"")
+                return next(read_slices(file.fileno(), at, self.size), b"")
         except FileNotFoundError:  # it was committed or removed a moment ago
             return b""
 
@@ -144,8 +146,8 @@ class SnapshotFile:
     def _continue(self) -> None:
         """Open the file of an earlier fetch, cut it after its last good slice, and compute its digest."""
         self._descriptor = os.open(self.part, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        for framed in _read_slices(self._descriptor, 0, os.fstat(self._descriptor).st_size):
-            if xxhash.xxh3_64_intdigest(framed[_SLICE.size :]) != _SLICE.unpack_from(framed)[1]:
+        for framed in read_slices(self._descriptor, 0, os.fstat(self._descriptor).st_size):
+            if xxhash.xxh3_64_intdigest(framed[SLICE.size :]) != SLICE.unpack_from(framed)[1]:
                 break
             self._hash.update(framed)
             self.size += len(framed)
@@ -315,7 +317,7 @@ class SnapshotStore:
         def open_file() -> Source:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                return Source(descriptor, *_read_footer(descriptor))
+                return Source(descriptor, *read_footer(descriptor))
             except OSError:
                 os.close(descriptor)
                 raise
@@ -354,7 +356,7 @@ class SnapshotStore:
             if match := _SNAP.fullmatch(path.name):
                 try:
                     with path.open("rb") as file:
-                        _read_footer(file.fileno())
+                        read_footer(file.fileno())
                 except OSError as error:
                     log.error("a snapshot is damaged and will not be used", file=str(path), reason=str(error))
                 else:
@@ -363,54 +365,3 @@ class SnapshotStore:
             match = _FETCHED.fullmatch(path.name)
             if match is None or int(match[2]) <= max(self.indexes(int(match[1])), default=0):
                 path.unlink()
-
-
-def name_of(shard: int, index: int) -> str:
-    return f"shard-{shard}-{index}.snap"
-
-
-def read_snapshot(path: Path, at: int = 0) -> Iterator[bytes]:
-    """The slices of a committed file, from an offset on. Raises OSError if it is missing or damaged."""
-    with path.open("rb") as file:
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_SEQUENTIAL)
-        size, _ = _read_footer(file.fileno())
-        for framed in _read_slices(file.fileno(), at, size):
-            at += len(framed)
-            uncache(file.fileno(), at)
-            yield framed
-        if at != size:
-            raise OSError(errno.EIO, "a slice is damaged or cut short", file.name)
-
-
-def uncache(descriptor: int, size: int) -> None:
-    """Take the first `size` bytes of a file out of the page cache.
-
-    There a snapshot would double the state's memory, and its removal would free all of that at once (decision 28).
-    """
-    if size:  # 0 would mean all
-        os.posix_fadvise(descriptor, 0, size, os.POSIX_FADV_DONTNEED)
-
-
-def _read_footer(descriptor: int) -> tuple[int, bytes]:
-    """The size of the slices, and their digest. Raises OSError if the footer is wrong."""
-    size = os.fstat(descriptor).st_size - FOOTER.size
-    data = os.pread(descriptor, FOOTER.size, max(size, 0))
-    if size >= 0 and len(data) == FOOTER.size:
-        magic, slices, digest = FOOTER.unpack(data)
-        if magic == FOOTER_MAGIC and slices == size:
-            return slices, digest
-    raise OSError(errno.EIO, "a snapshot file is cut short or damaged")
-
-
-def _read_slices(descriptor: int, at: int, size: int) -> Iterator[bytes]:
-    """The slices between two offsets. Ends early at a slice that is cut short."""
-    while at + _SLICE.size <= size:
-        head = os.pread(descriptor, _SLICE.size, at)
-        length = _SLICE.unpack(head)[0] if len(head) == _SLICE.size else size
-        if length > PEER_FRAME_BYTES_MAX or at + _SLICE.size + length > size:
-            return
-        framed = os.pread(descriptor, _SLICE.size + length, at)
-        if len(framed) < _SLICE.size + length:
-            return
-        yield framed
-        at += len(framed)

@@ -31,7 +31,7 @@ from riverbus.runtime.disk.identity import (
     cluster_id_of,
     read_identity,
 )
-from riverbus.runtime.disk.snapshots import name_of, read_snapshot
+from riverbus.runtime.disk.snapshot_format import name_of, read_snapshot
 
 _MARKER = "marker"  # see native/src/log/marker.rs
 

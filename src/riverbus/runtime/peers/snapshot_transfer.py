@@ -24,7 +24,8 @@ import xxhash
 
 from riverbus import limits
 from riverbus.core.state.roster import name_of
-from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source, uncache
+from riverbus.runtime.disk.snapshot_format import uncache
+from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
 from riverbus.wire.peers.frame_nouns import BulkChunk, BulkMissing, BulkOffer, BulkRequest, BulkStart, Frame, Role
 
