@@ -309,11 +309,11 @@ def deadline_computed_twice() -> Iterator[None]:
     """Whether a wait is over is computed in another way than when its timer fires: floats round the two apart."""
     is_waiting = Rounds.is_waiting
 
-    def rounded(rounds: Rounds, now: float, is_settled: bool) -> bool:
+    def rounded(rounds: Rounds, now: float, is_settled: bool, queued_bytes: int) -> bool:
         until = rounds._gathered_at
         if until is not None and now - (until - GATHER_S) < GATHER_S:
             now = min(now, math.nextafter(until, 0.0))
-        return is_waiting(rounds, now, is_settled)
+        return is_waiting(rounds, now, is_settled, queued_bytes)
 
     with patch.object(Rounds, "is_waiting", rounded):
         yield
