@@ -136,7 +136,8 @@ class Journal:
         try:
             # For publishes that were accepted, which is the quick way.
             asked = [item.waiter.owner.by for item in items]
-            counts = [len(item.payloads) for item in items]
+            are_single = len(results) == 1 and type(only := results[0]) is RunResult and only.run.count == len(items)
+            counts = [] if are_single else [len(item.payloads) for item in items]
             is_plain = end - first == len(results)
         except AttributeError:
             is_plain = False

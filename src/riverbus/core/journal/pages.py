@@ -2,8 +2,8 @@
 
 An entry's moment is when it was applied here. `runs` has the messages: those of one channel that have consecutive ids
 are one run. A channel is known by the hash of its name, which is this process' own. For what this node's clients sent,
-`sent` has the batch, and `parts` what each of them asked for. That is three lists in MessagePack: who it was, how many
-messages, and, if the batch was late, the deadline of each, which says how long it had waited.
+`sent` has the batch, and `parts` what each of them asked for. That is three lists in MessagePack: who it was; how many
+messages, unless it is one each; and, if the batch was late, the deadline of each, which says how long it had waited.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class EntryPage:
         first, moment, leader, term, why, waited_ms, at, size = self.sent[place * SENT : (place + 1) * SENT]
         before = sum(self._run(number).length for number in range(first, run.at)) + id_.seq - run.first.seq
         askers, counts, deadlines = msgspec.msgpack.decode(self.parts[at : at + size])
-        for part, count in enumerate(counts):
+        for part, count in enumerate(counts or [1] * len(askers)):
             before -= count
             if before < 0:
                 if waited_ms:  # it is that of the first part
