@@ -122,7 +122,7 @@ async def restore(path: Path) -> None:
 
 
 def main() -> None:
-    stories = {story.__name__: story for story in (replace, resize, restore)}
+    stories = {story.__name__: story for story in (resize, replace, restore)}  # to clean up a GiB stalls the next one
     for name in sys.argv[1:] or stories:
         if name not in stories:
             sys.exit(f"no story is called {name}; there are {', '.join(stories)}")
