@@ -24,6 +24,7 @@ from rich.table import Table
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster, decoded, reasons_of, requested
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
+from riverbus.runtime.disk.snapshot_format import uncache
 
 if TYPE_CHECKING:
     from riverbus.core.state.backup import Header, Readable
@@ -90,7 +91,7 @@ class _Copied:
         if self._is_file and self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._target.flush()
             os.fdatasync(self._target.fileno())
-            os.posix_fadvise(self._target.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            uncache(self._target.fileno(), self._target.tell())
             self._unsynced = 0
         return data
 
