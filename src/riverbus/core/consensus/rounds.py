@@ -60,7 +60,7 @@ class Rounds:
     def is_waiting(self, now: float, is_settled: bool, queued_bytes: int = 0) -> bool:
         """At the end of a turn: should the next round wait?
 
-        `is_settled`: all that was proposed is applied. `queued_bytes`: what waits of this node's own clients.
+        `is_settled`: all that was proposed is applied. `queued_bytes`: the size of this node's queued writes.
         """
         has_arrivals, self._has_arrivals = self._has_arrivals, False
         if not self._arrivals:

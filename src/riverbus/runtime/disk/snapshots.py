@@ -246,7 +246,7 @@ class SnapshotStore:
     """Implements `Snapshots` of core/ports.py, in the folder `snapshots`. peers/links.py sets `fetcher`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, data: Path, bytes_per_s: float = math.inf) -> None:
-        """`bytes_per_s`: no faster are snapshots written, or sent to all peers together. It may be changed."""
+        """`bytes_per_s`: the highest rate at which snapshots are written, or sent to all peers. It may be changed."""
         self.directory = data / "snapshots"
         self.bytes_per_s = bytes_per_s
         self.fetcher: Fetcher | None = None
