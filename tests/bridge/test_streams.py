@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
 import redis.asyncio as redis
 
+from riverbus.bridge.mirror import TRIMMED
 from riverbus.bridge.streams import REDIS, RIVERBUS, Stream, Streams
 from tests.bridge.conftest import Play
 from tests.bridge.scene import NEEDS_REDIS, Scene
@@ -50,6 +52,7 @@ def test_history_and_new_entries_keep_their_ids_on_both_sides(play: Play) -> Non
             await there.old.xtrim("s.a", maxlen=10, approximate=False)
             await until_equal(there, "s.a", 10)
         assert bridge.report()["streams"]["to_riverbus"] == 1
+        assert bridge.report()["is_clean"]
 
     play(story)
 
@@ -84,7 +87,7 @@ def test_both_sides_write_while_links_break_and_each_entry_is_on_both_sides(play
 
         await there.old.xadd("both", {"n": "old -1"}, id="1-1")
         await there.new.xadd("both", {"n": "new -1"}, id="1-1")
-        async with there.bridge(streams=(b"both",)):
+        async with there.bridge(streams=(b"both",)) as bridge:
             for client in (there.old, there.new, there.old, there.new):
                 writing = [asyncio.create_task(write(*each)) for each in ((there.old, "old"), (there.new, "new"))]
                 await asyncio.wait(writing, return_when=asyncio.FIRST_COMPLETED)
@@ -94,6 +97,7 @@ def test_both_sides_write_while_links_break_and_each_entry_is_on_both_sides(play
         for client in (there.old, there.new):
             found = {fields[b"n"] for _, fields in await entries(client, "both")}
             assert found == {b"%b %d" % (side, number) for side in (b"old", b"new") for number in range(-1, count)}
+        assert TRIMMED not in str(bridge.report())
 
     play(story)
 
@@ -170,6 +174,29 @@ def test_a_stream_that_becomes_a_string_does_not_stop_the_others(play: Play) -> 
     play(story)
 
 
+@pytest.mark.parametrize("at_redis", [True, False], ids=["at Redis", "at Riverbus"])
+@pytest.mark.parametrize("kept", [0, 3])
+def test_entries_that_are_gone_before_the_bridge_reads_them_are_counted_as_missing(
+    play: Play, at_redis: bool, kept: int
+) -> None:
+    async def story(there: Scene) -> None:
+        key, client = f"short.{at_redis}.{kept}", there.old if at_redis else there.new
+        for number in range(20):
+            await client.xadd(key, {"before": number}, maxlen=5, approximate=False)
+        async with there.bridge(streams=(key.encode(),)) as bridge:
+            await until_equal(there, key, 5)
+            async with client.pipeline(transaction=True) as together:
+                for number in range(10):
+                    together.xadd(key, {"n": number})
+                await together.xtrim(key, maxlen=kept, approximate=False).execute()
+        report = bridge.report()
+        lacking, other = ("to_riverbus", "to_redis") if at_redis else ("to_redis", "to_riverbus")
+        assert report[lacking]["differences"] == [{"channel": key, "reasons": {TRIMMED: 10 - kept}}]
+        assert (report[other]["missing"], report["is_clean"], report["streams"]["refused"]) == (0, False, [])
+
+    play(story)
+
+
 def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -> None:
     trimmed: list[tuple[int, bytes]] = []
 
@@ -180,7 +207,7 @@ def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -> None
 
     async def story() -> None:
         nobody: Any = None
-        streams, stream = Streams(nobody, nobody, 0, ()), Stream(b"3-0")
+        streams, stream = Streams(nobody, nobody, 0, (), nobody), Stream(b"3-0")
         streams._call = call  # type: ignore[method-assign, assignment]
         stream.first = [b"1-0", b"1-0"]
         for read in (b"3-0", b"12-0", b"13-0"):

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from riverbus.bridge.lock import RENEW_S, STALE_S, Lock
 from riverbus.bridge.redis_clients import BRIDGES, RedisClients, bridges
 from riverbus.bridge.sides import RedisSide, RiverbusSide
-from riverbus.bridge.streams import Streams
+from riverbus.bridge.streams import REDIS, Streams
 from riverbus.bridge.verdict import Direction, Results
 from riverbus.client.address import Address
 from riverbus.client.bus import Bus
@@ -42,6 +42,7 @@ CLIENTS_COST = 100  # CLIENT LIST may take a hundredth of Redis' time
 # Why messages are missing.
 GONE = "gaps: Riverbus had dropped messages before the bridge read them"
 NO_ROOM = "dropped: Riverbus took no messages for too long"
+TRIMMED = "trimmed or deleted before the bridge read them"
 UNHEARD = "published, and not seen again"
 UNSENT = "not published before the bridge ended"
 
@@ -80,7 +81,8 @@ class Mirror:
         self.lock = Lock(SocketDialer(riverbus), plan.name, place)
         self._streams: Streams | None = None
         if plan.streams:
-            self._streams = Streams(SocketDialer(redis), SocketDialer(riverbus), plan.database, plan.streams)
+            dialers = SocketDialer(redis), SocketDialer(riverbus)
+            self._streams = Streams(*dialers, plan.database, plan.streams, self._on_entries_missing)
         self._streaming: asyncio.Task[None] | None = None  # while this bridge publishes
         self._clients = RedisClients(plan.quiet_s)
         self.started = asyncio.Event()  # it has published, or waits for another bridge
@@ -263,6 +265,10 @@ class Mirror:
                 side.forget(now - STANDBY_S)
         self.redis.send_waiting()
         self._pace()
+
+    def _on_entries_missing(self, side: int, stream: bytes, count: int) -> None:
+        direction = self.results.to_redis if side == REDIS else self.results.to_riverbus
+        direction.on_missing(stream, TRIMMED, count)
 
     # --- what is said -------------------------------------------------------------------------------------------------
 

@@ -4,16 +4,19 @@ An entry's id tells what it is. The bridge remembers the ids that it has written
 behind the newest entry that both sides have, so it keeps nothing on disk.
 
 If both sides write to one stream, an entry may come too late for its id. It then gets a new one on the other side.
-A group's place follows the one at Redis until somebody reads the group at Riverbus.
+A group's place follows the one at Redis until somebody reads the group at Riverbus. Entries that a side drops before
+the bridge has read them are counted as missing (tally.py).
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from riverbus.bridge.tally import Tally
 from riverbus.bridge.verdict import name_as_text
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, reply_error
@@ -28,6 +31,8 @@ LOOK_S = 1.0  # between two looks at trimmed history and at groups
 SCAN_COST = 10  # the bridge looks for new streams during a tenth of its time at most
 SCAN_COUNT = 1000
 TOO_LATE = "equal or smaller"  # words of the error for an id that is not above the stream's last one
+NO_SUCH_KEY = "no such key"
+_NO_STREAM = {b"entries-added": 0, b"length": 0, b"last-generated-id": b"0-0"}
 UNFINISHED = "the bridge ended before all entries were mirrored"
 
 Entry = list[Any]  # id; then a list of names and values in turn
@@ -43,10 +48,20 @@ class Stream:
         self.read = [common, common]  # the last id that was read
         self.written: tuple[set[bytes], set[bytes]] = (set(), set())  # by the bridge, and not read again yet
         self.first: list[bytes | None] = [None, None]  # the oldest id
+        self.tallies = [Tally(written, common) for written in self.written]
 
 
 class Streams:
-    def __init__(self, redis: Dialer, riverbus: Dialer, database: int, globs: tuple[bytes, ...]) -> None:
+    def __init__(
+        self,
+        redis: Dialer,
+        riverbus: Dialer,
+        database: int,
+        globs: tuple[bytes, ...],
+        on_missing: Callable[[int, bytes, int], None],
+    ) -> None:
+        """`on_missing` is told a side, a stream, and the number of entries that the side will never get."""
+        self._on_missing = on_missing
         self.mirrored = [0, 0]  # entries written to Redis and to Riverbus
         self.renumbered = 0
         self.refused: dict[bytes, str] = {}  # streams that are not mirrored, or not to their end, and why
@@ -140,7 +155,9 @@ class Streams:
 
     async def _begin(self, key: bytes) -> None:
         try:
-            self._streams.setdefault(key, Stream(await self._common(key)))
+            stream = Stream(await self._common(key))
+            await self._count(key, stream)
+            self._streams.setdefault(key, stream)
         except Refused as error:  # the other side has a string of that name, or the bridge has no right to read it
             self.refused[key] = str(error)
 
@@ -176,8 +193,9 @@ class Streams:
                 continue
             places = [stream.read[source] for stream in streams.values()]
             options = (b"COUNT", b"%d" % READ_COUNT, b"BLOCK", b"%d" % BLOCK_MS, b"STREAMS")
+            due: dict[bytes, list[Entry]] = {key: [] for key in streams if streams[key].tallies[source].on_ask()}
             found = await reader.call(encode_command(b"XREAD", *options, *streams, *places))
-            for key, entries in (found or {}).items():
+            for key, entries in (due | (found or {})).items():
                 try:
                     await self._copy(key, streams[key], source, entries)
                 except Refused as error:
@@ -193,8 +211,11 @@ class Streams:
                     self.news_at = monotonic()
                 stream.written[target].update(await self._write(target, key, news))
                 self.mirrored[target] += len(news)
-            own.difference_update(id_ for id_, _ in entries)
-            stream.read[source] = entries[-1][0]
+            if ids := [id_ for id_, _ in entries]:
+                own.difference_update(ids)
+                stream.read[source] = ids[-1]
+            if missed := stream.tallies[source].on_read(ids):
+                self._on_missing(target, key, missed)
             stream.copied.notify_all()
 
     async def _write(self, side: int, key: bytes, entries: list[Entry]) -> list[bytes]:
@@ -239,11 +260,13 @@ class Streams:
     async def _finish(self, key: bytes, stream: Stream, timeout_s: float) -> None:
         try:
             async with asyncio.timeout(timeout_s):
+                await self._count(key, stream)
                 ends = [await self._call(side, b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1") for side in SIDES]
                 async with stream.copied:
                     await stream.copied.wait_for(
                         lambda: all(
-                            not end or id_from_bytes(stream.read[side]) >= id_from_bytes(end[0][0])
+                            stream.tallies[side].is_settled
+                            and (not end or id_from_bytes(stream.read[side]) >= id_from_bytes(end[0][0]))
                             for side, end in zip(SIDES, ends, strict=True)
                         )
                     )
@@ -255,9 +278,25 @@ class Streams:
     async def _look_for_ever(self) -> None:
         while True:
             for key, stream in list(self._streams.items()):
+                await self._count(key, stream)
                 await self._trim(key, stream)
                 await self._move_groups(key)
             await asyncio.sleep(LOOK_S)
+
+    async def _count(self, key: bytes, stream: Stream) -> None:
+        """Ask both sides how many entries they have ever added. Redis 6 does not say that."""
+        for side in SIDES:
+            async with stream.copied:  # no entry that is newer than the answer may be counted before it
+                try:
+                    info = await self._call(side, b"XINFO", b"STREAM", key)
+                except Refused as error:
+                    info = _NO_STREAM if NO_SUCH_KEY in str(error) else {}
+                if b"entries-added" not in info:
+                    continue
+                counts = info[b"entries-added"], info[b"length"], info[b"last-generated-id"]
+                if missed := stream.tallies[side].on_info(*counts):
+                    self._on_missing(1 - side, key, missed)
+                stream.copied.notify_all()
 
     async def _trim(self, key: bytes, stream: Stream) -> None:
         """If one side has dropped its oldest entries, drop them on the other, but none that is not copied yet."""
