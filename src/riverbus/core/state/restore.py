@@ -102,31 +102,42 @@ class Restore:
         return self._machine
 
     def _take(self, payload: memoryview) -> None:
-        buffer = self._buffer
-        buffer += payload
+        """Nearly all bytes are chunks. One that lies within a slice is copied once."""
+        if self._buffer:
+            payload = self._finish_buffered(payload)
         at = 0
-        while len(buffer) - at >= RECORD.size:
-            kind, size = RECORD.unpack_from(buffer, at)
-            end = at + RECORD.size + size
-            if end > len(buffer):
-                break
-            record = bytes(memoryview(buffer)[at:end])
-            self._take_record(kind, record)
+        while (end := _end_of_record(payload, at)) <= len(payload):
+            self._take_record(payload[at:end])
             at = end
-        del buffer[:at]
+        self._buffer += payload[at:]
 
-    def _take_record(self, kind: int, record: bytes) -> None:
+    def _finish_buffered(self, payload: memoryview) -> memoryview:
+        """Goes on with the record that earlier slices began. Returns what is left of this one."""
+        buffer = self._buffer
+        while missing := _end_of_record(buffer, 0) - len(buffer):
+            if not payload:
+                return payload
+            buffer += payload[:missing]
+            payload = payload[missing:]
+        self._buffer = bytearray()
+        self._take_record(memoryview(buffer))
+        return payload
+
+    def _take_record(self, view: memoryview) -> None:
+        kind = view[0]
         if self._is_ended or self._is_begun == (kind == RECORD_HEAD):
             raise ValueError(f"record of type {kind} out of place")
         if kind == RECORD_END:
-            self._take_end(record)
+            self._take_end(bytes(view))
             return
-        self._digest.update(record)
+        self._digest.update(view)
         if kind == RECORD_CHUNK:
-            self._take_chunk(record[RECORD.size :])
-        elif self._chunks_left:
+            self._take_chunk(bytes(view[RECORD.size :]))
+            return
+        if self._chunks_left:
             raise ValueError("chunks are missing")
-        elif kind == RECORD_CHANNEL:
+        record = bytes(view)
+        if kind == RECORD_CHANNEL:
             self._take_channel(record)
         elif kind == RECORD_HEAD:
             self._take_head(record)
@@ -221,6 +232,13 @@ class Restore:
             window.is_retired = True
             window.cut_ms = cut_ms
         return window
+
+
+def _end_of_record(data: bytearray | memoryview, at: int) -> int:
+    """Where the record ends that begins at `at`; or its header, if not even that is there."""
+    header_end = at + RECORD.size
+    size: int = RECORD.unpack_from(data, at)[1] if header_end <= len(data) else 0
+    return header_end + size
 
 
 __all__ = ["DamagedSnapshot", "Restore"]
