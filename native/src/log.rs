@@ -10,6 +10,7 @@ pub mod record;
 pub mod state;
 pub mod store;
 pub mod torn;
+pub mod windows;
 pub mod writer;
 
 use std::path::PathBuf;

@@ -70,7 +70,7 @@ class Scenario(NamedTuple):
     tracks: int = 2  # faults at once
     rate: float = 2600.0  # messages a second that four raw publishers try for
     size: int = 100  # of a payload
-    snapshot_log: str = "64MiB"
+    snapshot_log: str = "256MiB"  # of all shards together
 
 
 NETWORK_FAULTS = (do.isolate_leader, do.halves, do.ring, do.bridge, do.one_way)
@@ -90,14 +90,14 @@ SCENARIOS = (
     Scenario("slow disk", 3, (do.slow_disk,)),
     Scenario("stuck and full disk", 3, (do.stuck_disk, do.full_disk)),
     Scenario("clocks", 3, CLOCK_FAULTS),
-    Scenario("wiped and behind", 3, (do.wipe, do.fall_behind, do.fall_behind), 1, size=1000, snapshot_log="256KiB"),
+    Scenario("wiped and behind", 3, (do.wipe, do.fall_behind, do.fall_behind), 1, size=1000, snapshot_log="1MiB"),
     Scenario(
         "all together",
         5,
         (*PROCESS_FAULTS, *NETWORK_FAULTS, *WEATHER_FAULTS, *DISK_FAULTS, *CLOCK_FAULTS, do.fall_behind),
         tracks=3,
         rate=1500.0,
-        snapshot_log="1MiB",
+        snapshot_log="4MiB",
     ),
 )
 

@@ -12,7 +12,7 @@ from tests.faults.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
 
 # A log is cut at its second snapshot. Messages have some ten bytes, and a slow machine sends only 2,000 a second.
-SMALL_LOG = '[limits]\nsnapshot_log = "32KiB"\n' + KEEP_EVERYTHING
+SMALL_LOG = '[limits]\nsnapshot_log = "64KiB"\n' + KEEP_EVERYTHING
 
 
 async def wait_compacted_past(cluster: Cluster, behind: dict[int, int], alive: list[Node]) -> None:

@@ -42,7 +42,7 @@ CHANNELS = [f"channel {number}" for number in range(5)]
 BURST = 8
 CONFIG = """
 [limits]
-snapshot_log = "6KiB"
+snapshot_log = "12KiB"
 snapshot_age = "100ms"
 disk_reserve = "0"
 """

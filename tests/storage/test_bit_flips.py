@@ -28,7 +28,7 @@ FLIPS = by_length(400, 3000)
 LOG_FLIPS = by_length(600, 3000)
 SETTINGS: dict[str, Any] = {
     "node": {"shards": SHARDS},
-    "limits": {"snapshot_log": "6KiB", "snapshot_age": "50ms"},
+    "limits": {"snapshot_log": "12KiB", "snapshot_age": "50ms"},
 }
 MESSAGES = 300
 

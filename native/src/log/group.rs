@@ -13,8 +13,8 @@ use crate::log::logcore::OnDamage;
 use crate::log::record::{meta_share, Record};
 use crate::log::store::Store;
 
-/// Kept in any case, even when the log's other groups fill the whole cache.
-pub const CACHE_GROUP_BYTES: u64 = 8 << 20;
+/// A group keeps so much, or its equal part of the cache, even when the log's other groups fill all of it.
+const CACHE_GROUP_BYTES: u64 = 8 << 20;
 /// Over all groups of a log.
 pub const CACHE_LOG_BYTES: u64 = 64 << 20;
 /// Bytes of an entry beside its data, for the accounts of memory and disk.
@@ -39,9 +39,14 @@ pub fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + entry.context.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
+/// The bytes of the cache that each of so many groups may keep in any case.
+pub fn cache_share(groups: usize) -> u64 {
+    CACHE_GROUP_BYTES.min(CACHE_LOG_BYTES / groups.max(1) as u64)
+}
+
 impl Group {
-    /// Reads and verifies all that the store has of a group; `sequence` is what the index says.
-    pub fn recover(store: &dyn Store, group: u64, sequence: u64, on_damage: OnDamage) -> Result<Group> {
+    /// Reads and verifies all that the store has of a group; `sequence` is what the index says. It caches `share` bytes.
+    pub fn recover(store: &dyn Store, group: u64, sequence: u64, share: u64, on_damage: OnDamage) -> Result<Group> {
         let damaged = |what: String| Error::Damaged(format!("group {group}: {what}"));
         let bytes = store.record(group).ok_or_else(|| damaged("state record is missing".into()))?;
         let record = Record::decode(&bytes).ok_or_else(|| damaged("state record does not decode".into()))?;
@@ -72,7 +77,7 @@ impl Group {
             state.account(&entry);
             state.cache_bytes += entry_bytes(&entry);
             state.cache.push_back(entry);
-            while state.cache_bytes > CACHE_GROUP_BYTES {
+            while state.cache_bytes > share {
                 state.drop_oldest_cached();
             }
         }
@@ -139,14 +144,17 @@ impl Group {
         Ok(true)
     }
 
-    /// Whether the entries behind `index` have more than so many bytes. It looks at no more of them than that.
-    pub fn has_more_after(&self, index: u64, bytes: u64) -> bool {
+    /// The bytes of the entries behind `index`. It stops counting above `enough`.
+    pub fn bytes_after(&self, index: u64, enough: u64) -> u64 {
         let count = self.record.last_index.saturating_sub(index) as usize;
         let mut sum = 0;
-        self.sizes.iter().rev().take(count).any(|size| {
+        for size in self.sizes.iter().rev().take(count) {
             sum += u64::from(*size);
-            sum > bytes
-        })
+            if sum > enough {
+                break;
+            }
+        }
+        sum
     }
 
     pub fn handed_over(&mut self, batch: u64) {
@@ -162,11 +170,11 @@ impl Group {
         }
     }
 
-    /// Frees cached bytes, the oldest first; returns how many.
-    pub fn evict(&mut self, wanted: u64) -> u64 {
+    /// Frees cached bytes beyond its share, the oldest first; returns how many.
+    pub fn evict(&mut self, wanted: u64, share: u64) -> u64 {
         let before = self.cache_bytes;
         let limit = self.durable.min(self.applied);
-        while self.cache_bytes > CACHE_GROUP_BYTES
+        while self.cache_bytes > share
             && before - self.cache_bytes < wanted
             && self.cache.front().is_some_and(|entry| entry.index <= limit)
         {

@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::errors::{Error, Result};
-use crate::log::group::{Group, CACHE_LOG_BYTES};
+use crate::log::group::{cache_share, Group, CACHE_LOG_BYTES};
 use crate::log::record::Index;
 use crate::log::store::{Batch, Change, Store};
+use crate::log::windows::Windows;
 
 /// The pretended snapshot that all first replicas start from (as TiKV does): no empty newcomer looks like it.
 pub const BOOTSTRAP_INDEX: u64 = 5;
@@ -36,6 +37,7 @@ pub struct LogCore {
     completed: u64,
     /// Set once and for ever: damage, a failed write, a crash of the simulator, the close.
     fault: Option<Error>,
+    pub windows: Windows,
 }
 
 pub type SharedCore = Arc<Mutex<LogCore>>;
@@ -66,8 +68,9 @@ impl LogCore {
             damage.get_or_insert(format!("group {group} is not in the index of groups"));
         }
         let mut groups = BTreeMap::new();
+        let share = cache_share(index.groups.len());
         for (group, sequence) in &index.groups {
-            let state = match Group::recover(store.as_ref(), *group, *sequence, on_damage) {
+            let state = match Group::recover(store.as_ref(), *group, *sequence, share, on_damage) {
                 Ok(state) => state,
                 Err(error) if on_damage == OnDamage::Fail => return Err(error),
                 Err(error) => Group::damaged(damage_text(error)),
@@ -80,7 +83,8 @@ impl LogCore {
         store.accept()?;
         let completed = index.sequence;
         let fault = damage.map(Error::Damaged);
-        Ok(LogCore { store, groups, index, pending: BTreeMap::new(), must_sync: false, completed, fault })
+        let (pending, windows) = Default::default();
+        Ok(LogCore { store, groups, index, pending, must_sync: false, completed, fault, windows })
     }
 
     pub fn check(&self) -> Result<()> {
@@ -277,11 +281,12 @@ impl LogCore {
 
     fn evict(&mut self) {
         let mut total: u64 = self.groups.values().map(Group::cache_bytes).sum();
+        let share = cache_share(self.groups.len());
         for state in self.groups.values_mut() {
             if total <= CACHE_LOG_BYTES {
                 break;
             }
-            total -= state.evict(total - CACHE_LOG_BYTES);
+            total -= state.evict(total - CACHE_LOG_BYTES, share);
         }
     }
 }

@@ -16,7 +16,7 @@ use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, Message,
     MessageType, Snapshot,
 };
-use raft::{GetEntriesContext, RawNode, ReadOnlyOption, SnapshotStatus, StateRole, Storage};
+use raft::{GetEntriesContext, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole, Storage};
 
 use crate::errors::{Error, Result};
 use crate::log::logcore::{lock, SharedCore};
@@ -56,6 +56,8 @@ pub struct Node {
     handed: u64,
     /// Bytes of entries that it gets at once, but for one that is larger.
     committed_size_max: u64,
+    /// Bytes of entries in an append, while no other group needs the link.
+    append_size_max: u64,
     /// Applied by the driver but not on this node's disk yet: raft-rs may not be told before.
     applied_later: Option<u64>,
     random: Random,
@@ -100,6 +102,7 @@ impl Node {
             under_way: VecDeque::new(),
             handed: settings.applied,
             committed_size_max: settings.max_committed_size_per_ready,
+            append_size_max: settings.max_size_per_msg,
             applied_later: None,
             random: Random::new(&[settings.seed, group, node]),
             election_ticks: settings.election_ticks,
@@ -110,7 +113,8 @@ impl Node {
         Ok(node)
     }
 
-    /// raft-rs draws from the thread's generator at each of these changes; ours takes its place.
+    /// raft-rs draws from the thread's generator at each of these changes; ours takes its place. What this node has
+    /// sent as a leader no longer counts then.
     pub fn draw_timeout(&mut self) {
         let raft = &mut self.raw.raft;
         let now = (raft.term, raft.state, raft.leader_id);
@@ -118,6 +122,7 @@ impl Node {
             self.drawn_for = now;
             let ticks = self.election_ticks + self.random.below(self.election_ticks as u64) as usize;
             raft.set_randomized_election_timeout(ticks);
+            lock(&self.core).windows.give_back(None, self.group);
         }
     }
 
@@ -179,8 +184,8 @@ impl Node {
             // Passing it on would carry a third node's name; its asker asks again.
             return Ok(());
         }
-        if message.msg_type == MessageType::MsgAppendResponse && !message.reject && self.is_leader() {
-            self.fit_window(sender, message.index)?;
+        if matches!(message.msg_type, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse) {
+            self.fit_window(&message)?;
         }
         let is_notice = self.is_commit_notice(&message);
         let queued = self.raw.raft.msgs.len();
@@ -199,16 +204,29 @@ impl Node {
         Ok(())
     }
 
-    /// A peer has the log up to `index`, and raft-rs is about to fill its window of appends. It counts messages and not
-    /// bytes. For a peer that is far behind they are all full: to read them would hold the leader for a fifth of a
-    /// second, and their bytes would break the link.
-    fn fit_window(&mut self, peer: u64, index: u64) -> Result<()> {
+    /// A peer has answered, and raft-rs is about to fill its window of appends. It counts messages and not bytes, and
+    /// each group by itself. For a peer that is far behind they are all full: to read them would hold the leader for a
+    /// fifth of a second for each group, and their bytes would break the link.
+    fn fit_window(&mut self, answer: &Message) -> Result<()> {
         let raft = &mut self.raw.raft;
+        let Some(progress) = raft.prs().get(answer.from).filter(|_| raft.state == StateRole::Leader) else {
+            return Ok(());
+        };
+        let is_accepted = answer.msg_type == MessageType::MsgAppendResponse && !answer.reject;
+        let has = progress.matched.max(if is_accepted { answer.index } else { 0 });
         let few = FULL_APPENDS_MAX.min(raft.max_inflight);
-        let bytes = raft.max_msg_size.saturating_mul(few as u64);
-        let is_far_behind = lock(&self.core).group(self.group)?.has_more_after(index, bytes);
-        let appends = if is_far_behind { few } else { raft.max_inflight };
-        raft.adjust_max_inflight_msgs(peer, appends);
+        let whole = self.append_size_max.saturating_mul(few as u64);
+        let mut core = lock(&self.core);
+        // A peer that waits for a snapshot gets no entries.
+        let is_served = progress.state != ProgressState::Snapshot;
+        let lacking = if is_served { core.group(self.group)?.bytes_after(has, whole) } else { 0 };
+        let room = core.windows.take(answer.from, self.group, lacking, whole);
+        raft.max_msg_size = room / few as u64;
+        // Not before appends arrive. If those under way are lost, each heartbeat frees only one place of the window.
+        if is_accepted {
+            let appends = if lacking > room { few } else { raft.max_inflight };
+            raft.adjust_max_inflight_msgs(answer.from, appends);
+        }
         Ok(())
     }
 
@@ -491,6 +509,7 @@ impl Node {
             "unreachable" => {
                 self.raw.report_unreachable(peer);
                 self.forget_leader(peer);
+                lock(&self.core).windows.give_back(Some(peer), self.group);
             }
             "snapshot_ok" => self.raw.report_snapshot(peer, SnapshotStatus::Finish),
             "snapshot_failed" => self.raw.report_snapshot(peer, SnapshotStatus::Failure),

@@ -103,7 +103,7 @@ class Driver:
             members=members,
             shards=self._shards,
             rules=rules_of(config, self._shards),
-            snapshot_log_bytes=config.limits.snapshot_log,
+            snapshot_log_bytes=max(1, config.limits.snapshot_log // self._shards),
             snapshot_log_s=config.limits.snapshot_age / 1000,
             origin=random.getrandbits(64),
             seed=random.getrandbits(64),

@@ -2,8 +2,9 @@
 
 import pytest
 
+from riverbus._native import Log, Raft
 from riverbus.limits import COMMAND_BYTES_MAX, KIB, MESSAGE_BYTES_MAX, MIB, PEER_FRAME_BYTES_MAX, PEER_OUTBOX_BYTES_MAX
-from tests.native.raft.cluster import Cluster
+from tests.native.raft.cluster import BOOTSTRAP_INDEX, Cluster, make_raft
 
 
 @pytest.mark.parametrize("is_link_lost", [True, False])
@@ -44,3 +45,58 @@ def test_large_entries_of_one_turn_are_not_joined_to_one_message() -> None:
     for _ in range(3):
         leader.raft.propose(bytes(MESSAGE_BYTES_MAX))
     assert max(len(data) for _, data in leader.take()) < PEER_FRAME_BYTES_MAX
+
+
+class Shards:
+    """Three nodes with many groups in one log each. Node 1 leads all of them."""
+
+    def __init__(self, count: int) -> None:
+        self.logs = {node: Log.in_memory(node) for node in (1, 2, 3)}
+        self.rafts: dict[int, list[Raft]] = {node: [] for node in self.logs}
+        for node, log in self.logs.items():
+            for group in range(count):
+                Raft.bootstrap(log, group, [1, 2, 3])
+                self.rafts[node].append(make_raft(log, node, group=group, applied=BOOTSTRAP_INDEX))
+        for raft in self.rafts[1]:
+            raft.campaign()
+        for _ in range(4):
+            self.round_trip((1, 2, 3))
+
+    def round_trip(self, linked: tuple[int, ...]) -> int:
+        """Each of these nodes has a turn. Returns the bytes that node 3 got."""
+        got = 0
+        for node in linked:
+            log = self.logs[node]
+            for group, raft in enumerate(self.rafts[node]):
+                sent = []
+                while (ready := raft.ready()) is not None:
+                    sent += ready.send_now
+                    if ready.committed:
+                        raft.applied(ready.committed[-1][0])
+                log.flush()
+                log.sync()
+                for to, data in [*sent, *raft.persisted(log.completed())]:
+                    if to in linked:
+                        self.rafts[to][group].step(data, node)
+                        got += len(data) * (to == 3)
+        return got
+
+
+@pytest.mark.parametrize("entries", [40, 60], ids=["less than a window each", "more"])
+def test_the_shards_of_a_node_share_its_window_to_a_peer_and_its_cache(entries: int) -> None:
+    shards = Shards(32)
+    for _ in range(entries):
+        for raft in shards.rafts[1]:
+            raft.report(3, "unreachable")
+            raft.propose(bytes(64 * KIB))
+        shards.round_trip((1, 2))
+    shards.round_trip((1, 2))
+    assert shards.logs[1].statistics()["cache_bytes"] < 70 * MIB
+    bursts = []
+    for _ in range(60):
+        for raft in shards.rafts[1]:
+            raft.tick()
+        bursts.append(shards.round_trip((1, 2, 3)))
+    assert max(bursts) < 16 * MIB
+    assert [shards.logs[3].last_index(group) for group in range(32)] == [BOOTSTRAP_INDEX + 1 + entries] * 32
+    assert shards.logs[1].crash(0).statistics()["cache_bytes"] <= 64 * MIB

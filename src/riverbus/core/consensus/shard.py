@@ -45,7 +45,7 @@ class Settings:
     rules: Rules
     origin: int  # 64 random bits, drawn anew at each start: names this life of the node in the log
     seed: int  # for the random election timeouts
-    snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES
+    snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES  # of each shard
     snapshot_log_s: float = limits.LOG_TRAILING_S
     is_joining: bool = False  # some shards' states have to come from their leaders first
     stated: Mapping[str, str] = field(default_factory=dict)  # see Statement.settings in agreement.py

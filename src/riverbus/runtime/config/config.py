@@ -232,7 +232,8 @@ class Limits(Section):
     snapshot_log: Bytes = Field(
         default=limits.LOG_TRAILING_BYTES,
         gt=0,
-        description="a shard's snapshot is written after so many bytes of its log",
+        description="a snapshot is written after so many bytes of log, and so many are kept behind it; each shard has "
+        "an equal part",
     )
     snapshot_age: Milliseconds = Field(
         default=int(limits.LOG_TRAILING_S * 1000),
