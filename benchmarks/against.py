@@ -59,6 +59,13 @@ def _deliver(cluster: Cluster, budget: Budget, rate: int) -> Figures:
     return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000}
 
 
+def _offer(cluster: Cluster, budget: Budget, rate: int) -> Figures:
+    options: dict[str, Option] = {"connections": 8, "channels": 8, "channel": f"{CHANNEL}.", "bytes": 100}
+    times = generate(budget, publish_ports=cluster.all, rate=rate, **options).must_be_complete().ack_times
+    assert times is not None
+    return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000}
+
+
 def _pause(node: Cluster, budget: Budget) -> Figures:
     outcome = generate(budget, publish_ports=node.all, ping_ports=node.all, window=256, bytes=pause.SIZE)
     times = outcome.must_be_complete().ping_times
@@ -75,6 +82,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "spread": partial(_publish, nodes=slice(3), connections=50, channels=50, channel=f"{CHANNEL}."),
         "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
         "latency": partial(_deliver, rate=10_000),
+        "steady": partial(_offer, rate=20_000),
         "xadd": _add,
         "group": _group,
     },

@@ -26,7 +26,7 @@ from riverbus.runtime.driver import Driver
 
 PHASE_S = 0.07  # no multiple of a tick, and long beside a round of consensus
 ORDER = (True, False, False, True)
-_STEADY = ("latency",)  # loads with a fixed rate: the work done says nothing
+_STEADY = ("latency", "steady")  # loads with a fixed rate: the work done says nothing
 
 
 def journal(engine: Engine, is_on: bool) -> None:
