@@ -40,11 +40,10 @@ def _add(cluster: Cluster, budget: Budget) -> Figures:
     return _publish(cluster, budget, adds=1, window=256, channel=stream)
 
 
-def _group(cluster: Cluster, budget: Budget) -> Figures:
+def _group(cluster: Cluster, budget: Budget, **options: Option) -> Figures:
     port, stream = cluster.leader, f"{{{CHANNEL}}}.taken"
     resp_call(port, "DEL", stream)
-    options: dict[str, Option] = {"consumers": 4, "count": 100, "bytes": 100, "entries": 60_000}
-    return {"entries/s": consume(budget, publish_port=port, consume_ports=[port], stream=stream, **options)}
+    return {"entries/s": consume(budget, publish_port=port, consume_ports=[port], stream=stream, bytes=100, **options)}
 
 
 def _fan_out(node: Cluster, budget: Budget, **options: Option) -> Figures:
@@ -84,7 +83,8 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "latency": partial(_deliver, rate=10_000),
         "steady": partial(_offer, rate=20_000),
         "xadd": _add,
-        "group": _group,
+        "group": partial(_group, consumers=4, count=100, entries=60_000),
+        "groups": partial(_group, groups=50, consumers=50, count=1, entries=80),
     },
     partial(riverbus_node, ""): {
         "fanout": partial(_fan_out, subscribers=10, bytes=100),

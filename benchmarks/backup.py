@@ -1,8 +1,9 @@
 """How long publishes take while `riverbus backup save` runs, at 20,000 messages a second, and without it.
 
-Three nodes retain messages of 1 KiB in eight channels. Then eight publishers send 100 bytes at a steady rate, open loop
-(native/load.c), spread over the nodes: alone, then beside a backup that takes as long, and again. Run with
-`python -m benchmarks.backup`; it prints p50/p99/p99.9/max of the acknowledgements in milliseconds.
+Three nodes retain messages of 1 KiB in eight channels. Then messages of 100 bytes come at a steady rate, open loop
+(native/load.c): alone, then beside a backup from its start to its end. First one publisher sends them all to the node
+that leads and gives the backup. Then eight publishers are spread over the nodes, which costs far more processor time.
+Run with `python -m benchmarks.backup`; it prints percentiles of the acknowledgements for each period of five seconds.
 """
 
 from __future__ import annotations
@@ -10,19 +11,17 @@ from __future__ import annotations
 import argparse
 import contextlib
 import re
-import subprocess
-import sys
-import time
-from collections.abc import Iterator
+import statistics
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from benchmarks.harness import FULL, processor_time, scratch_directory, steal_since
-from benchmarks.load import generate
-from benchmarks.peers import Cluster, riverbus_node, riverbus_nodes
+from benchmarks.harness import FULL, child, processor_time, scratch_directory, steal_since
+from benchmarks.load import Times, generate
+from benchmarks.peers import THIS, Cluster, riverbus_node, riverbus_nodes
 
 CHANNELS = 8
 RETAINED_BYTES = 1024
-BYTES_PER_S = 50  # MiB that a node sends of a backup in a second
+PERIODS_ALONE, PERIODS_MAX = 3, 60
 KEEP = """
 [[channel]]
 match = "*"
@@ -51,35 +50,36 @@ def fill(nodes: list[Cluster], mebibytes: int) -> None:
     print(f"{outcome.acked:,} messages are retained, {outcome.acked_rate:,.0f}/s", flush=True)
 
 
-def offer(what: str, nodes: list[Cluster], rate: int, seconds: float) -> None:
-    before = processor_time()
-    outcome = generate(
-        FULL,
-        publish_ports=[node.leader for node in nodes],
-        connections=CHANNELS,
-        channels=CHANNELS,
-        rate=rate,
-        bytes=100,
-        seconds=seconds,
-    ).must_be_complete()
-    times = outcome.ack_times
-    assert times is not None
-    figures = f"{times.p50:.2f}/{times.p99:.2f}/{times.p999:.2f}/{times.max:.2f} ms"
-    print(f"{what}: {figures}, steal {steal_since(before):.1f} %", flush=True)
+def offer(what: str, ports: list[int], rate: int, publishers: int, goes_on: Callable[[int], bool]) -> None:
+    """Publishes for one period after another, while `goes_on` is true of the number of those that are over."""
+    before, periods = processor_time(), list[Times]()
+    while not periods or goes_on(len(periods)):
+        outcome = generate(
+            FULL, publish_ports=ports, connections=publishers, channels=publishers, rate=rate, bytes=100, warmup=0
+        ).must_be_complete()
+        assert outcome.ack_times is not None
+        periods.append(outcome.ack_times)
+    p50, p99 = statistics.median(each.p50 for each in periods), [each.p99 for each in periods]
+    listed = " ".join(f"{each:.0f}" for each in p99)
+    print(
+        f"    {what}: p50 {p50:.1f} ms; p99 {statistics.median(p99):.1f} ms ({listed});"
+        f" longest wait {max(each.max for each in periods):.0f} ms; steal {steal_since(before):.1f} %",
+        flush=True,
+    )
 
 
-def measure(nodes: list[Cluster], data: Path, rate: int, seconds: float) -> None:
-    for target in ("new.backup", "-"):
-        offer(f"{rate:,}/s, alone", nodes, rate, seconds)
-        with scratch_directory() as directory:
-            begun = time.monotonic()
-            place = target if target == "-" else str(directory / target)
-            command = [sys.executable, "-m", "riverbus.cli", "backup", "save", place, "--data", str(data)]
-            with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
-                offer(f"{rate:,}/s, beside a backup to {target}", nodes, rate, seconds)
-                _, said = process.communicate(timeout=120)
-            assert process.returncode == 0, said
-            print(f"    the backup took {time.monotonic() - begun:.1f} s", flush=True)
+def measure(ports: list[int], data: Path, rate: int, publishers: int) -> None:
+    print(f"{rate:,}/s, publishers: {publishers}")
+    offer("alone", ports, rate, publishers, lambda periods: periods < PERIODS_ALONE)
+    with scratch_directory() as directory:
+        command = THIS.command("backup", "save", str(directory / "new.backup"), "--data", str(data))
+        with child(command, directory / "log") as process:
+            offer(
+                "beside a backup", ports, rate, publishers, lambda count: count < PERIODS_MAX and process.poll() is None
+            )
+        said = (directory / "log").read_text().strip()
+        assert process.returncode == 0, said
+        print(f"    {said.splitlines()[0].rpartition(': ')[2]}", flush=True)
 
 
 def main() -> None:
@@ -91,7 +91,8 @@ def main() -> None:
     with one_node() if options.alone else riverbus_nodes(KEEP) as nodes:
         data = Path(re.findall(rb"--data\0([^\0]+)", Path(f"/proc/{nodes[0].pid}/cmdline").read_bytes())[0].decode())
         fill(nodes, options.retained)
-        measure(nodes, data, options.rate, options.retained / BYTES_PER_S)
+        for publishers in (1, CHANNELS):
+            measure([node.leader for node in nodes], data, options.rate, publishers)
 
 
 if __name__ == "__main__":

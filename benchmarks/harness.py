@@ -154,8 +154,18 @@ def interleave(ours: Measure, peer: Callable[[str], dict[str, float]], peer_name
 
 def processor_time() -> tuple[int, int]:
     """Of all cores since boot, in clock ticks: what the hypervisor gave to others, and all."""
-    ticks = [int(count) for count in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
+    ticks = _ticks()
     return ticks[7], sum(ticks)
+
+
+def busy_seconds() -> float:
+    """The time that all cores have worked since boot: for processes, for the kernel and for interrupts."""
+    user, nice, system, _, _, hard, soft, _ = _ticks()
+    return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
+
+
+def _ticks() -> list[int]:
+    return [int(count) for count in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
 
 
 def steal_since(before: tuple[int, int]) -> float:

@@ -1,30 +1,36 @@
-"""How long from publish to delivery, at 10,000/s and 50,000/s offered to a cluster of three, 100 B: p99?
+"""How long from publish to delivery, at 1,000, 10,000 and 50,000/s offered to a cluster of three, 100 B: p50, p99?
 
 Open loop: message i is due at i/rate whatever happens to those before it, carries that time, and its latency counts
 from it, so a stall is paid by every message that it delays (no coordinated omission). The publisher is at the node that
 leads the channel, the subscriber at another. Against NATS JetStream with a stream of three replicas on file, with and
 without its fsync, and a push consumer, so that all deliver only what is committed (a core NATS subscriber would get it
 before). What NATS had not delivered five seconds after the end is missing from its percentiles, which are then lower
-bounds; `details` says so.
+bounds; `details` says so. The processor time is that of the whole machine without the load generator, so it has the
+kernel's work for disks and sockets.
 """
 
 from __future__ import annotations
 
-from benchmarks.harness import BenchmarkError, Budget, Row, interleave
+import time
+
+from benchmarks.harness import BenchmarkError, Budget, Row, busy_seconds, interleave
 from benchmarks.load import Outcome, generate
 from benchmarks.peers import DELIVERED, NATS, NATS_SYNCED, Cluster, nats_cluster, push_consumer, riverbus_cluster
 
-RATES = (10_000, 50_000)
-_FORWARDED = "forwarded"
+RATES = (1_000, 10_000, 50_000)
+USUAL = 10_000  # the rate of the rows that have only one
+IN_MEMORY = '[[channel]]\nmatch = "*"\ndurability = "memory"\n'
+_FORWARDED, _MEMORY = "forwarded", "memory"
 
 
 def measure(budget: Budget) -> list[Row]:
-    details: dict[str, dict[str, object]] = {key: {} for key in (*map(str, RATES), _FORWARDED)}
+    details: dict[str, dict[str, object]] = {key: {} for key in (*map(str, RATES), _FORWARDED, _MEMORY)}
 
     def offer(
         system: str, cluster: Cluster, publish_port: int, key: str, rate: int, **options: str
     ) -> dict[str, float]:
         subscribe_port = cluster.others[1 if publish_port == cluster.others[0] else 0]
+        began, busy = time.monotonic(), busy_seconds()
         outcome = generate(
             budget,
             protocol=cluster.protocol,
@@ -36,15 +42,17 @@ def measure(budget: Budget) -> list[Row]:
             bytes=100,
             **options,
         )
+        cores = (busy_seconds() - busy - outcome.cpu_seconds) / (time.monotonic() - began)
         if cluster.protocol == "resp":
             outcome.must_be_complete()
-        return {key: _p99(outcome, details[key], system)}
+        p50, p99 = _percentiles(outcome, details[key], system)
+        return {f"{key} p50": p50, f"{key} p99": p99, f"{key} cores": cores}
 
     def peer(name: str) -> dict[str, float]:
         result: dict[str, float] = {}
-        for rate in RATES:  # a cluster each: NATS doesn't recover from an overload within seconds
-            with nats_cluster(name) as cluster:
-                push_consumer(cluster)
+        with nats_cluster(name) as cluster:
+            push_consumer(cluster)
+            for rate in RATES:  # the highest one last: NATS doesn't recover from an overload within seconds
                 result |= offer(name, cluster, cluster.leader, str(rate), rate, deliver=DELIVERED)
         return result
 
@@ -53,27 +61,33 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_cluster() as cluster:
             for rate in RATES:
                 result |= offer("Riverbus", cluster, cluster.leader, str(rate), rate)
-            return result | offer("Riverbus", cluster, cluster.others[0], _FORWARDED, RATES[0])
+            result |= offer("Riverbus", cluster, cluster.others[0], _FORWARDED, USUAL)
+        with riverbus_cluster(config=IN_MEMORY) as cluster:
+            return result | offer("Riverbus", cluster, cluster.leader, _MEMORY, USUAL)
 
     pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget.pairs)
 
-    def row(figure: str, peer_name: str, key: str) -> Row:
-        return Row("latency", figure, "ms", peer_name, judged="ours", is_more_better=False, details=details[key])
+    def row(question: str, peer_name: str, key: str, figure: str) -> Row:
+        unit = "cores" if figure == "cores" else "ms"
+        made = Row("latency", question, unit, peer_name, judged="ours", is_more_better=False)
+        return pairs.fill(made, f"{key} {figure}", f"{key if key.isdigit() else USUAL} {figure}")
 
     rows = []
     for rate in RATES:
-        synced, as_it_comes = (
-            pairs.fill(row(f"3 nodes, publish to deliver at {rate:,}/s, p99", name, str(rate)), str(rate))
-            for name in pairs.peers
-        )
-        synced.floor, synced.aim = 25, 5
-        as_it_comes.details = {}  # the row before has them
+        question = f"3 nodes, publish to deliver at {rate:,}/s"
+        rows += [row(f"{question}, p50", name, str(rate), "p50") for name in pairs.peers]
+        synced, as_it_comes = (row(f"{question}, p99", name, str(rate), "p99") for name in pairs.peers)
+        synced.floor, synced.aim, synced.details = 25, 5, details[str(rate)]
         rows += [synced, as_it_comes]
-    forwarded = row(f"the same at {RATES[0]:,}/s, publisher at a node that doesn't lead", NATS_SYNCED, _FORWARDED)
-    return [*rows, pairs.fill(forwarded, _FORWARDED, str(RATES[0]))]
+    same = f"the same at {USUAL:,}/s"
+    rows += [row(f"{same}, processor time of all nodes", name, str(USUAL), "cores") for name in pairs.peers]
+    forwarded = row(f"{same}, p99, publisher at a node that doesn't lead", NATS_SYNCED, _FORWARDED, "p99")
+    in_memory = row(f"{same}, p50, durability memory", NATS, _MEMORY, "p50")
+    forwarded.details, in_memory.details = details[_FORWARDED], details[_MEMORY]
+    return [*rows, forwarded, in_memory]
 
 
-def _p99(outcome: Outcome, details: dict[str, object], system: str) -> float:
+def _percentiles(outcome: Outcome, details: dict[str, object], system: str) -> tuple[float, float]:
     times = outcome.deliver_times
     if times is None:
         raise BenchmarkError("nothing was delivered in the measured time")
@@ -83,4 +97,4 @@ def _p99(outcome: Outcome, details: dict[str, object], system: str) -> float:
     samples = details.setdefault(f"{system}, p50/p99/p99.9/max", [])
     assert isinstance(samples, list)
     samples.append(text)
-    return times.p99
+    return times.p50, times.p99

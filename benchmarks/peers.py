@@ -214,12 +214,12 @@ THIS = Checkout()
 
 
 @contextlib.contextmanager
-def riverbus_cluster(checkout: Checkout = THIS) -> Iterator[Cluster]:
-    """`riverbus dev --nodes 3` with its defaults: every acknowledged write is on the disks of two nodes."""
+def riverbus_cluster(checkout: Checkout = THIS, config: str = "") -> Iterator[Cluster]:
+    """`riverbus dev --nodes 3`. With its defaults, every acknowledged write is on the disks of two nodes."""
     with scratch_directory() as directory:
         base, log = free_ports(40), directory / "log"
         command = checkout.command("dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"))
-        with child(command, log) as process:
+        with child([*command, *_configured(directory, config)], log) as process:
             wait_until(lambda: "ready" in log.read_text(errors="replace").split("\n"), "riverbus dev", process, log)
             admin = re.search(r"http://127\.0\.0\.1:(\d+)/metrics", log.read_text())
             if admin is None:
@@ -252,10 +252,7 @@ def riverbus_node(config: str = "", checkout: Checkout = THIS) -> Iterator[Clust
         command = checkout.command("serve", "--data", str(directory / "data"))
         for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
             command += [flag, f"127.0.0.1:{base + offset}"]
-        if config:
-            (directory / "riverbus.toml").write_text(config)
-            command += ["--config", str(directory / "riverbus.toml")]
-        with child(command, log) as process:
+        with child([*command, *_configured(directory, config)], log) as process:
             wait_until(lambda: _is_publishing(base), "riverbus serve", process, log)
             yield Cluster("resp", base, [], process.pid, base + 2, base + 1)
 
@@ -267,13 +264,12 @@ def riverbus_nodes(config: str = "") -> Iterator[list[Cluster]]:
         base = free_ports(12)
         (directory / "secret").write_text("a secret of this measurement only\n")
         (directory / "secret").chmod(0o600)
-        (directory / "riverbus.toml").write_text(config)
+        configured = _configured(directory, config)
         members = ",".join(f"{node + 1}=127.0.0.1:{base + 4 * node + 3}" for node in range(3))
         nodes = []
         for node in range(3):
             command = THIS.command("serve", "--cluster", members, "--secret-file", str(directory / "secret"))
-            command += ["--node-id", str(node + 1), "--data", str(directory / str(node))]
-            command += ["--config", str(directory / "riverbus.toml")]
+            command += ["--node-id", str(node + 1), "--data", str(directory / str(node)), *configured]
             resp, log = base + 4 * node, directory / f"{node}.log"
             for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
                 command += [flag, f"127.0.0.1:{resp + offset}"]
@@ -283,6 +279,13 @@ def riverbus_nodes(config: str = "") -> Iterator[list[Cluster]]:
             wait_until(partial(_is_publishing, cluster.leader), "riverbus serve", process, log)
         _settled_leader(nodes[0][0].admin)
         yield [cluster for cluster, _, _ in nodes]
+
+
+def _configured(directory: Path, config: str) -> list[str]:
+    """The flags that give a node this configuration."""
+    path = directory / "riverbus.toml"
+    path.write_text(config)
+    return ["--config", str(path)] if config else []
 
 
 def _is_publishing(port: int) -> bool:

@@ -52,7 +52,7 @@ def _field(path: str, name: str) -> str:
 
 def _version(program: str) -> str:
     try:
-        return _output(find_program(program, ""), "--version")
+        return _output(find_program(program, ""), "version" if program == "centrifugo" else "--version")
     except BenchmarkError:
         return "absent"
 

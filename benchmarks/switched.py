@@ -94,7 +94,7 @@ def main() -> None:
                     counts.write_text("")
                     while time.monotonic() < until:
                         loads[name](cluster, budget)
-                found = cycles(counts.read_text().splitlines(), 2 if name == "group" else 1)
+                found = cycles(counts.read_text().splitlines(), 2 if name.startswith("group") else 1)
                 ratio, margin = ratio_of(found)
                 steal = steal_since(before)
                 print(f"{name:13} {ratio:.3f} ± {margin:.3f} in {len(found)} cycles, steal {steal:.1f} %", flush=True)

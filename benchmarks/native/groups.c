@@ -4,6 +4,7 @@
  * for `count` entries (XREADGROUP ... COUNT count BLOCK 1000), compares what it got with what was added, acknowledges all
  * of it by one XACK, waits for that answer, and asks again. With feeds=1 the publisher goes on meanwhile, with `window` in
  * flight, and keeps the group at most `entries` behind, for `warmup` + `seconds`; else the run ends with the stream.
+ * With groups=N the consumers are dealt over N groups, each of which takes all entries.
  *
  * Arguments are key=value, see `options`. Prints one JSON object. Exit code 1: the run is void, reason on stderr. Entries
  * are counted when XACK answers, and all that it names must have been pending: so a run that ends with all acknowledged
@@ -30,12 +31,12 @@
 
 static struct {
     int publish_port, ports[PORTS_MAX], port_count; /* consumers are dealt over the ports in turn */
-    long consumers, count, entries, window;
+    long consumers, groups, count, entries, window;
     size_t bytes;
     bool feeds;
     double warmup, seconds;
     const char *stream;
-} options = {.consumers = 1, .count = 100, .window = 256, .bytes = 100, .seconds = 1, .stream = "bench"};
+} options = {.consumers = 1, .groups = 1, .count = 100, .window = 256, .bytes = 100, .seconds = 1, .stream = "bench"};
 
 struct connection {
     int fd;
@@ -152,11 +153,13 @@ static void fill(void) {
         publish_to((uint64_t)options.entries, FILL_WINDOW);
         on_added();
     }
-    snprintf(create, sizeof create, "*5\r\n$6\r\nXGROUP\r\n$6\r\nCREATE\r\n$%zu\r\n%s\r\n$5\r\ngroup\r\n$1\r\n0\r\n",
-             strlen(options.stream), options.stream);
-    transmit(&publisher, create, strlen(create));
-    while (publisher.in_size < 5) receive(&publisher);
-    drop(&publisher, 5); /* +OK */
+    for (long group = 0; group < options.groups; group++) {
+        snprintf(create, sizeof create, "*5\r\n$6\r\nXGROUP\r\n$6\r\nCREATE\r\n$%zu\r\n%s\r\n$3\r\ng%02ld\r\n$1\r\n0\r\n",
+                 strlen(options.stream), options.stream, group);
+        transmit(&publisher, create, strlen(create));
+        while (publisher.in_size < 5) receive(&publisher);
+        drop(&publisher, 5); /* +OK */
+    }
 }
 
 /* --- consumers -------------------------------------------------------------------------------------------------------- */
@@ -166,17 +169,18 @@ static void ask(struct connection *consumer) {
     snprintf(name, sizeof name, "c%ld", consumer->number);
     snprintf(count, sizeof count, "%ld", options.count);
     snprintf(request, sizeof request,
-             "*11\r\n$10\r\nXREADGROUP\r\n$5\r\nGROUP\r\n$5\r\ngroup\r\n$%zu\r\n%s\r\n$5\r\nCOUNT\r\n$%zu\r\n%s\r\n"
+             "*11\r\n$10\r\nXREADGROUP\r\n$5\r\nGROUP\r\n$3\r\ng%02ld\r\n$%zu\r\n%s\r\n$5\r\nCOUNT\r\n$%zu\r\n%s\r\n"
              "$5\r\nBLOCK\r\n$4\r\n1000\r\n$7\r\nSTREAMS\r\n$%zu\r\n%s\r\n$1\r\n>\r\n",
-             strlen(name), name, strlen(count), count, strlen(options.stream), options.stream);
+             consumer->number % options.groups, strlen(name), name, strlen(count), count, strlen(options.stream),
+             options.stream);
     consumer->asked = 0;
     transmit(consumer, request, strlen(request));
 }
 
 static void acknowledge(struct connection *consumer, const struct bytes *ids, long count) {
     static char request[COUNT_MAX * (ID_BYTES_MAX + 16) + 512];
-    int size = sprintf(request, "*%ld\r\n$4\r\nXACK\r\n$%zu\r\n%s\r\n$5\r\ngroup\r\n", count + 3,
-                       strlen(options.stream), options.stream);
+    int size = sprintf(request, "*%ld\r\n$4\r\nXACK\r\n$%zu\r\n%s\r\n$3\r\ng%02ld\r\n", count + 3,
+                       strlen(options.stream), options.stream, consumer->number % options.groups);
     for (long at = 0; at < count; at++)
         size += sprintf(request + size, "$%zu\r\n%.*s\r\n", ids[at].size, (int)ids[at].size, ids[at].data);
     consumer->asked = count;
@@ -218,7 +222,7 @@ static void turn(void) {
 }
 
 static void run(void) {
-    uint64_t entries = (uint64_t)options.entries, from_ns = 0, from_acked = 0;
+    uint64_t groups = (uint64_t)options.groups, entries = (uint64_t)options.entries * groups, from_ns = 0, from_acked = 0;
     uint64_t start_ns = now = now_ns(), warm_ns = start_ns + (uint64_t)(options.warmup * 1e9);
     uint64_t end_ns = warm_ns + (uint64_t)(options.seconds * 1e9), late_ns = 0;
     for (long number = 0; number < options.consumers; number++) ask(&consumers[number]);
@@ -229,8 +233,8 @@ static void run(void) {
     }
     double seconds = (double)(now - from_ns) / 1e9;
     uint64_t measured = acked - from_acked;
-    for (late_ns = now + PATIENCE_MS * 1000000ull; acked < sent; turn())
-        if (now > late_ns) die("%lu of %lu entries were never acknowledged", sent - acked, sent);
+    for (late_ns = now + PATIENCE_MS * 1000000ull; acked < sent * groups; turn())
+        if (now > late_ns) die("%lu of %lu entries were never acknowledged", sent * groups - acked, sent * groups);
     printf("{\"seconds\": %.6f, \"acked\": %lu, \"starved\": %lu}\n", seconds, measured, starved);
 }
 
@@ -244,6 +248,7 @@ static void parse(const char *argument) {
         for (char *rest = (char *)value; *rest && options.port_count < PORTS_MAX; rest += *rest == ',')
             options.ports[options.port_count++] = (int)strtol(rest, &rest, 10);
     else if (KEY("consumers")) options.consumers = atol(value);
+    else if (KEY("groups")) options.groups = atol(value);
     else if (KEY("count")) options.count = atol(value);
     else if (KEY("entries")) options.entries = atol(value);
     else if (KEY("window")) options.window = atol(value);
@@ -260,6 +265,8 @@ int main(int count, char **arguments) {
     for (int at = 1; at < count; at++) parse(arguments[at]);
     if (options.port_count == 0 || options.publish_port == 0) die("publish_port and consume_ports are needed");
     if (options.consumers < 1 || options.consumers > CONSUMERS_MAX) die("1 to %d consumers", CONSUMERS_MAX);
+    if (options.groups < 1 || options.groups > (options.feeds ? 1 : options.consumers))
+        die("a group for each consumer at most, and only one with feeds=1");
     if (options.count < 1 || options.count > COUNT_MAX) die("count: 1 to %d", COUNT_MAX);
     if (options.window < 1 || options.window > FILL_WINDOW) die("window: 1 to %d", FILL_WINDOW);
     if (options.entries < 1 || strlen(options.stream) > 200) die("at least one entry, in a stream of at most 200 bytes' name");
