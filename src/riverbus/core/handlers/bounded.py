@@ -90,7 +90,7 @@ def _read_group(command: XReadGroup, among: int) -> XReadGroup:
         is_new = all(after is None for after in command.after)
         most = (READ_GROUP_NEW_MAX if is_new else WRITE_ITEMS_MAX) // (among * len(command.keys))
     most = max(1, most)
-    return command._replace(limit=min(command.limit or most, most))
+    return command if command.limit and command.limit <= most else command._replace(limit=most)
 
 
 def _trim(session: Session, key: bytes, trim: Trim, items: int, among: int, added_bytes: int = 0) -> Trim:

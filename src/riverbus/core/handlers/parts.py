@@ -30,8 +30,11 @@ def parts_of(command: Any, field: str, size: int = WRITE_ITEMS_MAX) -> list[Any]
 
 def by_shard(session: Session, command: Any) -> dict[int, Any]:
     """Each shard's part of a command: the same command with only that shard's keys, in their order."""
+    keys = keys_of(command)
+    if len(keys) == 1:
+        return {session.backend.shard_of(keys[0]): command}
     places: dict[int, list[int]] = {}
-    for at, key in enumerate(keys_of(command)):
+    for at, key in enumerate(keys):
         places.setdefault(session.backend.shard_of(key), []).append(at)
     fields = [name for name in ("keys", "channels", "after", "values") if name in command._fields]
     if len(places) == 1 or not fields:

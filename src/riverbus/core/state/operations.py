@@ -93,8 +93,8 @@ def decode_noun(code: int, fields: bytes, is_in_transaction: bool = False) -> No
         if code == _TRANSACTION:
             return _decode_transaction(fields)
         noun = _decoders[code](fields)
-        for check, value in zip(_checks[noun_type], noun, strict=True):
-            check(value)
+        for at, check in _needed_checks[noun_type]:
+            check(noun[at])
     except (DamagedNoun, UnknownNoun):
         raise
     except (ValueError, RecursionError) as error:  # msgspec's own, text that is no text, a damaged body, deep nesting
@@ -328,6 +328,10 @@ def _checks_of(noun: type[Noun]) -> tuple[Callable[[Any], None], ...]:
 
 _checks: dict[type[Noun], tuple[Callable[[Any], None], ...]] = {
     noun: _checks_of(noun) for noun in (*TYPES.values(), Trim, DurableCursor, DurableTarget) if noun is not Transaction
+}
+_needed_checks = {
+    noun: [(at, check) for at, check in enumerate(checks) if check is not _check_nothing]
+    for noun, checks in _checks.items()
 }
 
 __all__ = ["CODES", "I64_MAX", "TYPES", "DamagedNoun", "UnknownNoun", "decode_noun", "encode_noun"]

@@ -30,7 +30,7 @@ UNAUTHENTICATED_BULK_BYTES_MAX = 16 * KIB
 UNAUTHENTICATED_INLINE_BYTES_MAX = 8 * KIB  # with many words in quotes, each word costs a microsecond
 ARG_BYTES = 40  # what an argument takes in memory beside its bytes: with short ones it is most of it
 HEADER_BYTES_MAX = 64  # a `*` or `$` line without an end; Redis waits for 64 KiB of digits
-SIMPLE_ARGS_MAX = UNAUTHENTICATED_ARGS_MAX  # what read_simple takes is within everybody's limits
+SIMPLE_ARGS_MAX = 16  # that read_simple takes: a consumer's usual XREADGROUP has 11
 SIMPLE_BULK_BYTES_MAX = 4 * KIB  # size of its table; above, parsing costs less than the bytes themselves
 
 _TOO_LONG = f"command of more than {COMMAND_BYTES_MAX} bytes, which is the limit"
@@ -43,7 +43,7 @@ _HEADERS = [b"$%d" % length for length in range(SIMPLE_BULK_BYTES_MAX + 1)]
 _LENGTHS = {header: length for length, header in enumerate(_HEADERS)}
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")  # what Redis' string2ll takes: no sign +, no leading zero, no space
 
-assert SIMPLE_ARGS_MAX <= UNAUTHENTICATED_ARGS_MAX <= COMMAND_ARGS_MAX
+assert max(SIMPLE_ARGS_MAX, UNAUTHENTICATED_ARGS_MAX) <= COMMAND_ARGS_MAX
 assert SIMPLE_BULK_BYTES_MAX <= UNAUTHENTICATED_BULK_BYTES_MAX <= COMMAND_BYTES_MAX
 
 
@@ -110,7 +110,7 @@ class RequestReader:
     def read_simple(self, data: bytes, at: int, window_bytes: int) -> tuple[list[list[bytes]], int]:
         """The simple commands that are complete at the start of `data[at:at + window_bytes]`, and where they end.
 
-        It may leave some of them out. It never raises.
+        It may leave some of them out. It never raises. It does not keep the limits for clients without a login.
         """
         window = data[at : at + window_bytes]
         tokens = window.split(CRLF, window_bytes // 128)  # short ones have more; the first window is to be cheap
@@ -135,7 +135,7 @@ class RequestReader:
                         break
                     commands.append(args)
                 first = end
-        except (KeyError, IndexError):  # not `*1` to `*10`; an argument too long for the table
+        except (KeyError, IndexError):  # too many arguments, or one too long for the table
             pass
         if first == unfinished:
             return commands, at + len(window) - len(tokens[first])
