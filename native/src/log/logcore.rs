@@ -4,13 +4,13 @@
 //! batch a number and hands it over -> the store makes it durable, in order -> `completed` reports it. A change of
 //! the commit index alone needs no flush of its own: it stays queued and travels with the next batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::errors::{Error, Result};
-use crate::log::group::{cache_share, Group, CACHE_LOG_BYTES};
+use crate::log::group::{cache_share, entry_bytes, Group, CACHE_LOG_BYTES};
 use crate::log::record::Index;
 use crate::log::store::{Batch, Change, Store};
 use crate::log::windows::Windows;
@@ -18,6 +18,8 @@ use crate::log::windows::Windows;
 /// The pretended snapshot that all first replicas start from (as TiKV does): no empty newcomer looks like it.
 pub const BOOTSTRAP_INDEX: u64 = 5;
 pub const BOOTSTRAP_TERM: u64 = 5;
+/// A full cache is cut by so much more than it must, so that not every entry makes it look at all groups.
+const CACHE_STEP_BYTES: u64 = 256 << 10;
 
 /// What recovery does about a group that is damaged.
 #[derive(Clone, Copy, PartialEq)]
@@ -35,6 +37,10 @@ pub struct LogCore {
     pending: BTreeMap<u64, Change>,
     must_sync: bool,
     completed: u64,
+    /// The batches that are not known to be durable: each number with each group that it has.
+    under_way: VecDeque<(u64, u64)>,
+    /// What the groups have cached together, or more: it is counted anew when it passes the limit.
+    cached_bytes: u64,
     /// Set once and for ever: damage, a failed write, a crash of the simulator, the close.
     fault: Option<Error>,
     pub windows: Windows,
@@ -83,8 +89,20 @@ impl LogCore {
         store.accept()?;
         let completed = index.sequence;
         let fault = damage.map(Error::Damaged);
-        let (pending, windows) = Default::default();
-        Ok(LogCore { store, groups, index, pending, must_sync: false, completed, fault, windows })
+        let (pending, under_way, windows) = Default::default();
+        let cached_bytes = groups.values().map(Group::cache_bytes).sum();
+        Ok(LogCore {
+            store,
+            groups,
+            index,
+            pending,
+            must_sync: false,
+            completed,
+            under_way,
+            cached_bytes,
+            fault,
+            windows,
+        })
     }
 
     pub fn check(&self) -> Result<()> {
@@ -123,6 +141,7 @@ impl LogCore {
     pub fn append(&mut self, group: u64, entries: &[Entry]) -> Result<()> {
         self.group(group)?.append(entries)?;
         self.change(group, true).append(entries);
+        self.cached_bytes += entries.iter().map(entry_bytes).sum::<u64>();
         self.evict();
         Ok(())
     }
@@ -217,6 +236,7 @@ impl LogCore {
         for (group, change) in &mut batch.changes {
             let state = self.groups.entry(*group).or_default();
             state.handed_over(number);
+            self.under_way.push_back((number, *group));
             change.record = state.record.encode();
             self.index.groups.insert(*group, number);
         }
@@ -243,8 +263,9 @@ impl LogCore {
         };
         if completed > self.completed {
             self.completed = completed;
-            for state in self.groups.values_mut() {
-                state.batch_completed(completed);
+            let done = self.under_way.partition_point(|(number, _)| *number <= completed);
+            for (_, group) in self.under_way.drain(..done) {
+                self.groups.entry(group).or_default().batch_completed(completed);
             }
             self.evict();
         }
@@ -280,13 +301,14 @@ impl LogCore {
     }
 
     fn evict(&mut self) {
-        let mut total: u64 = self.groups.values().map(Group::cache_bytes).sum();
+        if self.cached_bytes <= CACHE_LOG_BYTES {
+            return;
+        }
+        self.cached_bytes = self.groups.values().map(Group::cache_bytes).sum();
         let share = cache_share(self.groups.len());
         for state in self.groups.values_mut() {
-            if total <= CACHE_LOG_BYTES {
-                break;
-            }
-            total -= state.evict(total - CACHE_LOG_BYTES, share);
+            let excess = self.cached_bytes.saturating_sub(CACHE_LOG_BYTES - CACHE_STEP_BYTES);
+            self.cached_bytes -= state.evict(excess, share);
         }
     }
 }
