@@ -67,6 +67,7 @@ class Upkeep:
         self._departed = Departed(self._write)
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
         self._clock_entry_at: dict[int, float] = {}  # by shard
+        self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
         self._snapshot_since: dict[tuple[int, int], tuple[int, float]] = {}  # by shard and peer: index, first seen
 
     def on_peer_up(self, peer: int) -> None:
@@ -170,10 +171,12 @@ class Upkeep:
 
     def on_tick(self, is_well: bool, is_disk_full: bool) -> None:
         now = self._timers.now
+        has_departed = self._departed.has_work
         for shard in self._shards:
             if shard.replica.is_leader:
-                self._maybe_propose_clock(shard)
-                if shard.replica.has_committed_in_term and not shard.replica.has_submitted:
+                if self._resting.get(shard.number) != shard.replica.applied_index:
+                    self._maybe_propose_clock(shard)
+                if has_departed and shard.replica.has_committed_in_term and not shard.replica.has_submitted:
                     self._departed.go_on(shard)
         self.retention.on_tick()
         self.cleaning.on_tick(is_disk_full)
@@ -182,6 +185,7 @@ class Upkeep:
         if now < self._next_at:
             return
         self._next_at = now + _PERIOD_S
+        self._resting.clear()
         is_writable = is_well and not is_disk_full
         self.agreement.tell_silent()
         self._say(self._health._replace(is_writable=is_writable))
@@ -205,7 +209,10 @@ class Upkeep:
     def _maybe_propose_clock(self, shard: Shard) -> None:
         now, machine = self._timers.now, shard.replica.machine
         expiry_ms = machine.next_expiry_ms
-        if expiry_ms is None or expiry_ms > (now_ms := self._clocks.time_ms(shard.number)):
+        if expiry_ms is None or expiry_ms > (now_ms := self._clocks.time_ms(shard.number)) + 2000 * _PERIOD_S:
+            self._resting[shard.number] = shard.replica.applied_index
+            return
+        if expiry_ms > now_ms:
             return
         key_ms = machine.next_key_expiry_ms
         is_key_due = key_ms is not None and key_ms <= now_ms  # a client may wait for its event

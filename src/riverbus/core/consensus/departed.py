@@ -24,6 +24,11 @@ class Departed:
         self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
         self._ending: dict[int, int] = {}  # by shard: the origin that is being ended
 
+    @property
+    def has_work(self) -> bool:
+        """`go_on` has something to do in some shard."""
+        return bool(self._ending)
+
     def look(self, shard: Shard, living: Collection[int], now: float) -> None:
         """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
         self._ending.pop(shard.number, None)
