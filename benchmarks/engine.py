@@ -69,6 +69,7 @@ class LoneEngine:
             engine.on_tick()
         engine.timers.fire()
         engine.end_turn()
+        engine.end_turn()  # a lone publish waits for one empty turn, and no time passes
         while engine.flushed_batch > engine.completed_batch or engine.turns.is_gathering:
             if engine.flushed_batch == engine.completed_batch:  # a round waits for more to come
                 self._now += limits.GATHER_S

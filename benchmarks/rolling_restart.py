@@ -129,12 +129,13 @@ class Publisher:
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
-        self._heard_at = loop.time()
+        due = self._heard_at = loop.time()
         while True:
-            began, missing = loop.time(), self._burst
+            missing = self._burst
             while missing:
                 missing -= await self._publish(missing)
-            await asyncio.sleep(began + PERIOD_S - loop.time())
+            due += PERIOD_S  # late bursts are made up for, so the rate is the one that was asked for
+            await asyncio.sleep(due - loop.time())
 
     async def _publish(self, count: int) -> int:
         loop = asyncio.get_running_loop()
