@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from time import monotonic
@@ -21,7 +21,7 @@ from riverbus.client.bus import Bus
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.dialer import Dialer
-from riverbus.client.nouns import ConnectionLost, Refused
+from riverbus.client.nouns import ConnectionLost, PartlyPublished, Refused
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import BusError, OutcomeUnknown
 
@@ -177,14 +177,25 @@ class RiverbusSide:
                     copy.is_sent = True
                     run.append(copy)
                     size += len(copy.payload)
-            publishing = [self._bus.publish(channel, copy.payload) for copy in run]
-            replies = await asyncio.gather(*publishing, return_exceptions=True)
+            replies = await self._publish(channel, [copy.payload for copy in run])
             again = [copy for copy, reply in zip(run, replies, strict=True) if not self._settle(copy, reply)]
             if again:
                 waiting.extendleft(reversed(again))
                 await backoff.wait()
         if not waiting:
             del self._waiting[channel]
+
+    async def _publish(self, channel: bytes, payloads: list[bytes]) -> Sequence[object]:
+        """The id or the error of each message."""
+        try:
+            return await self._bus.publish_many(channel, payloads)
+        except PartlyPublished as error:
+            return error.results
+        except Refused:  # none is in the channel, and one that is too large may be the cause
+            publishing = [self._bus.publish(channel, payload) for payload in payloads]
+            return await asyncio.gather(*publishing, return_exceptions=True)
+        except BusError as error:
+            return [error] * len(payloads)
 
     def _settle(self, copy: Copy, reply: object) -> bool:
         """False if the message has to be published again."""
