@@ -22,6 +22,7 @@ import pytest
 
 import riverbus
 from benchmarks.harness import processor_time, steal_since
+from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from tests.faults.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.upgrade import next_release
@@ -32,6 +33,9 @@ LOAD = {"count": 8, "burst": 10} if IS_LONG else {"count": 2, "burst": 2}
 RATE = 5_000  # messages a second, over all channels
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01
+RUN_MESSAGES = (
+    PUBLISH_RUN_BYTES_MAX // 100
+)  # a longer burst is two commands, and one may be sent again behind the other
 
 
 class Release(NamedTuple):
@@ -114,6 +118,7 @@ async def at_rate(bus: riverbus.Bus) -> AsyncIterator[list[float]]:
         while not is_stopping:
             await asyncio.sleep(PERIOD_S)
             due = int((loop.time() - began) * RATE / len(CHANNELS))  # a burst makes up for a slow one before it
+            due = min(due, count + RUN_MESSAGES)
             await asyncio.gather(*map(one, range(count, due)))
             count = due
         gaps_s.append(gap_s)

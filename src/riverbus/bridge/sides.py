@@ -171,7 +171,9 @@ class RiverbusSide:
         while waiting and self.is_active:
             run: list[Copy] = []
             size = 0
-            while waiting and len(run) < PUBLISH_RUN_MESSAGES_MAX and size < PUBLISH_RUN_BYTES_MAX:
+            while waiting and len(run) < PUBLISH_RUN_MESSAGES_MAX:
+                if run and size + len(waiting[0].payload) > PUBLISH_RUN_BYTES_MAX:
+                    break  # the client would make two commands of them
                 copy = waiting.popleft()
                 if not copy.is_settled:
                     copy.is_sent = True
