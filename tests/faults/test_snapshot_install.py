@@ -11,7 +11,7 @@ import pytest
 from tests.faults.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, running
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
 
-# A log is cut at its second snapshot. Messages have some ten bytes, and a slow machine sends only 2,000 a second.
+# A log is cut at its second snapshot. Messages have some ten bytes, so a slow machine needs a short log to get there.
 SMALL_LOG = '[limits]\nsnapshot_log = "64KiB"\n' + KEEP_EVERYTHING
 
 

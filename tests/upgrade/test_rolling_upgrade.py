@@ -33,9 +33,8 @@ LOAD = {"count": 8, "burst": 10} if IS_LONG else {"count": 2, "burst": 2}
 RATE = 5_000  # messages a second, over all channels
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01
-RUN_MESSAGES = (
-    PUBLISH_RUN_BYTES_MAX // 100
-)  # a longer burst is two commands, and one may be sent again behind the other
+# A longer burst is two commands, and the first may be sent again behind the second.
+RUN_MESSAGES = PUBLISH_RUN_BYTES_MAX // 100
 
 
 class Release(NamedTuple):
