@@ -2,6 +2,7 @@
 
 pub mod node;
 pub mod ready;
+pub mod self_commit;
 pub mod storage;
 pub mod validate;
 

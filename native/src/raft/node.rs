@@ -21,6 +21,7 @@ use raft::{GetEntriesContext, ProgressState, RawNode, ReadOnlyOption, SnapshotSt
 use crate::errors::{Error, Result};
 use crate::log::logcore::{lock, SharedCore};
 use crate::raft::ready::Parts;
+use crate::raft::self_commit::{is_acceptance, is_old_news, SelfCommit};
 use crate::raft::storage::{NodeStorage, Offer};
 use crate::raft::validate::{decode, validate, Own, MESSAGE_BYTES_MAX};
 use crate::random::Random;
@@ -60,6 +61,7 @@ pub struct Node {
     append_size_max: u64,
     /// Applied by the driver but not on this node's disk yet: raft-rs may not be told before.
     applied_later: Option<u64>,
+    self_commit: SelfCommit,
     random: Random,
     election_ticks: usize,
     /// (term, role, leader) for which the election timeout was drawn.
@@ -104,6 +106,7 @@ impl Node {
             committed_size_max: settings.max_committed_size_per_ready,
             append_size_max: settings.max_size_per_msg,
             applied_later: None,
+            self_commit: SelfCommit::default(),
             random: Random::new(&[settings.seed, group, node]),
             election_ticks: settings.election_ticks,
             drawn_for: (u64::MAX, StateRole::Follower, 0),
@@ -114,12 +117,13 @@ impl Node {
     }
 
     /// raft-rs draws from the thread's generator at each of these changes; ours takes its place. What this node has
-    /// sent as a leader no longer counts then.
+    /// sent as a leader, or heard from one, no longer counts then.
     pub fn draw_timeout(&mut self) {
         let raft = &mut self.raw.raft;
         let now = (raft.term, raft.state, raft.leader_id);
         if self.drawn_for != now {
             self.drawn_for = now;
+            self.self_commit = SelfCommit::new(raft.raft_log.committed);
             let ticks = self.election_ticks + self.random.below(self.election_ticks as u64) as usize;
             raft.set_randomized_election_timeout(ticks);
             lock(&self.core).windows.give_back(None, self.group);
@@ -187,19 +191,27 @@ impl Node {
         if matches!(message.msg_type, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse) {
             self.fit_window(&message)?;
         }
-        let is_notice = self.is_commit_notice(&message);
+        if self.self_commit.take_stored(&mut self.raw.raft, &message) {
+            return Ok(());
+        }
+        let is_notice = self.self_commit.is_commit_notice(&self.raw.raft, &message);
+        let may_commit = is_acceptance(&message);
         let queued = self.raw.raft.msgs.len();
         match self.raw.step(message) {
             // An answer from a node that has left the membership.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => {}
             Err(error) => return Err(Error::BadMessage(error.to_string())),
         }
-        let messages = &mut self.raw.raft.msgs;
-        if is_notice
-            && messages.len() == queued + 1
-            && messages.last().is_some_and(|last| last.msg_type == MessageType::MsgAppendResponse && !last.reject)
-        {
-            messages.pop();
+        let raft = &mut self.raw.raft;
+        // The acceptance of a notice tells the leader nothing that the answer to the entries did not: left out, it saves
+        // a third of the leader's incoming messages. Where the answer to the entries was lost, or the leader probes, an
+        // append without news follows the next heartbeat, and that one is answered.
+        if is_notice && raft.msgs.len() == queued + 1 && raft.msgs.last().is_some_and(is_acceptance) {
+            raft.msgs.pop();
+        } else if may_commit {
+            let mut news = raft.msgs.split_off(queued);
+            news.retain(|message| !is_old_news(raft, message));
+            raft.msgs.extend(news);
         }
         Ok(())
     }
@@ -228,19 +240,6 @@ impl Node {
             raft.adjust_max_inflight_msgs(answer.from, appends);
         }
         Ok(())
-    }
-
-    /// An append without entries, whose only news is that more is committed. Its acceptance tells the leader nothing
-    /// that the answer to the entries did not: left out, it saves a third of the leader's incoming messages. Where the
-    /// answer to the entries was lost, or the leader probes, an append without news follows the next heartbeat, and
-    /// that one is answered.
-    fn is_commit_notice(&self, message: &Message) -> bool {
-        let raft = &self.raw.raft;
-        message.msg_type == MessageType::MsgAppend
-            && message.entries.is_empty()
-            && message.term == raft.term
-            && message.from == raft.leader_id
-            && message.commit > raft.raft_log.committed
     }
 
     pub fn propose(&mut self, data: &[u8]) -> Result<(u64, u64)> {
@@ -419,6 +418,7 @@ impl Node {
             must_sync,
             has_more: false,
         };
+        self.self_commit.pass_reads(&self.raw.raft, &mut parts.read_states, &mut parts.send_now);
         let next_batch = self.queue(&ready, &parts.snapshot)?;
         self.raw.advance_append_async(ready);
         self.handed = self.handed.max(parts.snapshot.get_metadata().index);
@@ -465,6 +465,7 @@ impl Node {
         }
         if number > 0 {
             self.raw.on_persist_ready(number);
+            self.self_commit.on_persisted(&mut self.raw.raft, &mut messages);
         }
         if let Some(index) = self.applied_later.take() {
             self.applied(index)?;

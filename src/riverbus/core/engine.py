@@ -162,15 +162,16 @@ class Engine:
         if completed == self.completed_batch:
             return
         self.completed_batch = completed
-        for number in sorted(self.unsynced):
-            replica = self.shards[number].replica
+        replicas = [self.shards[number].replica for number in sorted(self.unsynced)]
+        for replica in replicas:
             if replica.awaits_batch <= completed:  # else some of its log is still on the way
-                self.unsynced.remove(number)
-                self._journal.on_disk(number, self.log.last_index(number))
+                self.unsynced.remove(replica.shard)
+                self._journal.on_disk(replica.shard, self.log.last_index(replica.shard))
             replica.persisted(completed)
-            replica.advance()
         if self.members.peers:
-            self.links.flush()  # a leader waits for this node's acknowledgements
+            self.links.flush()  # before anything is applied: the other nodes wait to hear of this disk
+        for replica in replicas:
+            replica.advance()
         self._touch()
 
     def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
