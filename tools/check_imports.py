@@ -17,7 +17,7 @@ LAYERS: dict[str, frozenset[str]] = {
     # A: what A may import. The nouns may import each other.
     "nouns": frozenset({"nouns"}),
     "certificates": frozenset(),
-    "wire": frozenset({"nouns", "wire"}),
+    "wire": frozenset({"nouns", "wire", "_native"}),
     "core": frozenset({"nouns", "core", "_native"}),
     "console": frozenset({"nouns", "console", "core", "wire"}),
     "runtime": frozenset({"certificates", "nouns", "runtime", "console", "core", "wire", "_native"}),

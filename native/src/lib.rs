@@ -1,5 +1,6 @@
 //! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
-//! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to fill the journal (runs.rs).
+//! write to many sockets at once (sockets.rs), to remove large files (removal.rs), to fill the journal (runs.rs), and to
+//! go through the messages of a run (payloads.rs).
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -22,6 +23,8 @@
 //! - `committed` may have entries that are on a majority's disks and not on this node's. They, and a snapshot that was
 //!   installed, may be reported as applied at once: raft-rs is told when they are durable, and `compact` goes no
 //!   further. Only membership changes wait for this node's disk.
+//! - Where two voters are a majority, a follower may commit before its leader does (raft/self_commit.rs). The index of
+//!   a read covers that.
 //! - `applied` at construction must be within [first index - 1, commit].
 //! - `propose` returns (index, term): another term at that index later means it was not accepted. `propose_conf` takes
 //!   ("voter" | "learner" | "remove", node) pairs; with none it leaves a joint membership. Auto-leave is appended when
@@ -39,6 +42,7 @@
 
 mod errors;
 mod log;
+mod payloads;
 mod raft;
 mod random;
 mod removal;
@@ -57,6 +61,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
     module.add_function(wrap_pyfunction!(runs::pack_runs, module)?)?;
+    module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
+    module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
     module.add("ProposalDropped", py.get_type::<errors::ProposalDropped>())?;

@@ -147,3 +147,16 @@ def pack_runs(entry: bytes, ids: bytes) -> bytes | None:
 
     None if the entry has anything but runs, or if there is not exactly one id for each.
     """
+
+def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | None = None, /) -> list[bytes]:
+    """`keep` messages, or all, after the first `skip` ones of `u32 lengths[count], bodies` at `lengths_at`.
+
+    Raises ValueError if they do not fit into `data`.
+    """
+
+def resp_entries(first: tuple[int, int], has_fields: bool, bodies: list[bytes]) -> bytes:
+    """Messages with consecutive ids as items of a RESP array: `[id, [name, value, ...]]` each.
+
+    With `has_fields` each body is what `encode_fields` makes, or ValueError is raised. Otherwise it is the value of the
+    field `message`.
+    """

@@ -41,8 +41,8 @@ def field_count(body: bytes | memoryview) -> int:
     return count
 
 
-def field_lengths(body: bytes) -> tuple[int, ...]:
-    """The lengths of the names and values, which end the body. Raises DamagedFields; len(body) bounds the work."""
+def decode_fields(body: bytes) -> list[bytes]:
+    """The alternating names and values of a body. Raises DamagedFields, after work bounded by len(body)."""
     if len(body) < _COUNT.size:
         raise DamagedFields(f"{len(body)} bytes hold no count")
     (count,) = _COUNT.unpack_from(body)
@@ -52,13 +52,6 @@ def field_lengths(body: bytes) -> tuple[int, ...]:
     lengths = unpack_from(f"<{count}I", body, _COUNT.size)
     if at + sum(lengths) != len(body):
         raise DamagedFields(f"lengths sum to {sum(lengths)}, {len(body) - at} bytes follow them")
-    return lengths
-
-
-def decode_fields(body: bytes) -> list[bytes]:
-    """The alternating names and values of a body. Raises DamagedFields, after work bounded by len(body)."""
-    lengths = field_lengths(body)
-    at = _COUNT.size * (len(lengths) + 1)
     fields = []
     for length in lengths:
         fields.append(body[at : at + length])

@@ -17,12 +17,12 @@ import struct
 import sys
 from array import array
 from collections.abc import Sequence
-from itertools import accumulate, pairwise
 from struct import Struct
 from typing import TypeAlias
 
 import msgspec
 
+from riverbus._native import split
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state.operations import DamagedNoun, Noun, UnknownNoun, decode_noun, encode_noun
 from riverbus.core.state.rules import Rules, rules_from_bytes
@@ -42,6 +42,7 @@ RULES_OP = Struct("<BI")
 WRITE = Struct("<BBI")
 LENGTH = Struct("<I")
 RUN_BYTES_MAX = 2**31  # the lengths of a run add up to a u32
+IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered before their commit
 KINDS = frozenset(int(kind) for kind in Kind)
 
 
@@ -218,6 +219,19 @@ def decode_entry(data: bytes) -> Entry:
     return Entry(time_ms, batches)
 
 
+def is_in_memory(data: bytes) -> bool:
+    """Has the entry batches, and is each of them marked IN_MEMORY? It reads only their headers."""
+    at = ENTRY.size
+    if len(data) <= at or data[0] != ENTRY_VERSION:
+        return False
+    while at + BATCH.size <= len(data):
+        _, seq, ops_bytes, _ = BATCH.unpack_from(data, at)
+        if not seq & IN_MEMORY:
+            return False
+        at += BATCH.size + ops_bytes
+    return at == len(data)
+
+
 def decode_batch(data: bytes) -> Batch:
     """A leader uses this to check a peer's batch before it goes into the log. Raises DamagedEntry, UnknownEntry."""
     try:
@@ -299,18 +313,6 @@ def _adds_up(data: bytes, lengths_at: int, body_at: int, body_bytes: int) -> boo
     if body_bytes % count == 0 and lengths == LENGTH.pack(body_bytes // count) * count:
         return True  # mostly all messages have the same length: then this is one comparison of bytes
     return sum(memoryview(lengths).cast("I")) == body_bytes
-
-
-def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | None = None) -> list[bytes]:
-    """`keep` messages, or all, after the first `skip` ones of `u32 lengths[count], bodies` at `lengths_at`."""
-    body_at = lengths_at + 4 * count
-    if count == 1:
-        return [data[body_at : body_at + LENGTH.unpack_from(data, lengths_at)[0]]]
-    lengths = memoryview(data)[lengths_at:body_at].cast("I")
-    if skip:
-        body_at += sum(lengths[:skip])
-    stop = count if keep is None else skip + keep
-    return [data[a:b] for a, b in pairwise(accumulate(lengths[skip:stop], initial=body_at))]
 
 
 def message_fields(kind: int, body: bytes) -> list[bytes]:

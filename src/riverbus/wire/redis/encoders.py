@@ -10,21 +10,20 @@ library that knows nothing of Riverbus shows it like any other. BUS.SUBSCRIBE ha
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import accumulate, pairwise, repeat
 from typing import Any
 
+from riverbus._native import resp_entries
 from riverbus.commands import Pairs, plain_name
-from riverbus.commands.fields import decode_fields, field_lengths
 from riverbus.limits import KIB
 from riverbus.messages import (
     NULL_ARRAY,
+    XADD,
     Constant,
     Encoded,
     EncodedArray,
     Entries,
     EntryRun,
     ErrorReply,
-    Kind,
     Members,
     MessageId,
     Push,
@@ -39,9 +38,7 @@ from riverbus.wire.redis.parsing import GAP_CHANNEL, INT64_MAX
 
 _HEADERS = [b"%d\r\n" % length for length in range(4 * KIB)]  # the headers of payloads, after their `$`
 _INTEGERS = [b":%d\r\n" % value for value in range(KIB)]  # the replies of PUBLISH
-_MESSAGE = b"message"  # the field of an entry that was published
 _ENTRY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
-_ALIKE_MIN = 4  # fewer entries are not worth a template
 _KINDS = {"channel": b"$7\r\nmessage\r\n", "pattern": b"$8\r\npmessage\r\n", "shard": b"$8\r\nsmessage\r\n"}
 
 Write = Callable[[bytes], None]
@@ -257,7 +254,7 @@ class Resp3Encoder(Resp2Encoder):
 
 
 # --- ids and entries --------------------------------------------------------------------------------------------------
-# Nearly all of a reply is the same bytes again and again: a run is one template, repeated and filled in at once.
+# The ids of a run are nearly the same bytes again and again: one template is repeated and filled in at once.
 
 
 def _of_equal_digits(first: MessageId, count: int) -> int:
@@ -281,55 +278,18 @@ def _run_ids(ids: RunIds) -> bytes:
 def _entries(entries: Entries, write: Write) -> None:
     write(b"*%d\r\n" % sum([len(run.bodies) for run in entries.runs]))
     for run in entries.runs:
-        _entry_run(*run, write)
+        _one_run(run, write)
 
 
 def _one_run(run: EntryRun, write: Write) -> None:
     """Its entries alone, as a part of an array."""
-    _entry_run(*run, write)
+    write(resp_entries(run.first, run.kind == XADD, run.bodies))
 
 
 def _encoded(array: EncodedArray, write: Write) -> None:
     write(b"*%d\r\n" % array.length)
     for part in array.parts:
         write(part)
-
-
-def _entry_run(first: MessageId, kind: int, bodies: list[bytes], write: Write) -> None:
-    count = len(bodies)
-    equal = _of_equal_digits(first, count)
-    if equal < count:
-        _entry_run(first, kind, bodies[:equal], write)
-        _entry_run(first.plus(equal), kind, bodies[equal:], write)
-        return
-    one = bodies[0]
-    is_xadd = kind == Kind.XADD
-    lengths = field_lengths(one) if is_xadd else (len(_MESSAGE), len(one))
-    header = one[: len(one) - sum(lengths)] if is_xadd else b""  # says the lengths
-    if count < _ALIKE_MIN or len(set(map(len, bodies))) > 1 or not all(map(bytes.startswith, bodies, repeat(header))):
-        _unlike_entries(first, is_xadd, bodies, write)
-        return
-    fields = b"".join([b"$%d\r\n%%b\r\n" % length for length in lengths])
-    template = b"*2\r\n%b*%d\r\n%b" % (_id_template(first), len(lengths), fields)
-    width = 1 + len(lengths)  # values of an entry. They are filled in column by column
-    values: list[int | bytes] = [_MESSAGE] * (width * count)
-    values[::width] = range(first.seq, first.seq + count)
-    if is_xadd:
-        for column, (start, end) in enumerate(pairwise(accumulate(lengths, initial=len(header))), 1):
-            values[column::width] = [body[start:end] for body in bodies]
-    else:
-        values[2::width] = bodies
-    write(template * count % tuple(values))
-
-
-def _unlike_entries(first: MessageId, is_xadd: bool, bodies: list[bytes], write: Write) -> None:
-    """Their ids are of one size, and their fields of any."""
-    head = b"*2\r\n%b*%%d\r\n" % _id_template(first)
-    for seq, body in enumerate(bodies, first.seq):
-        fields = decode_fields(body) if is_xadd else (_MESSAGE, body)
-        write(head % (seq, len(fields)))
-        for field in fields:
-            write(b"$%d\r\n%b\r\n" % (len(field), field))
 
 
 def _double_text(value: float) -> bytes:

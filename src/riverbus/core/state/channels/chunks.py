@@ -16,7 +16,8 @@ from struct import Struct
 
 import msgspec
 
-from riverbus.core.state.entries import LENGTH, split
+from riverbus._native import split
+from riverbus.core.state.entries import LENGTH
 
 PIECE = Struct("<QQBII")
 PIECE_BYTES = PIECE.size

@@ -17,6 +17,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from heapq import nsmallest
 from itertools import compress
+from operator import ne
 from typing import NamedTuple
 
 import msgspec
@@ -266,14 +267,9 @@ class Pending(msgspec.Struct, gc=False):
     def _matching(block: Block, start: int, ids: Sequence[tuple[int, int]], at: int) -> int:
         """How many of ids[at:] are, in order, the block's entries from `start` on."""
         wanted = ids[at : at + len(block) - start] if at else ids
-        count = 0
-        for ms, seq, id_ in zip(
-            block.ms[start : start + len(wanted)], block.seq[start : start + len(wanted)], wanted, strict=False
-        ):
-            if (ms, seq) != id_:
-                break
-            count += 1
-        return count
+        most = min(len(wanted), len(block) - start)
+        there = zip(block.ms[start : start + most], block.seq[start : start + most], strict=True)
+        return next(compress(range(most), map(ne, there, wanted)), most)
 
     def remove_consumer(self, consumer: int, epoch: int) -> None:
         for index in range(len(self.blocks) - 1, -1, -1):

@@ -1,0 +1,88 @@
+//! Loops over the messages of a run: they are cut out of their stored form, and written as entries of a stream.
+//!
+//! The stored form is that of core/state/entries.py, and the fields of an XADD are those of commands/fields.py.
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList};
+
+const LENGTH_BYTES: usize = 4;
+/// What RESP adds to an entry with one field, about.
+const ENTRY_FRAMING_BYTES: usize = 64;
+
+fn length_of(bytes: &[u8]) -> usize {
+    bytes.try_into().map_or(0, u32::from_le_bytes) as usize
+}
+
+/// The items of `u32 lengths[count], bodies` at the start of `data`. An item that does not fit is None.
+fn items(data: &[u8], count: usize) -> Option<impl Iterator<Item = Option<&[u8]>>> {
+    let (lengths, mut rest) = data.split_at_checked(count.checked_mul(LENGTH_BYTES)?)?;
+    Some(lengths.chunks_exact(LENGTH_BYTES).map(move |length| {
+        let cut = rest.split_at_checked(length_of(length));
+        rest = cut.map_or(&[], |(_, rest)| rest);
+        cut.map(|(item, _)| item)
+    }))
+}
+
+fn damaged() -> PyErr {
+    PyValueError::new_err("the lengths do not fit the bytes")
+}
+
+#[pyfunction]
+#[pyo3(signature = (data, lengths_at, count, skip = 0, keep = None, /))]
+pub fn split<'py>(
+    py: Python<'py>,
+    data: &[u8],
+    lengths_at: usize,
+    count: usize,
+    skip: usize,
+    keep: Option<usize>,
+) -> PyResult<Bound<'py, PyList>> {
+    let all = data.get(lengths_at..).and_then(|data| items(data, count)).ok_or_else(damaged)?;
+    let wanted = all.skip(skip).take(keep.unwrap_or(count));
+    let payloads = wanted.map(|item| item.map(|item| PyBytes::new(py, item))).collect::<Option<Vec<_>>>();
+    PyList::new(py, payloads.ok_or_else(damaged)?)
+}
+
+fn write_header(out: &mut Vec<u8>, mark: u8, number: usize) {
+    out.push(mark);
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+fn write_bulk(out: &mut Vec<u8>, item: &[u8]) {
+    write_header(out, b'$', item.len());
+    out.extend_from_slice(item);
+    out.extend_from_slice(b"\r\n");
+}
+
+fn write_fields(out: &mut Vec<u8>, body: &[u8]) -> Option<()> {
+    let (count, rest) = body.split_at_checked(LENGTH_BYTES)?;
+    write_header(out, b'*', length_of(count));
+    items(rest, length_of(count))?.try_for_each(|item| item.map(|item| write_bulk(out, item)))
+}
+
+#[pyfunction]
+pub fn resp_entries<'py>(
+    py: Python<'py>,
+    first: (u64, u64),
+    has_fields: bool,
+    bodies: Vec<Bound<'py, PyBytes>>,
+) -> PyResult<Bound<'py, PyBytes>> {
+    let mut out = Vec::with_capacity(bodies.iter().map(|body| body.as_bytes().len() + ENTRY_FRAMING_BYTES).sum());
+    let mut id = format!("{}-", first.0).into_bytes();
+    let seq_at = id.len();
+    for (seq, body) in (first.1..=u64::MAX).zip(&bodies) {
+        id.truncate(seq_at);
+        id.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
+        out.extend_from_slice(b"*2\r\n");
+        write_bulk(&mut out, &id);
+        if has_fields {
+            write_fields(&mut out, body.as_bytes()).ok_or_else(damaged)?;
+        } else {
+            out.extend_from_slice(b"*2\r\n$7\r\nmessage\r\n");
+            write_bulk(&mut out, body.as_bytes());
+        }
+    }
+    Ok(PyBytes::new(py, &out))
+}
