@@ -9,7 +9,7 @@ import pytest
 from riverbus.commands import Exec, Multi, Publish, XLen
 from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.state.rules import ChannelRule, Rules
-from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
+from riverbus.messages import Kind, MessageId, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeClient, FakeNode, publish
 
 MEMORY = Rules(channels=(ChannelRule("ticks.*", durability="memory"),))
@@ -142,3 +142,17 @@ def test_a_connection_that_is_gone_is_not_answered(node: Early, client: FakeClie
     second.held(0)
     node.settle()
     assert node.registry.counters.early_answers == 1
+
+
+def test_a_connection_that_was_too_full_to_be_read_goes_on_when_its_publishes_are_in_the_log(
+    node: Early, client: FakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("riverbus.limits.SESSION_INFLIGHT_BYTES_MAX", 10)
+    client.send(publish(b"ticks.a", bytes(10)))
+    [waiter] = node.early
+    held(node)
+    assert client.read() == [0]
+    assert not client.session.wants_read
+    waiter.published(MessageId(1, 0), 0, 0)
+    assert client.session.wants_read
+    assert client.session.is_resumable

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import Answered, Command, Order, Publish, PublishOnce, PublishRun, XAdd, name_of
 from riverbus.core.delivery.outbox import PendingPublish
-from riverbus.core.sessions.pending import PendingMemory
-from riverbus.core.state.rules import MEMORY, NONE
+from riverbus.core.sessions.pending import PendingMemory, is_answered_early
+from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING
 from riverbus.messages import XADD, ErrorReply, Repeated, Reply, Several
 
@@ -38,7 +38,7 @@ def publish(session: Session, command: Publish) -> Reply:
     rule = session.backend.rule_of(command.channel)
     is_fleeting = rule.durability == NONE and command.kind != XADD
     pipeline = session.pipeline
-    is_early = rule.durability == MEMORY and command.style == "receivers" and pipeline.owner is pipeline
+    is_early = is_answered_early(rule, command) and pipeline.owner is pipeline
     for is_admitted, some in groupby(command.payloads, lambda payload: len(payload) <= rule.payload):
         payloads = list(some)
         if not is_admitted:

@@ -38,7 +38,9 @@ from riverbus.core.delivery.outbox import Owner, PendingPublish, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes, names_of
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
+from riverbus.core.sessions.pending import PendingMemory, is_answered_early
 from riverbus.core.sessions.transaction import Execution, exec_refused, names_of_exec
+from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING, in_steps
 from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
@@ -188,31 +190,41 @@ class Pipeline:
                 and not self._backlog
                 and not self.inflight.reads
                 and not self._backend.full_shards
-                and not self._backend.has_special_rules
                 and (self._rights is None or self._rights.publish_denial(command) is None)
             ):
-                self._publish(command)
-                continue
+                if not self._backend.has_special_rules:
+                    self._publish(command, is_early=False)
+                    continue
+                rule = self._backend.rule_of(command.channel)
+                if rule.durability != NONE and max(map(len, command.payloads)) <= rule.payload:
+                    self._publish(command, is_answered_early(rule, command))
+                    continue
             is_more = True
             if self._backlog or not self._start(command):
                 self._defer(command)
         return is_more
 
-    def _publish(self, command: Publish) -> None:
+    def _publish(self, command: Publish, is_early: bool) -> None:
         """`run` and `expect` and the handler inlined: the hot path of a node (benchmarks/micro_sessions.py)."""
         channel, kind, payloads, style = command
         count = len(payloads)
         charge_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
         name = PUBLISH_NAMES[kind, style]
-        pending = _PlainPublish(self, _WRITE, count, charge_bytes, name, command, self._session.active_at, (channel,))
-        pending.with_ids = style == "id"
-        self._outbox.reserve(pending)
-        inflight = self.inflight
+        session, inflight = self._session, self.inflight
+        at, names = session.active_at, (channel,)
         inflight.writes += 1
         inflight.names[channel] = inflight.names.get(channel, 0) + 1
         inflight.commands += count
         inflight.bytes += charge_bytes
         self._commands[name] += count
+        if is_early:
+            early = PendingMemory(self, _WRITE, count, charge_bytes, name, command, at, names, session=session)
+            self._outbox.reserve(early)
+            self._backend.publish_in_memory(channel, kind, payloads, early)
+            return
+        pending = _PlainPublish(self, _WRITE, count, charge_bytes, name, command, at, names)
+        pending.with_ids = style == "id"
+        self._outbox.reserve(pending)
         self._backend.publish(channel, kind, payloads, pending)
 
     def _start(self, command: Command) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Monitor, Publish, name_of
-from riverbus.core.counters import USER_REVOKED
+from riverbus.core.counters import MEMORY_UNCONFIRMED, USER_REVOKED
 from riverbus.core.delivery.outbox import PendingPublish, PendingReply, PendingWrite
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.sessions.describe import client_line
@@ -291,6 +291,26 @@ class Session(Subscriber):
             if messages := pending.messages or pending.name in _ADDING_ONE:
                 self.published += messages
                 self.published_bytes += pending.charge_bytes
+
+    def answer_early(self, pending: PendingPublish, receivers: int) -> bool:
+        """Answers a publish of durability `memory` before its commit. False if the client has gone."""
+        if self.is_closed:
+            return False
+        self.pipeline.inflight.answer_early(pending)
+        self.count_reply(pending, receivers)
+        self.counters.early_answers += pending.count
+        self.outbox.fill(pending, b"" if pending.is_muted else self.outbox.encoder.encode(receivers) * pending.count)
+        self.mark_dirty()
+        return True
+
+    def settle_early(self, pending: PendingPublish, is_committed: bool) -> None:
+        """The outcome of such a publish is known: what waits behind it may go on."""
+        if not is_committed:
+            self.counters.dropped[MEMORY_UNCONFIRMED] += pending.count
+        if not self.is_closed:
+            if self.pipeline.has_backlog or self.is_closing or not self.wants_read:
+                self.want_resume()
+            self.pipeline.inflight.settle(pending)
 
     def move(self, seconds: int, endpoint: str | None) -> None:
         """Tell a client that wants to know it: this node stops, and for some seconds the other address is better.
