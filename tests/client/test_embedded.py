@@ -85,6 +85,22 @@ def test_in_a_directory_messages_are_there_again_at_the_next_start(tmp_path: Pat
     asyncio.run(story())
 
 
+def test_a_bus_that_closes_flushes_what_durability_memory_has_left_for_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("riverbus.core.consensus.early.MEMORY_FLUSH_S", 60.0)
+    settings = {"channel": [{"match": "c", "durability": "memory"}]}
+
+    async def story() -> None:
+        async with riverbus.embedded(tmp_path, settings) as bus:
+            await bus.publish("c", "first")
+            await bus.execute("PUBLISH", "c", "second")
+        async with riverbus.embedded(tmp_path, settings) as bus:
+            assert await bus.length("c") == 2
+
+    asyncio.run(story())
+
+
 def test_a_directory_is_one_bus_at_a_time(tmp_path: Path) -> None:
     async def story() -> None:
         async with riverbus.embedded(tmp_path):

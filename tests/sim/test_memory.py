@@ -7,10 +7,15 @@ from __future__ import annotations
 
 import pytest
 
+from riverbus.core.state.entries import Run
+from riverbus.core.state.machine import RunResult
+from riverbus.messages import PUBLISH, MessageId
 from riverbus.sim.checkers import Event, check
-from riverbus.sim.excuses import count_unread, without_excused
+from riverbus.sim.excuses import EarlyEntry, count_unread, without_excused, without_lost
 from riverbus.sim.world import Options, World
 from tests.sim.memory_mutants import MINORITIES
+
+LOSSES = {**MINORITIES, "browsers": 0}  # the checker of pages takes each event that it has seen for final
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -30,10 +35,29 @@ def test_a_minority_that_loses_its_memory_and_comes_back_loses_no_early_acknowle
 def test_all_nodes_that_lose_their_memory_at_once_may_lose_early_acknowledgements_and_no_others() -> None:
     lost = 0
     for seed in range(5, 9):
-        report = World(Options(seed, chaos_s=40.0, changes={**MINORITIES, "fault_kinds": ("crash_everyone",)})).run()
+        report = World(Options(seed, chaos_s=40.0, changes={**LOSSES, "fault_kinds": ("crash_everyone",)})).run()
         assert report.violations == []
         lost += report.early_lost
     assert lost > 0
+
+
+def test_nodes_that_outlive_a_majority_take_back_what_it_has_forgotten() -> None:
+    rewinds = 0
+    for seed in range(1, 21):
+        changes = {**LOSSES, "nodes": (3, 5)[seed % 2], "publishers": 1, "fault_kinds": ("crash_majority",)}
+        world = World(Options(seed, chaos_s=20.0, changes=changes))
+        assert world.run().violations == []
+        if (rewinds := rewinds + world.observer.rewinds) >= 3:
+            return
+    raise AssertionError(f"only {rewinds} states were built anew")
+
+
+def test_an_entry_that_was_applied_early_may_be_lost_only_near_a_loss_of_a_majority() -> None:
+    first = MessageId(1000, 0)
+    lost = EarlyEntry(5.0, 1, 0, 9, [RunResult(Run.of(b"c", PUBLISH, [b"x", b"y"]), first, None)])
+    events = [Event(5.0, 5.0, "s", "deliver", "c", at, id=first.plus(at)) for at in range(3)]
+    assert without_lost(events, [lost], [5.5]) == (events[2:], [])
+    assert [violation.rule for violation in without_lost(events, [lost], [9.0])[1]] == ["C1"]
 
 
 def test_a_power_loss_that_was_to_come_when_peace_began_does_not_come() -> None:

@@ -23,6 +23,7 @@ from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.rounds import ShardTurns
 from riverbus.core.consensus.route import writes_in
@@ -66,7 +67,7 @@ from riverbus.peer_messages import (
     SnapshotStatus,
 )
 
-_MSG_SNAPSHOT = 7  # eraftpb.MessageType
+_MSG_SNAPSHOT, _MSG_HEARTBEAT = 7, 8  # eraftpb.MessageType
 
 
 class Engine:
@@ -116,6 +117,7 @@ class Engine:
         self.has_special_rules = self.rules.renew(self.machines)
         # Shards with a rule of durability `memory`, now or a short time ago. The end of every turn works for them.
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
+        self._flush_delay = FlushDelay([shard.early for shard in self.shards], self.timers, touch)
         self.clocks = Clocks(settings, self.shards, links, self.timers)
         self.turns = ShardTurns(self.shards, self.members, links, self.clocks, self.timers, self.disk, touch)
         self.mark = self.turns.mark
@@ -183,6 +185,8 @@ class Engine:
                     number, data = message
                     shard = self._shard(number)
                     kind = Raft.peek(data)[0]
+                    if kind == _MSG_HEARTBEAT:
+                        shard.early.hurry()
                     if kind == _MSG_SNAPSHOT:
                         shard.install.on_raft_snapshot(peer, data)
                         self.mark(number)
@@ -292,7 +296,8 @@ class Engine:
             self._in_memory = [shard for shard in self._in_memory if shard.end_turn_in_memory()]
         if self.members.peers:
             self.links.flush()  # before the log: a round waits for the other nodes' disks
-        self.flushed_batch = self.log.flush()
+        if not (self._in_memory and self._flush_delay.holds(self.unsynced, self.flushed_batch)):
+            self.flushed_batch = self.log.flush()
         if self._has_relayed:
             self._send_relayed()
         if self.full_shards:
@@ -326,13 +331,14 @@ class Engine:
         origin = self.settings.origin
         on_run = self.fanout.on_run
         self.applied_entries += 1
+        is_early = index > replica.applied_index
         if self._journal.is_on:
-            self._journal.add(shard.number, index, replica.applied_term, applied, origin)
+            self._journal.add(shard.number, index, replica.term if is_early else replica.applied_term, applied, origin)
         for batch in applied.results:
             self._apply_room -= len(batch.results)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
-                shard.route.on_applied(batch.seq, batch.results)
+                (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch.seq, batch.results)
             for result in batch.results:
                 if type(result) is WriteResult:
                     self._apply_room -= len(result.events)
@@ -344,10 +350,23 @@ class Engine:
         self._apply_room -= self.fanout.take_pattern_work()
         if applied.events:
             self.registry.applied.on_events(applied.events)
+        if is_early:
+            self._touch()  # the next round may begin
+        else:
+            self._follow_commit(shard, index, applied)
+
+    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        shard = self.shards[replica.shard]
+        for batch in applied.results:
+            if batch.origin == self.settings.origin:
+                shard.route.on_applied(batch.seq, batch.results)
+        self._follow_commit(shard, index, applied)
+
+    def _follow_commit(self, shard: Shard, index: int, applied: AppliedEntry) -> None:
         if not applied.results:  # it may be a new leader's first entry: reads and writes have waited for it
             shard.barriers.ask_again(self.timers.now)
             self.mark(shard.number)
-        if shard.route.on_entry(index, replica.applied_term):
+        if shard.route.on_entry(index, shard.replica.applied_term):
             self.mark(shard.number)
         if shard.barriers.known:
             shard.barriers.on_applied()
@@ -355,6 +374,14 @@ class Engine:
             self.has_special_rules = self.rules.renew(self.machines)
             self.upkeep.on_rules(shard)
             self._on_memory_rules(shard)
+
+    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        shard = self.shards[replica.shard]
+        shard.keeper.abort()
+        self.has_special_rules = self.rules.renew(self.machines)
+        self.registry.on_state_replaced(replica.shard, old, replica.machine)
+        shard.install.free(old)
+        self.mark(shard.number)
 
     def _look_who_belongs(self) -> None:
         """Shard 0 may have another roster."""

@@ -83,7 +83,7 @@ def shard_status(shard: Shard) -> dict[str, object]:
         "snapshots_failed": shard.keeper.failed + shard.install.failed,
         "snapshots_installed": shard.install.installed,
         "snapshot_failure": shard.keeper.last_failure or shard.install.last_failure,
-        "hash": replica.machine.running_hash.hex(),
+        "hash": replica.running_hash.hex(),
         "channels": replica.machine.channel_count,
         "messages": replica.machine.retained_messages,
         "bytes": replica.machine.retained_bytes,

@@ -12,12 +12,12 @@ import asyncio
 import os
 import time
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from random import SystemRandom
 
 from riverbus import limits
-from riverbus._native import Log
+from riverbus._native import Log, LogError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
@@ -163,7 +163,7 @@ class Driver:
                 shard.replica.advance()
 
     async def close(self) -> None:
-        """Idempotent. Acknowledged messages are on the disk already, if the node has one."""
+        """Idempotent. Acknowledged messages are on the disk afterwards, if the node has one."""
         self.accounts.close()
         await self._opened.aclose()
 
@@ -174,6 +174,9 @@ class Driver:
             await asyncio.sleep(0)  # `abort` was called, and the connections end now
 
     def _close_engine(self, log: Log) -> None:
+        if self.engine is not None:
+            with suppress(LogError):  # a disk that has failed takes nothing more
+                log.flush()  # entries of durability `memory` may wait for that
         self.engine = None
         for handle in (self._tick, self._timer):
             if handle is not None:

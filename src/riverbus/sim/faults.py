@@ -7,7 +7,7 @@ be repeated with some of its faults only (`Options.only_faults`), and those stay
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -185,12 +185,25 @@ class Faults:
             return "no node crashes: not all are whole"
         return self._crash_forgetful(random, self._world.nodes, [])
 
+    def _crash_majority(self, random: Random) -> str:
+        """Like `_crash_everyone`, but the other nodes live on with what the majority has forgotten."""
+        if not self.is_whole():
+            return "no node crashes: not all are whole"
+        nodes = self._world.nodes
+        victims = random.sample(nodes, len(nodes) // 2 + 1)
+        return self._crash_forgetful(random, victims, [], [node for node in nodes if node not in victims])
+
     def is_whole(self) -> bool:
         """All nodes run and have recovered what they forgot in the last crash."""
         return self._world.clock.now >= self._whole_from and all(node.is_running for node in self._world.nodes)
 
-    def _crash_forgetful(self, random: Random, victims: list[SimNode], cut_off: list[SimNode]) -> str:
-        """No disk works for a moment. Then these nodes lose what is only in memory, and soon start again."""
+    def _crash_forgetful(
+        self, random: Random, victims: list[SimNode], cut_off: list[SimNode], unheard: Sequence[SimNode] = ()
+    ) -> str:
+        """No disk works for a moment. Then these nodes lose what is only in memory, and soon start again.
+
+        Until then the nodes `cut_off` reach nobody; and from then on, for some seconds, those that are `unheard`.
+        """
         world = self._world
         self._whole_from = world.clock.now + 12.0
         for node in world.nodes:
@@ -203,6 +216,9 @@ class Faults:
             if not self._until:
                 return  # peace has come meanwhile, and has healed all
             world.network.mend(ways)
+            if apart := [way for one in unheard for each in victims for way in ((one.id, each.id), (each.id, one.id))]:
+                world.network.cut(apart)
+                self._later(random, 1.0, 6.0, lambda: world.network.mend(apart))
             if len(victims) > len(world.nodes) // 2:
                 world.memory_losses.append(world.clock.now)
             for node in victims:

@@ -3,7 +3,8 @@
 C12: all replicas have the same running hash after an entry, at all times. C13: each term of a shard has one leader,
 whose log has everything that was applied; an applied entry has the same term everywhere; after a restart, term, vote
 and commit index are not lower than what was on disk. C14: a log that opens after a crash ends as one of its flushed
-batches left it, the last synced one or a later one. M8: see upgrader.py.
+batches left it, the last synced one or a later one. M8: see upgrader.py. An entry that is applied early (durability
+`memory`) counts as applied when it is committed; excuses.py judges those that never are.
 
 The trace covers each event of the history, each applied entry with its state's hash, each change of a role, and each
 fault.
@@ -11,7 +12,7 @@ fault.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
@@ -29,6 +30,7 @@ from riverbus.core.state.levels import ROSTER
 from riverbus.core.state.machine import AppliedEntry, RunResult, StateMachine, WriteResult
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import Violation
+from riverbus.sim.excuses import EarlyEntry
 from riverbus.sim.member_checker import MemberChecker
 from riverbus.sim.time_checker import TimeChecker
 
@@ -69,7 +71,11 @@ class LogState(NamedTuple):
 
 
 class Observer:
-    def __init__(self, time_checker: TimeChecker | None = None) -> None:
+    def __init__(self, time_checker: TimeChecker | None = None, now: Callable[[], float] = float) -> None:
+        """`now` is the world's clock."""
+        self._now = now
+        self.uncommitted: dict[tuple[int, int, int], EarlyEntry] = {}  # by shard, index and term
+        self.rewinds = 0
         self.time_checker = time_checker
         self.on_members: Callable[[list[MemberChange]], None] = lambda changes: None  # once for each entry
         self.watched: dict[bytes, list[tuple[MessageId, bytes]]] = {}  # by channel: its messages, as the log has them
@@ -97,6 +103,20 @@ class Observer:
     def _say(self, rule: str, shard: int, text: str) -> None:
         self.violations.append(Violation(rule, f"shard {shard}", text))
 
+    def on_early(self, node: int, shard: int, index: int, term: int, applied: AppliedEntry) -> None:
+        known = self._entries.get((shard, index))
+        if (known is None or known[1] not in (term, None)) and (shard, index, term) not in self.uncommitted:
+            runs = [each for batch in applied.results for each in batch.runs]
+            self.uncommitted[shard, index, term] = EarlyEntry(self._now(), node, shard, index, runs)
+            self._note_runs(runs)
+
+    def _note_runs(self, runs: Sequence[RunResult]) -> None:
+        for each in runs:
+            if each.first is not None:
+                self._runs.setdefault(each.run.channel, []).append((each.first, each.run.count))
+                if (watched := self.watched.get(each.run.channel)) is not None:
+                    watched += [(each.first.plus(at), body) for at, body in enumerate(each.run.payloads())]
+
     def on_applied(
         self, node: int, shard: int, index: int, term: int | None, digest: bytes, applied: AppliedEntry
     ) -> None:
@@ -104,6 +124,7 @@ class Observer:
         self.entries += 1
         self.trace.add((node, shard, index, digest))
         known = self._entries.get((shard, index))
+        was_early = term is not None and self.uncommitted.pop((shard, index, term), None) is not None
         if known is None:
             self._entries[shard, index] = (digest, term, node)
             self._applied[shard] = max(index, self._applied.get(shard, 0))
@@ -114,11 +135,8 @@ class Observer:
                         self.on_members(cast("list[MemberChange]", result.outcome))
                     if isinstance(result, WriteResult) and type(result.op.noun) is Tear:
                         self.tears.add(MessageId(applied.time_ms - 1, 0))
-                    for each in (result,) if isinstance(result, RunResult) else result.runs:
-                        if each.first is not None:
-                            self._runs.setdefault(each.run.channel, []).append((each.first, each.run.count))
-                            if (watched := self.watched.get(each.run.channel)) is not None:
-                                watched += [(each.first.plus(at), body) for at, body in enumerate(each.run.payloads())]
+                    if not was_early:
+                        self._note_runs((result,) if isinstance(result, RunResult) else result.runs)
             return
         if known[0] != digest:
             text = f"after entry {index} node {node} has {digest.hex()}, node {known[2]} had {known[0].hex()}"
@@ -224,8 +242,23 @@ class ObservedEngine(Engine):
             observer.time_checker.watch(self.clocks)
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if index > replica.applied_index:
+            self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
+        else:
+            self._observe(replica, index, applied)
+        Engine.on_applied(self, replica, index, applied)  # `super()` makes an object each time
+
+    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        self._observe(replica, index, applied)
+        super().on_committed(replica, index, applied)
+
+    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        self._observer.rewinds += 1
+        super().on_rewound(replica, old)
+
+    def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         term = replica.raft.term_of(index)
-        self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.machine.running_hash, applied)
+        self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
         if self._is_old:
             results = [result for batch in applied.results for result in batch.results if type(result) is WriteResult]
             if any(type(result.op.noun) in (LevelSet, RosterSet) for result in results):
@@ -234,7 +267,6 @@ class ObservedEngine(Engine):
             self._groups[replica.shard] = now
             if before is not None and now != before:
                 self._observer.members.on_group(replica.shard, index, before, now)
-        Engine.on_applied(self, replica, index, applied)  # `super()` makes an object each time
 
     def on_leader(self, replica: Replica) -> None:
         self._observer.on_role(self.settings.node, replica.shard, replica.role, replica.term, replica.leader)
@@ -255,10 +287,12 @@ class ObservedEngine(Engine):
         Engine.end_turn(self)
         batch = self.flushed_batch
         for shard in self.shards:
-            if (acks := shard.memory_acks).is_on and acks.held != self._held.get(shard.number):
-                self._held[shard.number] = acks.held
-                halves = shard.replica.electorate.halves
-                self._observer.members.on_held(shard.number, self.settings.node, acks.held, halves)
+            if (acks := shard.memory_acks).is_on:
+                self._observer.members.on_logged(self.settings.node, shard.number, self.log.last_index(shard.number))
+                if shard.replica.is_leader and acks.held != self._held.get(shard.number):
+                    self._held[shard.number] = acks.held
+                    halves = shard.replica.electorate.halves
+                    self._observer.members.on_held(shard.number, self.settings.node, acks.held, halves)
         if batch > before:
             for shard in self.shards:
                 if shard.replica.awaits_batch == batch:

@@ -24,7 +24,7 @@ from riverbus.sim.checkers import Event, Violation, check
 from riverbus.sim.clients import SimConnection
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.durable_workload import DurableSubscriber
-from riverbus.sim.excuses import count_unread, without_excused
+from riverbus.sim.excuses import count_unread, without_excused, without_lost
 from riverbus.sim.faults import Faults
 from riverbus.sim.group_checkers import GroupEvent, check_groups
 from riverbus.sim.group_workload import Drainer, Member
@@ -117,7 +117,7 @@ class World:
         # With one clock or two, none is known to be wrong: a start of all nodes believes them.
         is_timed = self.swarm.nodes >= 3
         self.time_checker = TimeChecker(lambda: self.clock.now, self.swarm.drift) if is_timed else None
-        self.observer = Observer(self.time_checker)
+        self.observer = Observer(self.time_checker, lambda: self.clock.now)
         self.trace = self.observer.trace
         self.history: list[Event] = []
         self.group_history: list[GroupEvent] = []
@@ -263,7 +263,9 @@ class World:
         self.clock.run_until(until)
         self._make_peace()
         history, excused = without_excused(self.history, self.memory_losses)
+        history, lost = without_lost(history, self.observer.uncommitted.values(), self.memory_losses)
         self.violations += [
+            *lost,
             *self.observer.violations,
             *self.pages.checker.violations,
             *self.listeners.checker.violations,
@@ -299,7 +301,7 @@ class World:
             handed_out=self.handed_out,
             group_acked=self.group_acked,
             early_acked=sum(event.is_early for event in self.history),
-            early_lost=count_unread(excused, self.history),
+            early_lost=count_unread(excused, history),
             violations=self.violations,
             fault_log=self.faults.log,
             struck=self.faults.struck,

@@ -217,3 +217,41 @@ def test_without_a_rule_nothing_is_sent_counted_or_marked() -> None:
     assert not node.acks.has_turn
     node.acks.on_turn()
     assert (node.log.metas, node.sent, node.held) == ({}, [], [])
+
+
+def test_a_follower_of_three_counts_for_itself_once_the_leader_has_shown_that_it_may_be_counted() -> None:
+    node = Node()
+    node.follow(leader=2, term=7)
+    node.log.last = 12
+    assert node.acks.on_turn() == 0
+    node.acks.on_held(2, 7, 9)  # from before the rule: the leader's mark may be gone since
+    assert node.acks.on_turn() == 9
+    node.acks.on_held(2, 7, 11)
+    assert node.acks.on_turn() == 12
+    node.follow(leader=3, term=8)
+    assert node.acks.on_turn() == 0
+
+
+@pytest.mark.parametrize(
+    "electorate", [Electorate(((1, 2, 3, 4, 5),)), Electorate(((1, 2, 3), (2, 4, 5))), Electorate(((2, 3, 4),), (1,))]
+)
+def test_a_follower_that_is_no_majority_with_the_leader_goes_by_what_it_is_told(electorate: Electorate) -> None:
+    node = Node()
+    node.replica.electorate = electorate
+    node.follow(leader=2, term=7)
+    node.log.last = 12
+    node.acks.on_held(2, 7, 11)
+    assert node.acks.on_turn() == 11
+    node.acks.on_held(2, 7, 13)
+    assert node.acks.on_turn() == 12
+
+
+@pytest.mark.parametrize(("size", "told"), [(3, 2), (5, 100)])
+def test_followers_that_count_for_themselves_are_seldom_told_and_others_each_time(size: int, told: int) -> None:
+    node = Node(size)
+    for _ in range(100):
+        node.log.last += 1
+        for peer in range(2, size + 1):
+            node.acks.on_received(peer, 7, node.log.last)
+        node.acks.on_turn()
+    assert sum(peer == 2 for peer, _ in node.sent) == told

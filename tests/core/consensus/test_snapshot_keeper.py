@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from riverbus._native import Log
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.state.restore import Restore
+from riverbus.core.state.rules import Rules
 from riverbus.limits import GIB
 from riverbus.peer_messages import PeerMessage, RaftMessage
 from tests.core.churn import Client, Node
@@ -113,3 +117,30 @@ def test_no_other_shard_begins_a_snapshot_while_one_waits_for_the_disk() -> None
     for _ in range(150):
         node.turn()
     assert sum(shard.keeper.writer is not None for shard in node.engine.shards) == 1
+
+
+def test_a_peer_that_waits_for_a_snapshot_gets_one_though_early_entries_are_never_committed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node, shard = node_with_a_message()
+    Client(node).send(request("BUS.RULE", "SET", "ticks", "DURABILITY", "memory"))
+    for _ in range(5):
+        node.turn()
+    monkeypatch.setattr(node.engine, "on_log", lambda: None)
+    Client(node).send(request("PUBLISH", "ticks", "early"))
+    for _ in range(5):
+        node.turn()
+    replica = shard.replica
+    assert replica.machine.retained_messages == 2
+    assert not shard.keeper.begin(node.now)
+    assert not shard.keeper.begin(node.now + 60), "nobody waits for it"
+    monkeypatch.setattr(replica, "raft", Mock(wraps=replica.raft, snapshot_wanted=lambda: replica.applied_index))
+    assert not shard.keeper.begin(node.now + 1)
+    assert shard.keeper.begin(node.now + 60)
+    assert shard.keeper.writer is not None
+    restore = Restore(Rules())
+    while (framed := shard.keeper.writer.next_slice(GIB)) is not None:
+        restore.feed(framed)
+    state = restore.finish()
+    assert (state.applied_index, state.retained_messages) == (replica.applied_index, 1)
+    assert state.running_hash == replica.running_hash

@@ -64,6 +64,10 @@ class Electorate(NamedTuple):
         """
         return min(sorted((places.get(peer, 0) for peer in half), reverse=True)[len(half) // 2] for half in self.halves)
 
+    def is_majority(self, peers: Iterable[int]) -> bool:
+        some = set(peers)
+        return all(2 * len(some.intersection(half)) > len(half) for half in self.halves)
+
     def is_blocked_by(self, peers: Collection[int]) -> bool:
         """Would nobody be elected without the votes of these peers?"""
         return any(2 * sum(peer in peers for peer in half) > len(half) for half in self.halves)

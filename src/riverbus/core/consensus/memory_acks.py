@@ -1,8 +1,9 @@
 """Counts which entries of a shard a majority has in memory. Publishes of durability `memory` are answered by that.
 
-Raft commits an entry when a majority has it on disk. Before that, each follower tells the leader up to where its log in
-memory agrees with the leader's (`Received`). The leader counts itself and them, and tells the nodes whose batches a
-majority has (`Held`). Without a rule of durability `memory`, a shard sends and counts nothing.
+Before its flush, each follower tells the leader up to where its log in memory agrees with the leader's (`Received`).
+The leader counts itself and them, and tells the followers (`Held`): they answer their clients, and apply early
+(early.py). A follower that is a majority together with the leader counts for itself, once a `Held` has shown that the
+leader may be counted. Without a rule of durability `memory`, a shard sends and counts nothing.
 
 An entry that is counted survives, as long as no majority of the nodes loses its memory at once: any new leader needs
 the vote of a node that has the entry, and nodes vote for nobody whose log is behind theirs. A restart would break this,
@@ -13,12 +14,14 @@ two things: the present term, and a mark that it may have been counted (MARK_KEY
 from __future__ import annotations
 
 from riverbus._native import BadMessage, Log
+from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Batches, Replica
 from riverbus.core.consensus.route import Route
 from riverbus.core.ports import Links
 from riverbus.peer_messages import Held, Received
 
 MARK_KEY = b"memory"  # the key of the mark in the log's meta data of the shard
+_UNTOLD_MAX = 64  # entries without a `Held` for a follower that counts for itself: a snapshot may have voided the last
 
 
 class MemoryAcks:
@@ -45,7 +48,9 @@ class MemoryAcks:
         self._term = 0
         self._said: tuple[int, int] = (0, 0)  # as follower: the leader and index of its last `Received`
         self._received: dict[int, int] = {}  # as leader, in this term: by peer
-        self.held = 0  # as leader: a majority has the entries up to here
+        self.held = 0  # a majority has the entries up to here, as the leader of `_term` has counted
+        self._partners_of: tuple[Electorate | None, dict[int, bool]] = None, {}
+        self._on_since = 0  # the entry after which `is_on` became true
         self._told: dict[int, int] = {}  # by peer: the index of its last `Held`
 
     @property
@@ -55,6 +60,9 @@ class MemoryAcks:
 
     def on_rules(self) -> None:
         """Other rules may be in force."""
+        if not self.is_on:
+            self._on_since = self._replica.applied_index
+            self._told.clear()
         self.is_on = self._replica.machine.has_memory_rules
         if self.is_on and not self._is_marked:
             self._is_marked = True
@@ -75,28 +83,41 @@ class MemoryAcks:
     def on_link(self, peer: int) -> None:
         """A link is up or down: the node at its other end may have restarted."""
         self._received.pop(peer, None)
+        self._told.pop(peer, None)
         self._said = (0, 0)
 
-    def on_turn(self) -> None:
-        """The end of a turn: all entries that came in it are in memory. Not called while the node recovers."""
+    def on_turn(self) -> int | None:
+        """The end of a turn: all entries that came in it are in memory. Not called while the node recovers.
+
+        Returns up to where a majority has this log in memory, or None while this node may not be counted.
+        """
         replica = self._replica
         last = self._log.last_index(replica.shard)
         if self._counted is None:
             self._counted = last  # the log has again what this node was counted with before it restarted
         if not self.is_on:
             self._maybe_unmark()
-            return
+            return None
         self._begin_term()
         is_certain = self._batches.completed_batch >= self._certain_from
-        if not is_certain or replica.raft.term_of(last) != replica.term:
-            return
+        if not is_certain or not replica.leader or replica.raft.term_of(last) != replica.term:
+            return None
+        self._counted = max(last, self._counted)
         if replica.is_leader:
-            self._counted = max(last, self._counted)
             self._count(last)
-        elif replica.leader and self._said != (replica.leader, last):
+            return self.held
+        if self._said != (replica.leader, last):
             self._said = (replica.leader, last)
-            self._counted = max(last, self._counted)
             self._links.send(replica.leader, Received(replica.shard, replica.term, last))
+        return last if self.held >= self._on_since and self._partners().get(replica.leader) else min(self.held, last)
+
+    def _partners(self) -> dict[int, bool]:
+        """The other replicas, and whether each is a majority together with this one."""
+        electorate, node = self._replica.electorate, self._replica.node
+        if self._partners_of[0] is not electorate:
+            others = sorted(electorate.peers - {node})
+            self._partners_of = electorate, {peer: electorate.is_majority((node, peer)) for peer in others}
+        return self._partners_of[1]
 
     def _begin_term(self) -> None:
         if self._term != self._replica.term:
@@ -115,8 +136,9 @@ class MemoryAcks:
             return
         self.held = held
         self._route.on_held(replica.term, held)
-        for peer, proposed in replica.proposed_for.items():
-            if self._told.get(peer, 0) < proposed:
+        for peer, counts in self._partners().items():
+            told = self._told.get(peer)
+            if not counts or told is None or told < max(replica.proposed_for.get(peer, 0), held - _UNTOLD_MAX):
                 self._told[peer] = held
                 self._links.send(peer, Held(replica.shard, replica.term, held))
 
@@ -124,6 +146,8 @@ class MemoryAcks:
         """The leader of `term` says that a majority has the entries up to `index`."""
         replica = self._replica
         if peer == replica.leader and term == replica.term:
+            self._begin_term()
+            self.held = index
             self._route.on_held(term, index)
 
     def _maybe_unmark(self) -> None:

@@ -5,7 +5,8 @@
    (Raft thesis, section 10.2.1), and applies committed entries. A turn applies what it has room for.
 2. At the end of the turn the engine flushes the log, once for all shards.
 3. When the log has a batch on disk, `persisted` sends what had to wait for it: all messages of a follower. It also
-   counts this replica's own vote for its entries. So an applied entry is on the disks of a majority.
+   counts this replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
+   durability `memory` are applied before that (early.py).
 
 A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows.
 """
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol, cast
+from typing import NamedTuple, Protocol, cast
 
 from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, NotLeader, ProposalDropped, Raft
@@ -29,6 +30,14 @@ _ENTRY_FRAMING_BYTES = 32  # what an entry costs in the log besides its data, ab
 _MESSAGES_MANY = 8  # more wait only for a slow disk
 _MSG_HEARTBEAT_RESPONSE = 9  # eraftpb.MessageType
 _new = tuple.__new__  # makes a noun in half the time
+
+
+class Early(NamedTuple):
+    """An entry that is applied and not committed yet: see early.py."""
+
+    term: int
+    applied: AppliedEntry
+    hash_before: bytes
 
 
 class Batches(Protocol):
@@ -47,7 +56,13 @@ class Host(Batches, Protocol):
         """Is there room for an entry in this turn? If not, `advance` is called in the next one."""
         ...
 
-    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None: ...
+    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        """Above `replica.applied_index` the entry is early: `on_committed` or `on_rewound` follows."""
+        ...
+
+    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None: ...
+
+    def on_rewound(self, replica: Replica, old: StateMachine) -> None: ...
 
     def on_proposed(self, shard: int, seq: int, index: int) -> None: ...
 
@@ -70,8 +85,11 @@ class Replica:
         links: Links,
         host: Host,
         take_restored: Callable[[int], StateMachine],
+        state_at: Callable[[int], StateMachine],
         is_only_shard: bool = False,
     ) -> None:
+        """`state_at` builds the state after a committed entry from the disk."""
+        self.state_at = state_at
         self._is_only_shard = is_only_shard
         self.shard = shard
         self.node = node
@@ -81,7 +99,9 @@ class Replica:
         self.is_leader = False
         self.term = 0
         self.leader = 0  # node id, 0 while unknown
-        self.applied_index = machine.applied_index
+        self.applied_index = machine.applied_index  # of a committed entry; the state may also have `early` ones
+        self.early: deque[Early] = deque()
+        self.is_early_paused = False  # a snapshot waits for a state with nothing early
         self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)  # after entries with a round index
         self.applied_term = 0  # of the entry that was applied last
         self.logged_bytes = 0  # of entries applied since the start: decides when a snapshot is due
@@ -108,6 +128,11 @@ class Replica:
         """Peers whose votes may count: also those from before a change that is not on this node's disk yet."""
         is_on_disk = self._host.completed_batch >= self._changed_in
         return self.electorate.peers if is_on_disk else self.electorate.peers | self._former
+
+    @property
+    def running_hash(self) -> bytes:
+        """Of the state at `applied_index`."""
+        return self.early[0].hash_before if self.early else self.machine.running_hash
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
@@ -251,7 +276,7 @@ class Replica:
 
     def _apply(self, newly_committed: list[tuple[int, int, int, bytes]]) -> None:
         """Apply entries, first those for which an earlier turn had no room."""
-        committed, host, apply = self._committed, self._host, self.machine.apply
+        committed, host = self._committed, self._host
         committed += newly_committed
         for entry in newly_committed:
             self._committed_bytes += len(entry[3])
@@ -270,15 +295,41 @@ class Replica:
                 self.raft.apply_conf(index, kind, data)
                 self.electorate = self._look_who_votes()
                 data = b""
-            host.on_applied(self, index, apply(index, data))
+            if self.early and self.early[0].term != term:
+                self._rewind(index - 1)
+            if self.early:
+                host.on_committed(self, index, self.early.popleft().applied)
+            else:
+                host.on_applied(self, index, self.machine.apply(index, data))
             if not index % limits.HASH_EVERY:
-                self.hashes.append((index, self.machine.running_hash))
+                self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
+
+    @property
+    def may_apply_early(self) -> bool:
+        """Rules that have waited may come into force with any entry. The node follows them at its commit."""
+        if self._committed or (self.early and self.early[-1].applied.has_new_rules):
+            return False
+        return self._host.may_apply(self.shard)
+
+    def apply_early(self, index: int, data: bytes) -> None:
+        before = self.machine.running_hash
+        applied = self.machine.apply(index, data)
+        self.early.append(_new(Early, (self.term, applied, before)))
+        self._host.on_applied(self, index, applied)
+
+    def _rewind(self, index: int) -> None:
+        """The early entries are lost: a majority has lost its memory. This takes as long as a start."""
+        old, self.machine = self.machine, self.state_at(index)
+        assert self.machine.running_hash == self.early[0].hash_before, "the disk gives the state that there was"
+        self.early.clear()
+        self._host.on_rewound(self, old)
 
     def _install(self, index: int) -> None:
         """Raft took a snapshot. Its state was restored before, and is the replica's state from now on."""
         old, self.machine = self.machine, self._take_restored(index)
         self.hashes.clear()  # they are of the old state
+        self.early.clear()
         self._committed.clear()  # the snapshot has these entries
         self._committed_bytes = 0
         self.raft.applied(index)
@@ -302,7 +353,7 @@ class Replica:
         return Electorate((voters, outgoing) if outgoing else (voters,), learners)
 
     def invariants(self) -> None:
-        assert self.machine.applied_index == self.applied_index
+        assert self.machine.applied_index == self.applied_index + len(self.early)
         assert self.is_leader or not self._submitted
         assert self.is_leader == (self.leader == self.node)
 

@@ -22,7 +22,7 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
-from riverbus.limits import GATHER_S, ROUND_BYTES, ROUND_S
+from riverbus.limits import EARLY_ROUNDS_MAX, GATHER_S, ROUND_BYTES, ROUND_S
 from riverbus.messages import DiskFull
 from riverbus.peer_messages import Forward
 
@@ -158,7 +158,8 @@ class ShardTurns:
         for number in dirty:
             shard = self._shards[number]
             replica, route = shard.replica, shard.route
-            is_settled = is_settled and replica.proposed_index <= replica.applied_index
+            if (open_entries := replica.proposed_index - replica.applied_index) > 0:
+                is_settled = is_settled and open_entries <= len(replica.early) <= EARLY_ROUNDS_MAX
             if replica.is_leader:
                 queued_bytes += route.pending_bytes - route.flying_bytes
             elif route.is_waiting:
@@ -180,6 +181,7 @@ class ShardTurns:
             self._flush_route(shard)
         if shard.barriers.is_gathering:
             shard.barriers.submit(self._timers.now)
+            shard.early.hurry()
             replica.advance()
         if replica.has_submitted and (time_ms := self._clocks.stamp(shard.number)) is not None:
             self.rounds.on_begun(self._timers.now)

@@ -7,14 +7,14 @@ A leader puts only batches of its own term into the log. So once this node appli
 sent before and has not seen in the log is lost for certain. That goes to the new leader, whatever became of the old
 one, and clients only notice that it takes a moment. Until then the new leader gets nothing from here: later writes
 would overtake earlier ones, and change the order of a client's publishes. If no such entry comes in time, the outcome
-is unknown.
+is unknown. This is one file because each of its parts moves the same batches between the same queues.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, cast, final
+from typing import Any, final
 
 import msgspec
 
@@ -24,7 +24,7 @@ from riverbus.core.consensus.pace import Pace
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
 from riverbus.core.journal.pages import SentBatch
 from riverbus.core.ports import Published, PublishedInMemory, Written
-from riverbus.core.state.entries import BatchBuilder, Run, UnknownEntry, decode_batch
+from riverbus.core.state.entries import IN_MEMORY, BatchBuilder, Run, UnknownEntry, decode_batch
 from riverbus.core.state.machine import RunResult, WriteResult
 from riverbus.core.state.operations import decode_noun, encode_noun
 from riverbus.core.state.work import work_of
@@ -46,7 +46,10 @@ class _Waiting(msgspec.Struct, eq=False):
 
 
 class _WaitingForMajority(_Waiting, eq=False):
-    """A publish that is answered when a majority has it in memory. Its waiter is a `PublishedInMemory`."""
+    """A publish that is answered when a majority has it in memory."""
+
+    waiter: PublishedInMemory
+    is_told: bool = False
 
 
 @final
@@ -68,24 +71,22 @@ _new = tuple.__new__  # makes a noun in half the time
 Target = tuple[int, int]  # a leader: node and term
 
 
-class _Batch:
+class _Batch(msgspec.Struct, eq=False):
     """A batch that left the queue. `waiters[i]` wait for its i-th result.
 
     That is one waiter for a write. For a run of publishes it is a list of waiters, each with its place in the run.
     """
 
-    __slots__ = ("charge_bytes", "deadline", "is_hidden", "is_refused", "items", "more_work", "sent", "seq", "waiters")
-
-    def __init__(self, seq: int, sent: SentBatch) -> None:
-        self.seq = seq
-        self.sent = sent
-        self.deadline = 0.0  # of its first item
-        self.is_refused = False  # by a leader that led no more: the next one gets it
-        self.is_hidden = False  # it may be in the part of the log that a snapshot has replaced
-        self.charge_bytes = 0
-        self.more_work = 0  # than so many small writes would be
-        self.items: list[_Waiting | _WaitingWrite] = []
-        self.waiters: list[Any] = []  # list[tuple[Published, int]] | Written
+    seq: int
+    sent: SentBatch
+    deadline: float = 0.0  # of its first item
+    is_refused: bool = False  # by a leader that led no more: the next one gets it
+    is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
+    is_held: bool = False  # a majority has it in memory
+    charge_bytes: int = 0
+    more_work: int = 0  # than so many small writes would be
+    items: list[_Waiting | _WaitingWrite] = []
+    waiters: list[Any] = []  # list[tuple[Published, int]] | Written
 
 
 class Route:
@@ -205,7 +206,10 @@ class Route:
             builder = BatchBuilder(self._origin)
             self._fill(batch, builder)
             if batch.waiters:
-                batch.deadline = batch.items[0].deadline
+                items = batch.items
+                batch.deadline = items[0].deadline
+                if type(items[0]) is _WaitingForMajority and all(type(each) is _WaitingForMajority for each in items):
+                    batch.seq |= IN_MEMORY
                 self._flying[batch.seq] = batch
                 self.flying_bytes += batch.charge_bytes
                 self._flying_work += batch.more_work
@@ -253,12 +257,22 @@ class Route:
         """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
         for seq in [seq for named, seqs in self._at_index.items() if named <= index for seq in seqs]:
             batch = self._flying.get(seq)
-            if batch is None or batch.sent.term != term:
-                continue
-            for at, item in enumerate(batch.items):
-                if type(item) is _WaitingForMajority:
-                    cast(PublishedInMemory, item.waiter).held(self._receivers(item.channel, item.kind))
-                    batch.items[at] = _Waiting(*msgspec.structs.astuple(item))  # it is told once
+            if batch is not None and batch.sent.term == term and not batch.is_held:
+                self._answer_early(batch)
+
+    def on_applied_early(self, seq: int, results: Sequence[RunResult | WriteResult]) -> None:
+        """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
+        if (batch := self._flying.get(seq)) is not None:
+            self._answer_early(batch)
+            if self._journal.is_on:
+                self._journal.add_sent(seq, batch.sent, batch.items, results)
+
+    def _answer_early(self, batch: _Batch) -> None:
+        batch.is_held = True
+        for item in batch.items:
+            if type(item) is _WaitingForMajority and not item.is_told:
+                item.is_told = True
+                item.waiter.held(self._receivers(item.channel, item.kind))
 
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
         """The leader did not propose the batch, so it is in no log."""
@@ -366,7 +380,7 @@ class Route:
         assert self.flying_bytes == sum(batch.charge_bytes for batch in self._flying.values())
         assert self._flying_work == sum(batch.more_work for batch in self._flying.values())
         assert self.pending_bytes == queued + self.flying_bytes
-        seqs = list(self._flying)
+        seqs = [seq & ~IN_MEMORY for seq in self._flying]
         assert seqs == sorted(seqs)
 
 

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from riverbus import limits
-from riverbus._native import Log, LogDamaged, Raft
+from riverbus._native import ENTRY_NORMAL, Log, LogDamaged, Raft
 from riverbus.commands import Command, Transaction, XReadGroup
 from riverbus.core.consensus.barriers import Barriers
+from riverbus.core.consensus.early import EarlyApplier
 from riverbus.core.consensus.growth import Growth
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
@@ -67,6 +69,7 @@ class Shard:
     keeper: SnapshotKeeper
     install: SnapshotInstall
     memory_acks: MemoryAcks
+    early: EarlyApplier
     recovery: Recovery
     growth: Growth = field(default_factory=Growth)
     group_growth: Growth = field(default_factory=Growth)
@@ -127,7 +130,7 @@ class Shard:
         if self.recovery.is_under_way:
             self.recovery.on_turn()
         else:
-            self.memory_acks.on_turn()
+            self.early.on_turn(self.memory_acks.on_turn())
         return self.memory_acks.has_turn
 
     @property
@@ -164,6 +167,15 @@ def _restored(shard: int, log: Log, snapshots: Snapshots) -> StateMachine:
         raise LogDamaged(f"snapshot {descriptor.index} of shard {shard} cannot be read: {error}") from error
 
 
+def _state_at(shard: int, log: Log, snapshots: Snapshots, index: int) -> StateMachine:
+    """The state after a committed entry, which is not older than the newest snapshot."""
+    machine = _restored(shard, log, snapshots)
+    for each in range(machine.applied_index + 1, index + 1):
+        _, kind, data = log.entry(shard, each)
+        machine.apply(each, data if kind == ENTRY_NORMAL else b"")
+    return machine
+
+
 def open_shard(
     number: int,
     settings: Settings,
@@ -198,6 +210,7 @@ def open_shard(
         links,
         host,
         lambda index: install.take_restored(index),
+        partial(_state_at, number, log, snapshots),
         settings.shards == 1,
     )
     install = SnapshotInstall(replica, snapshots, Rules(), links.send)
@@ -205,7 +218,8 @@ def open_shard(
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
     route = Route(settings.origin, next_seq, receivers, *shares, journal)
+    early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)
     memory_acks.on_rules()
-    return Shard(number, replica, route, barriers, keeper, install, memory_acks, recovery)
+    return Shard(number, replica, route, barriers, keeper, install, memory_acks, early, recovery)

@@ -20,11 +20,13 @@ from riverbus import limits
 from riverbus._native import Log
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import SnapshotFile, Snapshots
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 
 META_KEY = b"snapshot"
 # While more waits to be written to the file, no slice is made. So slices come at the disk's pace, and not in bursts.
 _BACKLOG_BYTES_MAX = 3 * limits.SNAPSHOT_SYNC_BYTES
+_EARLY_WAIT_S = 5.0  # for the commit of early entries. It may need the very peer that waits for the snapshot
 _MARK_BYTES = limits.MIB  # the log is cut at multiples of this size, about
 
 
@@ -66,6 +68,7 @@ class SnapshotKeeper:
         self._obsolete: list[int] = []  # snapshots to delete when the record of a newer one is on disk
         self._obsolete_after: int | None = None
         self._is_due = False  # and another shard took one when this was found
+        self._early_since: float | None = None  # since then a snapshot waits for the commit of early entries
         self._awaited: list[tuple[int, Callable[[str | None], None]]] = []  # by a backup; see `take`
         self.taken = 0
         self.failed = 0
@@ -81,7 +84,7 @@ class SnapshotKeeper:
     @property
     def is_wanted(self) -> bool:
         """`on_tick` has something to do as soon as it may."""
-        return bool(self._is_due or self._awaited or self._obsolete)
+        return bool(self._is_due or self._awaited or self._obsolete or self._replica.is_early_paused)
 
     @property
     def last(self) -> Descriptor | None:
@@ -139,6 +142,9 @@ class SnapshotKeeper:
         With `may_begin` False, another shard takes a snapshot now. This one then begins only if a follower needs it.
         """
         replica = self._replica
+        if not replica.is_early_paused:
+            self._early_since = None
+        replica.is_early_paused = False
         if self._obsolete:
             self._delete_obsolete(flushed, completed)
         if not self._marks or replica.logged_bytes - self._marks[-1][0] >= _MARK_BYTES:
@@ -146,7 +152,7 @@ class SnapshotKeeper:
         if self._last_at is None:
             self._last_at = now
         if self.writer is not None and self._is_outdated():
-            self._abort()
+            self.abort()
         if self._taking is not None or replica.applied_index <= self.last_index:
             return
         grown = replica.logged_bytes - self._last_bytes
@@ -170,7 +176,8 @@ class SnapshotKeeper:
             return False
         return raft.conf_state(self._replica.applied_index) not in (None, self._taking.conf_state)
 
-    def _abort(self) -> None:
+    def abort(self) -> None:
+        """Give up the snapshot that is being taken, if any."""
         if self.writer is not None:
             self.writer.abort()
         if self._file is not None:
@@ -188,18 +195,32 @@ class SnapshotKeeper:
         conf_state = replica.raft.conf_state(replica.applied_index)
         if conf_state is None:
             return False
+        machine = self._state_without_early(now) if replica.early else replica.machine
+        if machine is None:
+            return False
         term = replica.raft.term_of(replica.applied_index)
         assert term is not None, "the applied entry's term is known until its log is compacted"
         self._taking = Descriptor(replica.applied_index, term, conf_state)
-        self.writer = replica.machine.begin_snapshot()
+        self.writer = machine.begin_snapshot()
         self._file = self._snapshots.create(replica.shard, replica.applied_index)
         self._last_at = now
         self._last_bytes = replica.logged_bytes
         return True
 
+    def _state_without_early(self, now: float) -> StateMachine | None:
+        """Early entries (early.py) may be lost, so no snapshot has them. None: ask again at the next tick."""
+        replica = self._replica
+        if self._early_since is None:
+            self._early_since = now
+        if now - self._early_since < _EARLY_WAIT_S or replica.raft.snapshot_wanted() is None:
+            replica.is_early_paused = True
+            return None
+        machine = replica.state_at(replica.applied_index)
+        return None if machine.is_flushing else machine
+
     def on_installed(self, index: int) -> None:
         """A newer state has come from the leader. Its snapshot takes the place of the one that was being taken."""
-        self._abort()
+        self.abort()
         self._marks.clear()
         raft = self._replica.raft
         term, conf_state = raft.term_of(index), raft.conf_state(index)

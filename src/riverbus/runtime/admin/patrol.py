@@ -31,7 +31,7 @@ class Replicas(msgspec.Struct, frozen=True):
 
 def replicas_of(engine: Engine, fetched_bytes: int) -> Replicas:
     replicas = [shard.replica for shard in engine.shards]
-    hashes = [dict([*each.hashes, (each.machine.applied_index, each.machine.running_hash)]) for each in replicas]
+    hashes = [dict([*each.hashes, (each.applied_index, each.running_hash)]) for each in replicas]
     return Replicas(hashes, fetched_bytes)
 
 

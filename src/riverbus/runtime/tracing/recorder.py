@@ -271,14 +271,15 @@ class Recorder:
 
     def _watch(self, shard: Shard) -> None:
         number, replica = shard.number, shard.replica
-        applied = replica.applied_index
+        applied = replica.machine.applied_index
 
-        def of_applied(committed: object) -> Told | None:
+        def of_applied(*_: object) -> Told | None:
             nonlocal applied
-            before, applied = applied, replica.applied_index
+            before, applied = applied, replica.machine.applied_index
             return (applied - before, applied, 0) if applied > before else None
 
         self._time(replica, "_apply", Step.APPLY, number, of_applied)
+        self._time(replica, "apply_early", Step.APPLY, number, of_applied)
         self._time(replica, "advance", Step.RAFT, number)
         self._time(replica, "propose", Step.PROPOSE, number, lambda _: (0, replica.proposed_index, 0))
         self._time(shard.keeper, "on_turn", Step.SNAPSHOT, number)
