@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from benchmarks import pause, publish_none
+from benchmarks import latency, pause, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import CHANNEL, THIS, Checkout, Cluster, resp_call, riverbus_cluster, riverbus_node
@@ -85,6 +85,12 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "xadd": _add,
         "group": partial(_group, consumers=4, count=100, entries=60_000),
         "groups": partial(_group, groups=50, consumers=50, count=1, entries=80),
+    },
+    partial(riverbus_cluster, config=latency.IN_MEMORY): {
+        "memory-latency": partial(_deliver, rate=10_000),
+        "memory-lone": _publish,
+        "memory-many": partial(_publish, connections=50),
+        "memory-pipelined": partial(_publish, window=256),
     },
     partial(riverbus_node, ""): {
         "fanout": partial(_fan_out, subscribers=10, bytes=100),

@@ -116,7 +116,7 @@ class Curve:
 CURVES = {
     "existing": Curve("channels that exist", (100, 10_000, 1_000_000), 1.2, existing),
     "in_turn": Curve("channels published to in turn", (100, 10_000, 1_000_000), 2.0, in_turn),
-    "retained": Curve("retained messages", (10_000, 300_000, 3_000_000), 1.1, retained),
+    "retained": Curve("retained messages", (10_000, 300_000, 10_000_000), 1.1, retained),
     "shards": Curve("idle shards", (1, 8, 64), 1.2, shards),
     "patterns": Curve("patterns that don't match", (1, 100, 10_000), 1.2, patterns),
     "subscribers": Curve("subscribers, a delivery", (10, 300, 10_000), 1.0, subscribers),

@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import time
 
-from benchmarks.harness import BenchmarkError, Budget, Row, busy_seconds, interleave
+from benchmarks.harness import BenchmarkError, Budget, Row, busy_seconds, interleave, processor_time, steal_since
 from benchmarks.load import Outcome, generate
 from benchmarks.peers import DELIVERED, NATS, NATS_SYNCED, Cluster, nats_cluster, push_consumer, riverbus_cluster
 
 RATES = (1_000, 10_000, 50_000)
+PAIRS = 10  # a quarter of an hour, with good minutes and bad ones
 USUAL = 10_000  # the rate of the rows that have only one
 IN_MEMORY = '[[channel]]\nmatch = "*"\ndurability = "memory"\n'
 _FORWARDED, _MEMORY = "forwarded", "memory"
@@ -31,6 +32,7 @@ def measure(budget: Budget) -> list[Row]:
     ) -> dict[str, float]:
         subscribe_port = cluster.others[1 if publish_port == cluster.others[0] else 0]
         began, busy = time.monotonic(), busy_seconds()
+        before = processor_time()
         outcome = generate(
             budget,
             protocol=cluster.protocol,
@@ -45,7 +47,7 @@ def measure(budget: Budget) -> list[Row]:
         cores = (busy_seconds() - busy - outcome.cpu_seconds) / (time.monotonic() - began)
         if cluster.protocol == "resp":
             outcome.must_be_complete()
-        p50, p99 = _percentiles(outcome, details[key], system)
+        p50, p99 = _percentiles(outcome, details[key], system, steal_since(before))
         return {f"{key} p50": p50, f"{key} p99": p99, f"{key} cores": cores}
 
     def peer(name: str) -> dict[str, float]:
@@ -65,7 +67,7 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_cluster(config=IN_MEMORY) as cluster:
             return result | offer("Riverbus", cluster, cluster.leader, _MEMORY, USUAL)
 
-    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget.pairs)
+    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget.pairs if budget.is_quick else PAIRS)
 
     def row(question: str, peer_name: str, key: str, figure: str) -> Row:
         unit = "cores" if figure == "cores" else "ms"
@@ -87,7 +89,7 @@ def measure(budget: Budget) -> list[Row]:
     return [*rows, forwarded, in_memory]
 
 
-def _percentiles(outcome: Outcome, details: dict[str, object], system: str) -> tuple[float, float]:
+def _percentiles(outcome: Outcome, details: dict[str, object], system: str, steal: float) -> tuple[float, float]:
     times = outcome.deliver_times
     if times is None:
         raise BenchmarkError("nothing was delivered in the measured time")
@@ -96,5 +98,5 @@ def _percentiles(outcome: Outcome, details: dict[str, object], system: str) -> t
         text += f" and {outcome.undelivered:,} of {outcome.undelivered + times.count:,} never"
     samples = details.setdefault(f"{system}, p50/p99/p99.9/max", [])
     assert isinstance(samples, list)
-    samples.append(text)
+    samples.append(f"{text} (steal {steal:.0f} %)")
     return times.p50, times.p99
