@@ -6,7 +6,8 @@ from collections import Counter
 
 import pytest
 
-from riverbus.commands.fields import decode_fields, encode_fields
+from riverbus._native import resp_entries
+from riverbus.commands.fields import decode_fields, encode_fields, field_count
 from riverbus.core.sessions.long_replies import encoded_in_steps, is_long
 from riverbus.core.steps import NOTHING, in_steps
 from riverbus.limits import COPIED_FIELDS_MAX, MIB
@@ -32,8 +33,12 @@ def fields_by_turn(monkeypatch: pytest.MonkeyPatch, node: Node) -> Counter[float
         counts[node.now] += len(fields)
         return fields
 
+    def written(first: MessageId, has_fields: bool, bodies: list[bytes]) -> bytes:
+        counts[node.now] += sum(map(field_count, bodies)) if has_fields else 0
+        return resp_entries(first, has_fields, bodies)
+
     monkeypatch.setattr("riverbus.core.state.entries.decode_fields", counted)
-    monkeypatch.setattr("riverbus.wire.redis.encoders.decode_fields", counted)
+    monkeypatch.setattr("riverbus.wire.redis.encoders.resp_entries", written)
     return counts
 
 
