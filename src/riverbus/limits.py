@@ -140,7 +140,8 @@ ROUND_S = 0.005  # publishes wait so long for earlier proposals to be committed;
 RAFT_MESSAGE_BYTES_MAX = 1 * MIB  # raft-rs max_size_per_msg
 RAFT_INFLIGHT_MESSAGES_MAX = 64
 MEMORY_FLUSH_S = 0.005  # entries of durability `memory` wait so long for their flush, to share it
-EARLY_ROUNDS_MAX = RAFT_INFLIGHT_MESSAGES_MAX // 2  # ahead of the disks. The rest of that window is spent at ROUND_S
+# So many rounds of durability `memory` may be ahead of the disks. Further ones begin only every ROUND_S.
+EARLY_ROUNDS_MAX = RAFT_INFLIGHT_MESSAGES_MAX // 2
 RAFT_UNCOMMITTED_BYTES_MAX = 32 * MIB
 RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
 PEER_FRAME_BYTES_MAX = 24 * MIB  # a raft message may carry one entry of a message of the largest size, twice framed

@@ -2,8 +2,8 @@
 
 An entry is *fit* if each of its batches is marked IN_MEMORY (route.py), and all entries before it are applied or fit.
 It is applied *early* when a majority has it in memory (memory_acks.py). Only the state and the subscribers get it then.
-Read barriers, snapshots and Raft itself go by `Replica.applied_index`, which is committed. No client waits for the
-flush of fit entries, so several rounds share one.
+Read barriers, snapshots and Raft itself go by `Replica.applied_index`, which is committed. Neither publishers nor
+subscribers of fit entries wait for their flush, so several rounds share one.
 
 If a majority loses its memory, another entry may be committed in the place of an early one. Then the replica builds its
 state anew from its disk (`Replica._rewind`). Decision 30 has the reasons.
@@ -55,9 +55,9 @@ class EarlyApplier:
             replica.apply_early(*fit.popleft())
 
     def _read_fit(self, after: int) -> bool:
-        """Reads the next entries while they are fit, but not all that a follower gets when it catches up.
+        """Reads the next entries while they are fit. True if it has reached the end of the log.
 
-        True if that is the rest of the log.
+        It keeps only a few, because a follower that catches up gets thousands at once.
         """
         shard = self.replica.shard
         for index in range(after + 1, self._log.last_index(shard) + 1):

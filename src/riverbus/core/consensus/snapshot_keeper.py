@@ -26,7 +26,8 @@ from riverbus.core.state.snapshot.writer import SnapshotWriter
 META_KEY = b"snapshot"
 # While more waits to be written to the file, no slice is made. So slices come at the disk's pace, and not in bursts.
 _BACKLOG_BYTES_MAX = 3 * limits.SNAPSHOT_SYNC_BYTES
-_EARLY_WAIT_S = 5.0  # for the commit of early entries. It may need the very peer that waits for the snapshot
+# A snapshot that a peer needs waits so long for early entries to be committed. Their commit may need that very peer.
+_EARLY_WAIT_S = 5.0
 _MARK_BYTES = limits.MIB  # the log is cut at multiples of this size, about
 
 

@@ -220,7 +220,7 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def is_in_memory(data: bytes) -> bool:
-    """Has the entry batches, and is each of them marked IN_MEMORY? It reads only their headers."""
+    """True if the entry has batches, and all of them are marked IN_MEMORY. It reads only their headers."""
     at = ENTRY.size
     if len(data) <= at or data[0] != ENTRY_VERSION:
         return False

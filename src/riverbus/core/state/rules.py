@@ -5,8 +5,8 @@ Those of BUS.RULE, the commanded ones, come before them. They are changed in sha
 `version`. As bytes, rules are canonical JSON, since the running hash covers them.
 
 All limits of a rule hold together. With durability `none` a channel keeps nothing, and its messages are in no log.
-`memory` changes when a publish is answered, and nothing in this folder. `UNLIMITED` is a number, so that comparisons
-need no special case.
+`memory` changes when a publish is answered and applied, but not what applying does. `UNLIMITED` is a number, so that
+comparisons need no special case.
 """
 
 from __future__ import annotations
