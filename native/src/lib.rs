@@ -1,6 +1,6 @@
 //! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
-//! write to many sockets at once (sockets.rs), to remove large files (removal.rs), to fill the journal (runs.rs), and to
-//! go through the messages of a run (payloads.rs).
+//! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
+//! entry (runs.rs), the messages of a run (payloads.rs) and the arguments of a request (requests.rs).
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -46,6 +46,7 @@ mod payloads;
 mod raft;
 mod random;
 mod removal;
+mod requests;
 mod runs;
 mod sockets;
 
@@ -60,9 +61,14 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<raft::ready::Ready>()?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
+    module.add_function(wrap_pyfunction!(runs::decode_runs, module)?)?;
     module.add_function(wrap_pyfunction!(runs::pack_runs, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(payloads::find_piece, module)?)?;
+    module.add_function(wrap_pyfunction!(requests::resp_bulks, module)?)?;
+    module.add_function(wrap_pyfunction!(requests::resp_commands, module)?)?;
+    module.add_function(wrap_pyfunction!(requests::pack_ids, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
     module.add("ProposalDropped", py.get_type::<errors::ProposalDropped>())?;

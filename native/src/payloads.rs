@@ -1,12 +1,14 @@
 //! Loops over the messages of a run: they are cut out of their stored form, and written as entries of a stream.
 //!
-//! The stored form is that of core/state/entries.py, and the fields of an XADD are those of commands/fields.py.
+//! The stored form is that of core/state/entries.py, and the fields of an XADD are those of commands/fields.py. A piece is
+//! a run in a channel's history (core/state/channels/chunks.py).
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
 const LENGTH_BYTES: usize = 4;
+const PIECE_HEADER_BYTES: usize = 25;
 /// What RESP adds to an entry with one field, about.
 const ENTRY_FRAMING_BYTES: usize = 64;
 
@@ -42,6 +44,20 @@ pub fn split<'py>(
     let wanted = all.skip(skip).take(keep.unwrap_or(count));
     let payloads = wanted.map(|item| item.map(|item| PyBytes::new(py, item))).collect::<Option<Vec<_>>>();
     PyList::new(py, payloads.ok_or_else(damaged)?)
+}
+
+#[pyfunction]
+pub fn find_piece(chunk: &[u8], mut offset: usize, end: usize, ms: u64, seq: u64) -> PyResult<usize> {
+    let number = |bytes: &[u8]| u128::from(bytes.try_into().map_or(0, u64::from_le_bytes));
+    while offset < end {
+        let header = chunk.get(offset..).and_then(|rest| rest.get(..PIECE_HEADER_BYTES)).ok_or_else(damaged)?;
+        let (count, body_bytes) = (length_of(&header[17..21]), length_of(&header[21..]));
+        if (number(&header[..8]), number(&header[8..16]) + count as u128) > (ms.into(), seq.into()) {
+            break;
+        }
+        offset += PIECE_HEADER_BYTES + LENGTH_BYTES * count + body_bytes;
+    }
+    Ok(offset)
 }
 
 fn write_header(out: &mut Vec<u8>, mark: u8, number: usize) {

@@ -196,6 +196,10 @@ impl Raft {
         encode_all(py, &messages)
     }
 
+    fn persisted_index(&self) -> PyResult<u64> {
+        Ok(self.call(|node| Ok(node.raw.raft.raft_log.persisted))?)
+    }
+
     fn applied(&self, index: u64) -> PyResult<()> {
         Ok(self.call(|node| node.applied(index))?)
     }

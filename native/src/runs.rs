@@ -1,9 +1,11 @@
-//! Packs the journal's records of an entry (core/journal/pages.py) straight from its bytes (core/state/entries.py).
+//! Loops over the runs of an entry (core/state/entries.py): they are decoded, and packed as the journal's records
+//! (core/journal/pages.py).
 //!
-//! Every node does this for every run, and a run may be one message. In Python that took a fortieth of a node's time.
+//! Every node does both for every run, and a run may be one message. In Python that took a tenth of a node's time.
 
+use pyo3::exceptions::{PyLookupError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyList};
 
 const ENTRY_VERSION: u8 = 1;
 const OPCODE_RUN: u8 = 1;
@@ -26,6 +28,57 @@ impl<'a> Reader<'a> {
     fn number(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
+
+    /// None for another operation, and for a run that does not fit.
+    fn run(&mut self) -> Option<Run<'a>> {
+        let [OPCODE_RUN, kind, low, high] = self.array()? else { return None };
+        let (count, body_bytes) = (self.number()?, self.number()?);
+        let channel = self.bytes(u16::from_le_bytes([low, high]).into())?;
+        let packed = self.bytes(4 * count as usize + body_bytes as usize)?;
+        Some(Run { kind, count, body_bytes, channel, packed })
+    }
+}
+
+struct Run<'a> {
+    kind: u8,
+    count: u32,
+    body_bytes: u32,
+    channel: &'a [u8],
+    /// u32 lengths[count], bodies
+    packed: &'a [u8],
+}
+
+impl Run<'_> {
+    fn adds_up(&self) -> bool {
+        let mut lengths = Reader(self.packed);
+        (0..self.count).filter_map(|_| lengths.number()).map(u64::from).sum::<u64>() == u64::from(self.body_bytes)
+    }
+}
+
+#[pyfunction]
+pub fn decode_runs<'py>(
+    into: &Bound<'py, PyList>,
+    make: &Bound<'py, PyAny>,
+    data: &Bound<'py, PyBytes>,
+    at: usize,
+    end: usize,
+    kind_max: u8,
+) -> PyResult<usize> {
+    let mut rest = Reader(data.as_bytes().get(at..end).ok_or_else(|| PyValueError::new_err("runs beyond the data"))?);
+    while rest.0.first() == Some(&OPCODE_RUN) {
+        let Some(run) = rest.run().filter(|run| run.count > 0) else {
+            return Err(PyValueError::new_err("a run does not fit its batch, or is empty"));
+        };
+        if run.kind > kind_max {
+            return Err(PyLookupError::new_err(format!("message of kind {}", run.kind)));
+        }
+        if !run.adds_up() {
+            return Err(PyValueError::new_err("lengths of messages do not add up to that of their run"));
+        }
+        let (channel, lengths_at) = (PyBytes::new(data.py(), run.channel), end - rest.0.len() - run.packed.len());
+        into.append(make.call1((channel, run.kind, run.count, run.body_bytes, data, lengths_at))?)?;
+    }
+    Ok(end - rest.0.len())
 }
 
 fn records(entry: &[u8], ids: &[u8], hash: impl Fn(&[u8]) -> Option<i64>) -> Option<Vec<u8>> {
@@ -35,10 +88,7 @@ fn records(entry: &[u8], ids: &[u8], hash: impl Fn(&[u8]) -> Option<i64>) -> Opt
     for _ in 0..entry.number()? {
         entry.bytes(20)?; // the batch's origin, number and size
         for _ in 0..entry.number()? {
-            let [OPCODE_RUN, kind, low, high] = entry.array()? else { return None };
-            let (count, body_bytes) = (entry.number()?, entry.number()?);
-            let channel = entry.bytes(u16::from_le_bytes([low, high]).into())?;
-            entry.bytes(4 * count as usize + body_bytes as usize)?;
+            let Run { kind, count, body_bytes, channel, .. } = entry.run()?;
             records.extend(hash(channel)?.to_le_bytes());
             records.extend(ids.bytes(ID_BYTES)?);
             records.extend(count.to_le_bytes());

@@ -1,7 +1,8 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
+from collections.abc import Callable
 from pathlib import Path
-from typing import final
+from typing import Any, final
 
 class RaftError(Exception): ...
 
@@ -116,6 +117,7 @@ class Raft:
         """Does nothing on a node without a vote, or while its disk is behind in a way that forbids an election."""
     def ready(self) -> Ready | None: ...
     def persisted(self, batch: int) -> list[tuple[int, bytes]]: ...
+    def persisted_index(self) -> int: ...
     def applied(self, index: int) -> None: ...
     def offer_snapshot(self, index: int, term: int, conf_state: bytes, data: bytes) -> None: ...
     def snapshot_wanted(self) -> int | None: ...
@@ -142,6 +144,19 @@ def remove_file(path: Path) -> None:
     Whoever has the file open can read it to its end. Raises OSError.
     """
 
+def decode_runs(
+    into: list[Any],
+    make: Callable[[bytes, int, int, int, bytes, int], object],
+    data: bytes,
+    at: int,
+    end: int,
+    kind_max: int,
+) -> int:
+    """Appends the runs at the start of `data[at:end]`, as `make` makes them of the fields of `Run`. Returns their end.
+
+    Raises ValueError for a damaged run, and LookupError for one of a higher kind.
+    """
+
 def pack_runs(entry: bytes, ids: bytes) -> bytes | None:
     """The journal's records (`RUN` in core/journal/pages.py) of an entry. `ids` has u64 ms, u64 seq for each run.
 
@@ -153,6 +168,29 @@ def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | N
 
     Raises ValueError if they do not fit into `data`.
     """
+
+def find_piece(chunk: bytes, offset: int, end: int, ms: int, seq: int) -> int:
+    """The offset of the first piece from `offset` on that has an id at or above ms-seq; `end` or more if there is none.
+
+    Raises ValueError if a piece does not fit into `chunk`.
+    """
+
+def resp_bulks(data: bytes, at: int, count: int, bulk_bytes_max: int) -> tuple[list[bytes], int]:
+    """At most `count` bulk strings from `at` on, and where they end.
+
+    It stops before one that is incomplete, longer than `bulk_bytes_max`, or not in canonical form.
+    """
+
+def resp_commands(
+    data: bytes, at: int, window_bytes: int, enough_args: int, bulk_bytes_max: int
+) -> tuple[list[list[bytes]], int]:
+    """The arrays of such bulk strings at the start of `data[at:at + window_bytes]`, and where they end.
+
+    It stops before an empty array, and when those so far have `enough_args` together.
+    """
+
+def pack_ids(ids: list[bytes]) -> bytes | None:
+    """Ids of the form `ms-seq` as a msgpack array of pairs. None if one has another form, or a leading zero."""
 
 def resp_entries(first: tuple[int, int], has_fields: bool, bodies: list[bytes]) -> bytes:
     """Messages with consecutive ids as items of a RESP array: `[id, [name, value, ...]]` each.

@@ -48,3 +48,19 @@ def test_a_lone_publish_is_read_as_the_one_before() -> None:
     protocol = RedisProtocol(authenticated=True)
     for payload in (b"one", b"two", b"three", b"", b"x" * 70_000):
         assert protocol.receive_data(encode([b"PUBLISH", b"c", payload])) == [Publish(b"c", 0, [payload])]
+
+
+READS = st.builds(
+    lambda consumer, count: [b"XREADGROUP", b"GROUP", b"g", consumer, b"COUNT", count, b"STREAMS", b"s", b">"],
+    st.sampled_from([b"ann", b"bob", b"x" * 600]),
+    st.sampled_from([b"1", b"2", b"x"]),
+)
+
+
+@given(st.lists(st.tuples(READS | st.just([b"XACK", b"s", b"g", b"1-1"]), st.booleans()), max_size=12))
+def test_a_read_that_comes_again_means_the_same(commands: list[tuple[list[bytes], bool]]) -> None:
+    protocol = RedisProtocol(authenticated=True)
+    for args, is_traced in commands:
+        fresh = RedisProtocol(authenticated=True)
+        protocol.is_traced = fresh.is_traced = is_traced
+        assert protocol.receive_data(encode(args)) == fresh.receive_data(encode(args))

@@ -22,7 +22,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from riverbus._native import split
+from riverbus._native import decode_runs, split
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state.operations import DamagedNoun, Noun, UnknownNoun, decode_noun, encode_noun
 from riverbus.core.state.rules import Rules, rules_from_bytes
@@ -43,7 +43,7 @@ WRITE = Struct("<BBI")
 LENGTH = Struct("<I")
 RUN_BYTES_MAX = 2**31  # the lengths of a run add up to a u32
 IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered before their commit
-KINDS = frozenset(int(kind) for kind in Kind)
+_KIND_MAX = int(max(Kind))
 
 
 class DamagedEntry(Exception):
@@ -161,7 +161,8 @@ class BatchBuilder:
 
     def add_encoded(self, code: int, fields: bytes) -> int:
         """Like `add_write`, but takes the result of `encode_noun`."""
-        self._close_run()
+        if self._payloads:
+            self._close_run()
         self._parts += (WRITE.pack(OPCODE_WRITE, code, len(fields)), fields)
         self._size += WRITE.size + len(fields)
         self._results += 1
@@ -250,40 +251,25 @@ def _decode_batch(data: bytes, at: int) -> tuple[Batch, int]:
     if end > len(data):
         raise DamagedEntry(f"batch of {ops_bytes} bytes at {at} in {len(data)}")
     ops: list[Op] = []
-    unpack_run = RUN.unpack_from  # a hot loop: it runs once for each run, which may be a single message
-    unpack_length = LENGTH.unpack_from
-    kinds = KINDS
     while at < end:
-        if data[at] != OPCODE_RUN:
-            op, at = _decode_rare_op(data, at, end)
+        if data[at] == OPCODE_RUN:
+            try:
+                at = decode_runs(ops, Run, data, at, end, _KIND_MAX)
+            except LookupError as error:
+                raise UnknownEntry(str(error)) from None
+            except ValueError as error:
+                raise DamagedEntry(str(error)) from None
+        else:
+            op, at = _decode_write(data, at, end) if data[at] == OPCODE_WRITE else _decode_rules(data, at, end)
             ops.append(op)
-            continue
-        _, kind, channel_bytes, count, body_bytes = unpack_run(data, at)
-        channel_at = at + 12
-        lengths_at = channel_at + channel_bytes
-        body_at = lengths_at + 4 * count
-        at = body_at + body_bytes
-        if at > end or not count:
-            raise DamagedEntry(f"run of {count} messages and {body_bytes} bytes does not fit its batch, or is empty")
-        if kind not in kinds:
-            raise UnknownEntry(f"message of kind {kind}")
-        if count == 1:
-            if unpack_length(data, lengths_at)[0] != body_bytes:
-                raise DamagedEntry("length of a message is not that of its run")
-        elif not _adds_up(data, lengths_at, body_at, body_bytes):
-            raise DamagedEntry("lengths of messages do not add up to that of their run")
-        ops.append(Run(data[channel_at:lengths_at], kind, count, body_bytes, data, lengths_at))
     if at != end or len(ops) != op_count:
         raise DamagedEntry(f"batch announces {op_count} operations and holds {len(ops)}")
     return Batch(origin, seq, ops), at
 
 
-def _decode_rare_op(data: bytes, at: int, end: int) -> tuple[RulesOp | WriteOp, int]:
-    opcode = data[at]
-    if opcode == OPCODE_WRITE:
-        return _decode_write(data, at, end)
-    if opcode != OPCODE_RULES:
-        raise UnknownEntry(f"operation {opcode}")
+def _decode_rules(data: bytes, at: int, end: int) -> tuple[RulesOp, int]:
+    if data[at] != OPCODE_RULES:
+        raise UnknownEntry(f"operation {data[at]}")
     _, size = RULES_OP.unpack_from(data, at)
     at += RULES_OP.size
     if at + size > end:
@@ -305,14 +291,6 @@ def _decode_write(data: bytes, at: int, end: int) -> tuple[WriteOp, int]:
         raise UnknownEntry(str(error)) from error
     except DamagedNoun as error:
         raise DamagedEntry(f"a command cannot be read: {error}") from error
-
-
-def _adds_up(data: bytes, lengths_at: int, body_at: int, body_bytes: int) -> bool:
-    lengths = data[lengths_at:body_at]
-    count = len(lengths) // 4
-    if body_bytes % count == 0 and lengths == LENGTH.pack(body_bytes // count) * count:
-        return True  # mostly all messages have the same length: then this is one comparison of bytes
-    return sum(memoryview(lengths).cast("I")) == body_bytes
 
 
 def message_fields(kind: int, body: bytes) -> list[bytes]:

@@ -13,6 +13,7 @@ import re
 
 import msgspec
 
+from riverbus._native import pack_ids
 from riverbus.commands.databases import OTHERS
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
@@ -28,8 +29,7 @@ GAP_CHANNEL = RESERVED_PREFIX + b"gap"
 REFERENCES = {b"KEEPREF": "keepref", b"DELREF": "delref", b"ACKED": "acked"}
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _STREAM_ID = re.compile(rb"([0-9]{1,40})(?:-([0-9]{1,40}))?")
-_STREAM_IDS = re.compile(rb"(?:[1-9][0-9]{0,17}+-(?:[1-9][0-9]{0,17}+|0) )+")
-_decode_ids = msgspec.json.Decoder(tuple[MessageId, ...]).decode
+_decode_ids = msgspec.msgpack.Decoder(tuple[MessageId, ...]).decode
 _CR_LF = str.maketrans("\r\n\x00", "   ")
 
 
@@ -88,11 +88,9 @@ def stream_id(argument: bytes, missing_seq: int = 0) -> MessageId:
 
 
 def stream_ids(arguments: list[bytes]) -> tuple[MessageId, ...]:
-    """`stream_id` of each. Whole ids, as XREADGROUP gives them to XACK, are read together as JSON, which is quick."""
-    text = b"%b " % b" ".join(arguments)
-    if _STREAM_IDS.fullmatch(text) and text.count(b" ") == len(arguments):
-        return _decode_ids(b"[[%b]]" % text[:-1].replace(b"-", b",").replace(b" ", b"],["))
-    return tuple(map(stream_id, arguments))
+    """`stream_id` of each. Whole ids, as XREADGROUP gives them to XACK, are read together, which is quick."""
+    packed = pack_ids(arguments)
+    return tuple(map(stream_id, arguments)) if packed is None else _decode_ids(packed)
 
 
 def range_start(argument: bytes) -> MessageId:
@@ -171,4 +169,4 @@ def reference_ids(args: list[bytes], at: int) -> tuple[str, tuple[MessageId, ...
             raise CommandError(SYNTAX_ERROR)
     if not ids:
         raise CommandError(SYNTAX_ERROR)
-    return references or "keepref", tuple(map(stream_id, ids))
+    return references or "keepref", stream_ids(ids)

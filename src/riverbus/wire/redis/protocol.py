@@ -4,7 +4,7 @@ Clients send many similar commands in a row. So a chunk is read in four gears, f
 give the same result, and each one hands over to the next where it cannot go on:
 0. `receive_data` itself takes a chunk that is one publish like the last one, from a client that waits for each reply.
 1. `_read_run` takes publishes to one channel. They differ only in their payloads and become one `Publish`.
-2. `RequestReader.read_simple` takes any short commands, by tables.
+2. `RequestReader.read_simple` takes any short commands, in one native call.
 3. `RequestReader.read_one` takes everything else, and can go on after any byte.
 
 Nouns come in the order of their commands. After a `Malformed` there is nothing more.
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from struct import Struct
 
-from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Publish, Traced
+from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Publish, Traced, XReadGroup
 from riverbus.commands.fields import encode_many
 from riverbus.limits import (
     KIB,
@@ -25,13 +25,19 @@ from riverbus.limits import (
     STRANGER_COMMANDS_PER_TURN,
 )
 from riverbus.messages import XADD, ErrorReply
-from riverbus.wire.redis.reader import CRLF, SIMPLE_BULK_BYTES_MAX, ProtocolError, RequestReader
+from riverbus.wire.redis.reader import (
+    CRLF,
+    SIMPLE_BULK_BYTES_MAX,
+    SIMPLE_WINDOW_BYTES_MAX,
+    ProtocolError,
+    RequestReader,
+)
 from riverbus.wire.redis.table import may_be_shown, noun_of
 
 _FIRST_WINDOW_BYTES = 5 * KIB  # what gear 2 reads before gear 1 is tried; then fourfold each time
-_WINDOW_BYTES_MAX = 64 * KIB
 _RUN_WINDOW_BYTES = PUBLISH_RUN_BYTES_MAX  # framed bytes, so the payloads of one window fit into one noun
 _SPLIT_BYTES = 29_000  # from 30,000 on, CPython prepares each search of `split` anew: that takes twice the time
+_REMEMBERED_BYTES_MAX = 512
 _new = tuple.__new__  # makes a noun in half the time
 
 
@@ -66,6 +72,8 @@ class RedisProtocol:
         "_alone_before",
         "_is_broken",
         "_is_idle",
+        "_read_args",
+        "_read_noun",
         "_reader",
         "_run",
         "_run_bytes",
@@ -82,6 +90,8 @@ class RedisProtocol:
         self._is_idle = True  # True: the reader holds no part of a command
         self._alone: tuple[bytes, bytes, int, str] | None = None  # a publish up to "$"; its channel, kind, style
         self._alone_before = b""  # the channel of the previous lone publish
+        self._read_args: list[bytes] = []  # of the last XREADGROUP: a consumer sends the same one again and again
+        self._read_noun: Command
         self._run: Publish | None = None  # while receive_data runs: the last noun, if it may grow; else None
         self._run_bytes = 0  # the bytes of its payloads
         self._unread = b""  # the input after the commands that were handed over
@@ -123,8 +133,8 @@ class RedisProtocol:
                 self._take(args, nouns)
             if at == len(data):
                 self._run = None
-                if len(batch) == 1:
-                    self._remember_alone(data, batch[0], nouns[0])
+                if len(batch) == 1 and type(noun := nouns[0]) is Publish:
+                    self._remember_alone(data, batch[0], noun)
                 return nouns
             if batch:
                 at = self._maybe_read_run(data, at, batch, nouns)
@@ -188,7 +198,7 @@ class RedisProtocol:
                     self._take(args, nouns)
                 if batch:
                     at = self._maybe_read_run(data, at, batch, nouns)
-                    window_bytes = min(4 * window_bytes, _WINDOW_BYTES_MAX)
+                    window_bytes = min(4 * window_bytes, SIMPLE_WINDOW_BYTES_MAX)
                     continue
             # A command that gear 2 can't read seldom comes alone. Doubling keeps the cost of the attempts linear.
             is_simple = True
@@ -207,7 +217,10 @@ class RedisProtocol:
             exact = min(2 * exact, NOUNS_PER_TURN)
 
     def _take(self, args: list[bytes], nouns: list[Command]) -> None:
-        noun = noun_of(args)
+        if args == self._read_args:
+            noun = self._read_noun
+        elif type(noun := noun_of(args)) is XReadGroup and sum(map(len, args)) <= _REMEMBERED_BYTES_MAX:
+            self._read_args, self._read_noun = args, noun
         if self.is_traced and may_be_shown(args, noun):
             self._run = None
             nouns.append(Traced(args, noun))
@@ -235,10 +248,10 @@ class RedisProtocol:
 
     # --- gear 0: a lone publish -----------------------------------------------------------------------------------
 
-    def _remember_alone(self, data: bytes, args: list[bytes], noun: Command) -> None:
+    def _remember_alone(self, data: bytes, args: list[bytes], noun: Publish) -> None:
         """`data` was read as canonical RESP. Up to the payload's length it can be compared byte by byte."""
         self._alone = None
-        if type(noun) is not Publish or noun.kind == XADD:
+        if noun.kind == XADD:
             return
         payload = args[-1]
         if noun.channel == self._alone_before and payload == noun.payloads[0]:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 
+from riverbus._native import resp_bulks, resp_commands
 from riverbus.limits import (
     COMMAND_ARGS_MAX,
     COMMAND_BYTES_MAX,
@@ -30,20 +31,19 @@ UNAUTHENTICATED_BULK_BYTES_MAX = 16 * KIB
 UNAUTHENTICATED_INLINE_BYTES_MAX = 8 * KIB  # with many words in quotes, each word costs a microsecond
 ARG_BYTES = 40  # what an argument takes in memory beside its bytes: with short ones it is most of it
 HEADER_BYTES_MAX = 64  # a `*` or `$` line without an end; Redis waits for 64 KiB of digits
-SIMPLE_ARGS_MAX = 16  # that read_simple takes: a consumer's usual XREADGROUP has 11
-SIMPLE_BULK_BYTES_MAX = 4 * KIB  # size of its table; above, parsing costs less than the bytes themselves
+SIMPLE_BULK_BYTES_MAX = 4 * KIB  # that read_simple takes; above, parsing costs less than the bytes themselves
+SIMPLE_WINDOW_BYTES_MAX = 64 * KIB
 
 _TOO_LONG = f"command of more than {COMMAND_BYTES_MAX} bytes, which is the limit"
 
-_MANY_ARGS = 16  # if so many arguments are still to come, it is worth reading them by splitting
-_MANY_WINDOW_BYTES = 64 * KIB
+_MANY_ARGS = 16  # if so many arguments are still to come, they are read in one call
+_WINDOW_BYTES_PER_ARG = 256  # short commands would fill a window with more: the first one is to be cheap
 
-_COUNTS = {b"*%d" % count: count for count in range(1, SIMPLE_ARGS_MAX + 1)}
-_HEADERS = [b"$%d" % length for length in range(SIMPLE_BULK_BYTES_MAX + 1)]
-_LENGTHS = {header: length for length, header in enumerate(_HEADERS)}
+_LENGTHS = {b"$%d" % length: length for length in range(SIMPLE_BULK_BYTES_MAX + 1)}
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")  # what Redis' string2ll takes: no sign +, no leading zero, no space
 
-assert max(SIMPLE_ARGS_MAX, UNAUTHENTICATED_ARGS_MAX) <= COMMAND_ARGS_MAX
+assert UNAUTHENTICATED_ARGS_MAX < _MANY_ARGS <= COMMAND_ARGS_MAX
+assert min(COMMAND_ARGS_MAX, COMMAND_BYTES_MAX) >= SIMPLE_WINDOW_BYTES_MAX
 assert SIMPLE_BULK_BYTES_MAX <= UNAUTHENTICATED_BULK_BYTES_MAX <= COMMAND_BYTES_MAX
 
 
@@ -112,35 +112,7 @@ class RequestReader:
 
         It may leave some of them out. It never raises. It does not keep the limits for clients without a login.
         """
-        window = data[at : at + window_bytes]
-        tokens = window.split(CRLF, window_bytes // 128)  # short ones have more; the first window is to be cheap
-        unfinished = len(tokens) - 1  # the last token has no CRLF after it
-        commands: list[list[bytes]] = []
-        first = 0
-        headers = _HEADERS
-        try:
-            while True:
-                count = _COUNTS[tokens[first]]
-                end = first + 1 + 2 * count
-                if end > unfinished:
-                    break
-                if count == 3:  # PUBLISH: half the time of the general form
-                    header0, name, header1, key, header2, value = tokens[first + 1 : end]
-                    if headers[len(name)] != header0 or headers[len(key)] != header1 or headers[len(value)] != header2:
-                        break
-                    commands.append([name, key, value])
-                else:
-                    args = tokens[first + 2 : end : 2]
-                    if [headers[len(arg)] for arg in args] != tokens[first + 1 : end : 2]:
-                        break
-                    commands.append(args)
-                first = end
-        except (KeyError, IndexError):  # too many arguments, or one too long for the table
-            pass
-        if first == unfinished:
-            return commands, at + len(window) - len(tokens[first])
-        rest = tokens[first:]
-        return commands, at + len(window) - sum(map(len, rest)) - 2 * (len(rest) - 1)
+        return resp_commands(data, at, window_bytes, window_bytes // _WINDOW_BYTES_PER_ARG, SIMPLE_BULK_BYTES_MAX)
 
     def read_one(self, data: bytes, at: int) -> tuple[list[bytes] | None, int]:
         """One command and where it ends. None if everything else is held, because the command is incomplete.
@@ -167,7 +139,10 @@ class RequestReader:
         args = self._args
         args_total = self._args_total
         if args_total - len(args) >= _MANY_ARGS:
-            at = self._read_many(data, at)
+            some, end = resp_bulks(data, at, args_total - len(args), SIMPLE_BULK_BYTES_MAX)
+            args += some
+            self._command_bytes += end - at
+            at = end
             if self._command_bytes > COMMAND_BYTES_MAX:
                 return self._refuse(_TOO_LONG, data, at)
         used = self._command_bytes
@@ -198,25 +173,6 @@ class RequestReader:
         self._args = []
         self._args_total = 0
         return args, at
-
-    def _read_many(self, data: bytes, at: int) -> int:
-        """Reads the complete, simple arguments of a long command in a fifth of the time; returns where they end."""
-        args = self._args
-        found = _MANY_ARGS
-        while found >= _MANY_ARGS and len(args) < self._args_total:
-            tokens = data[at : at + _MANY_WINDOW_BYTES].split(CRLF, 2 * (self._args_total - len(args)))
-            whole = (len(tokens) - 1) & ~1  # tokens of whole arguments: the last token has no CRLF after it
-            headers, bodies = tokens[0:whole:2], tokens[1:whole:2]
-            wanted = [_HEADERS[size] if size <= SIMPLE_BULK_BYTES_MAX else b"" for size in map(len, bodies)]
-            if wanted == headers:
-                found = len(bodies)
-            else:
-                found = [one == other for one, other in zip(wanted, headers, strict=True)].index(False)
-            args += bodies[:found]
-            size = sum(map(len, headers[:found])) + sum(map(len, bodies[:found])) + 4 * found
-            at += size
-            self._command_bytes += size
-        return at
 
     def _refuse(self, reason: str, data: bytes, at: int) -> tuple[list[bytes] | None, int]:
         """The command is too large. Drop what was read of it, and what follows from the argument at `at` on."""

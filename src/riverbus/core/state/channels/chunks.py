@@ -103,4 +103,4 @@ def newest(data: bytes, lengths_at: int, count: int, body_bytes: int, keep: int)
 
 assert LENGTH.size == 4
 assert CHUNK_BYTES < CHUNK_LARGE_BYTES < CHUNK_FEW_BYTES
-assert PIECE_BYTES + LENGTH.size > TRAILER.size, "`Channel` tells the end of the pieces by that"
+assert PIECE_BYTES + LENGTH.size > TRAILER.size, "readers tell the end of the pieces by that"

@@ -8,12 +8,13 @@ bisection, then touches only what it returns, except for runs of unwanted kinds.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
+from riverbus._native import find_piece
 from riverbus.core.state.channels.channel import Channel, Head
-from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, Piece, lengths_of, summarize, walk
+from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, TRAILER, Piece, lengths_of, summarize, walk
 from riverbus.messages import SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a noun in half the time
@@ -21,6 +22,7 @@ _new = tuple.__new__  # makes a noun in half the time
 PIECES_PER_READ_MAX = 4096  # one `read_after` looks at no more pieces, even if it skips many of unwanted kinds
 STEPS_TO_NEXT_ID_MAX = 32  # pieces that `read_ids` passes over before it searches again
 NOTHING = Head(0, 0, 0, 0)
+first_id_of = cast("Callable[[bytes | None], tuple[int, int]]", FIRST_ID.unpack_from)  # of a chunk that is not freed
 
 
 class ReadResult(NamedTuple):
@@ -75,22 +77,19 @@ def pieces_from(channel: Channel, ms: int, seq: int) -> Iterator[Piece]:
         index = len(sealed)
     else:
         index = max(bisect_right(sealed, target, channel.base, len(sealed), key=first_id_of) - 1, channel.base)
-    oldest = channel.base if channel.has_chunks else len(sealed)
+    offset, skip = (channel.head.offset, channel.head.skip) if channel.head and index == channel.base else (0, 0)
     is_found = False
     while index <= len(sealed):
         chunk = sealed[index] if index < len(sealed) else tail
         assert chunk is not None
-        end = summarize(chunk).end if index < len(sealed) else len(tail)
-        head = (channel.head or NOTHING) if index == oldest else NOTHING
-        for piece in walk(chunk, head.offset, head.skip, end):
-            if is_found:
-                yield piece
-            elif (piece.ms, piece.last_seq) >= target:
-                is_found = True
-                below = seq - piece.seq if piece.ms == ms else 0
-                piece.skip = max(piece.skip, below)
-                yield piece
-        index += 1
+        end = len(tail) if index == len(sealed) else len(chunk) - TRAILER.size  # each piece is larger than a trailer
+        if not is_found and (found := find_piece(chunk, offset, end, ms, seq)) < end:
+            is_found = True
+            first_ms, first_seq = FIRST_ID.unpack_from(chunk, found)
+            offset, skip = found, max(skip if found == offset else 0, seq - first_seq if first_ms == ms else 0)
+        if is_found:
+            yield from walk(chunk, offset, skip, end)
+        index, offset, skip = index + 1, 0, 0
 
 
 def pieces_down_from(channel: Channel, ms: int, seq: int) -> Iterator[Piece]:
@@ -145,12 +144,6 @@ def read_range_down(
         piece.skip = start
         found += reversed(_messages(piece, stop - start))
     return found
-
-
-def first_id_of(chunk: bytes | None) -> tuple[int, int]:
-    assert chunk is not None
-    ms, seq = FIRST_ID.unpack_from(chunk)
-    return ms, seq
 
 
 def _upto(piece: Piece, last: MessageId) -> int:

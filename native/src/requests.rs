@@ -1,0 +1,98 @@
+//! Loops over the arguments of RESP requests, for wire/redis/. Each takes only what is complete and in its usual form,
+//! and stops before anything else. Python reads that, and words the errors.
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList};
+
+const CRLF: &[u8] = b"\r\n";
+const MSGPACK_PAIR: u8 = 0x92;
+const MSGPACK_U64: u8 = 0xcf;
+const MSGPACK_ARRAY: u8 = 0xdd;
+
+/// The number at the start of `data`, and what follows it. It has no sign and no leading zero.
+fn number(data: &[u8]) -> Option<(u64, &[u8])> {
+    let (digits, rest) = data.split_at(data.iter().take(21).take_while(|byte| byte.is_ascii_digit()).count());
+    if let [] | [b'0', _, ..] = digits {
+        return None;
+    }
+    let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add(u64::from(digit - b'0'));
+    Some((digits.iter().try_fold(0, add)?, rest))
+}
+
+fn header(data: &[u8], mark: u8) -> Option<(usize, &[u8])> {
+    let (value, rest) = number(data.strip_prefix(&[mark])?)?;
+    Some((value.try_into().ok()?, rest.strip_prefix(CRLF)?))
+}
+
+fn bulk(data: &[u8], bytes_max: usize) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = header(data, b'$').filter(|(length, _)| *length <= bytes_max)?;
+    let (body, rest) = rest.split_at_checked(length)?;
+    Some((body, rest.strip_prefix(CRLF)?))
+}
+
+/// At most `count` bulk strings, and what follows them.
+fn bulks(mut data: &[u8], count: usize, bytes_max: usize) -> (Vec<&[u8]>, &[u8]) {
+    let mut found = Vec::new();
+    while let Some((body, rest)) = bulk(data, bytes_max).filter(|_| found.len() < count) {
+        found.push(body);
+        data = rest;
+    }
+    (found, data)
+}
+
+fn list_of<'py>(py: Python<'py>, items: &[&[u8]]) -> PyResult<Bound<'py, PyList>> {
+    PyList::new(py, items.iter().map(|item| PyBytes::new(py, item)))
+}
+
+#[pyfunction]
+pub fn resp_bulks<'py>(
+    py: Python<'py>,
+    data: &[u8],
+    at: usize,
+    count: usize,
+    bulk_bytes_max: usize,
+) -> PyResult<(Bound<'py, PyList>, usize)> {
+    let data = data.get(at..).unwrap_or_default();
+    let (found, rest) = bulks(data, count, bulk_bytes_max);
+    Ok((list_of(py, &found)?, at + data.len() - rest.len()))
+}
+
+#[pyfunction]
+pub fn resp_commands<'py>(
+    py: Python<'py>,
+    data: &[u8],
+    at: usize,
+    window_bytes: usize,
+    enough_args: usize,
+    bulk_bytes_max: usize,
+) -> PyResult<(Bound<'py, PyList>, usize)> {
+    let data = data.get(at..).unwrap_or_default();
+    let window = &data[..window_bytes.min(data.len())];
+    let (commands, mut left, mut taken) = (PyList::empty(py), window, 0);
+    while let Some((count, rest)) = header(left, b'*').filter(|(count, _)| *count > 0 && taken < enough_args) {
+        let (args, rest) = bulks(rest, count, bulk_bytes_max);
+        if args.len() < count {
+            break;
+        }
+        commands.append(list_of(py, &args)?)?;
+        (left, taken) = (rest, taken + count);
+    }
+    Ok((commands, at + window.len() - left.len()))
+}
+
+#[pyfunction]
+pub fn pack_ids<'py>(py: Python<'py>, ids: &Bound<'py, PyList>) -> Option<Bound<'py, PyBytes>> {
+    let mut packed = Vec::with_capacity(5 + 19 * ids.len());
+    packed.push(MSGPACK_ARRAY);
+    packed.extend(u32::try_from(ids.len()).ok()?.to_be_bytes());
+    for id in ids {
+        let (ms, rest) = number(id.extract::<&[u8]>().ok()?)?;
+        let (seq, []) = number(rest.strip_prefix(b"-")?)? else { return None };
+        packed.push(MSGPACK_PAIR);
+        for part in [ms, seq] {
+            packed.push(MSGPACK_U64);
+            packed.extend(part.to_be_bytes());
+        }
+    }
+    Some(PyBytes::new(py, &packed))
+}
