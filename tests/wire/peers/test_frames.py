@@ -158,6 +158,21 @@ def test_any_body_of_any_kind_raises_frame_error_or_decodes(phase: Phase, kind: 
 
 
 @few
+@given(st.integers(15, 19), st.integers(0, 70), st.binary(max_size=28), st.binary(max_size=3))
+def test_the_frames_of_a_round_are_judged_alike_in_one_piece_and_in_two(
+    kind: int, shard: int, body: bytes, behind: bytes
+) -> None:
+    stream = struct.pack("<IBH", 3 + len(body), kind, shard) + body + behind
+    outcomes: list[object] = []
+    for cuts in ([], [5]):
+        try:
+            outcomes.append([(type(frame), frame) for frame in decode(LINK, stream, cuts)])
+        except FrameError as error:
+            outcomes.append(str(error))
+    assert outcomes[0] == outcomes[1]
+
+
+@few
 @given(handshake_frames)
 def test_what_decodes_encodes_to_the_same_bytes(frame: Frame) -> None:
     (again,) = decode(HANDSHAKE, encode(frame), [])
