@@ -13,6 +13,8 @@ third of the time.
 from __future__ import annotations
 
 import asyncio
+import re
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import parse_qsl
@@ -40,6 +42,7 @@ ANSWER_S = 1.0
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _RETRY = {"retry-after": "1"}
 _COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
+_PLAIN_QUERY = re.compile(r"[a-z0-9_]++=[^&=%+]*+(?:&[a-z0-9_]++=[^&=%+]*+)*+")
 Body = TypeVar("Body")
 
 
@@ -73,7 +76,7 @@ class Api:
     def __init__(self, engine: Engine, turn: Turn) -> None:
         self._engine = engine
         self._turn = turn
-        self._loop = asyncio.get_running_loop()
+        self._deadlines = _Deadlines(asyncio.get_running_loop())
         self._info = ChannelInfo(engine, turn)
         self._body_bytes = 0  # the body bytes of all requests under way
         self._rates = Rates()  # the rates of messages, by the app's id
@@ -118,8 +121,7 @@ class Api:
 
     def _believed(self, scope: Scope, id_: str | None) -> tuple[App, dict[str, str]]:
         """The app, and the signed parameters. Raises BadRequest."""
-        given = scope["query_string"].decode("latin-1")
-        query = {name.lower(): value for name, value in parse_qsl(given, keep_blank_values=True)}
+        query = query_of(scope["query_string"].decode("latin-1"))
         apps = self._engine.edge.apps
         if id_ is None:
             app = apps.get(query.get("auth_key", ""))
@@ -156,10 +158,11 @@ class Api:
         """Does what the route for POST /apps/ID/events does. False if the request wants more than to publish."""
 
         def tell(outcome: Sequence[MessageId] | Exception) -> None:
-            told = _refusal(outcome) if isinstance(outcome, Exception) else _json({}, outcome)
-            self._count(scope, told)
-            answer(told)
+            said = _refusal(outcome) if isinstance(outcome, Exception) else _json({}, outcome)
+            self._count(scope, said)
+            answer(said)
 
+        told: Callable[[Any], None] = tell
         try:
             app, query = self._believed(scope, scope["path"].split("/")[2])
             _check_digest(query, body)
@@ -171,9 +174,10 @@ class Api:
             event.traceparent = event.traceparent or headers.get(b"traceparent", b"").decode("latin-1")
             self._turn.enter()
             self._spend(app, [event])
-            publishing.publish(self._engine.registry, app, [event], _InTime(self._loop, tell))
+            told = self._deadlines.watch(tell)
+            publishing.publish(self._engine.registry, app, [event], told)
         except BadRequest as refused:
-            tell(refused)
+            told(refused)
         return True
 
     async def _event(self, asked: Asked) -> Answer:
@@ -243,6 +247,14 @@ class Api:
         return _json({})
 
 
+def query_of(text: str) -> dict[str, str]:
+    """The parameters, with names in lower case. Those of an event need no decoding, and take a fifth of the time."""
+    if _PLAIN_QUERY.fullmatch(text):
+        words = text.replace("&", "=").split("=")
+        return dict(zip(words[::2], words[1::2], strict=True))
+    return {name.lower(): value for name, value in parse_qsl(text, keep_blank_values=True)}
+
+
 def _check_digest(query: Mapping[str, str], body: bytes | bytearray) -> None:
     if not is_signed_body(query, body):
         raise BadRequest(401, "body_md5 is not that of the body")
@@ -287,19 +299,44 @@ def _refusal(error: Exception) -> Answer:
     return Answer(status, f"{text}\n".encode(errors="replace"), headers=_RETRY if status in (429, 503) else None)
 
 
-class _InTime:
-    """Passes on an outcome, or after ANSWER_S that it is unknown."""
+class _Once:
+    """Passes on the first outcome that it is given."""
 
-    __slots__ = ("_late", "_tell")
+    __slots__ = ("late_at", "tell")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, tell: Callable[[Any], None]) -> None:
-        self._tell: Callable[[Any], None] | None = tell
-        self._late: asyncio.TimerHandle | None = loop.call_later(ANSWER_S, self, TimeoutError())
+    def __init__(self, tell: Callable[[Any], None], late_at: float) -> None:
+        self.tell: Callable[[Any], None] | None = tell
+        self.late_at = late_at
 
     def __call__(self, outcome: object) -> None:
-        tell, self._tell = self._tell, None
+        tell, self.tell = self.tell, None
         if tell is not None:
-            assert self._late is not None
-            self._late.cancel()
-            self._late = None  # it refers to this object, and nobody collects cycles (runtime/collector.py)
             tell(outcome)
+
+
+class _Deadlines:
+    """Tells requests after ANSWER_S that their outcome is unknown. One timer serves all, as timers are costly."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._line: deque[_Once] = deque()
+        self._is_timed = False
+
+    def watch(self, tell: Callable[[Any], None]) -> _Once:
+        line = self._line
+        while line and line[0].tell is None:
+            line.popleft()
+        line.append(once := _Once(tell, self._loop.time() + ANSWER_S))
+        if not self._is_timed:
+            self._is_timed = True
+            self._loop.call_at(once.late_at, self._on_time, once.late_at)
+        return once
+
+    def _on_time(self, at: float) -> None:
+        """The loop's clock may show a little less than `at`."""
+        line, now = self._line, max(at, self._loop.time())
+        while line and (line[0].tell is None or line[0].late_at <= now):
+            line.popleft()(TimeoutError())
+        self._is_timed = bool(line)
+        if line:
+            self._loop.call_at(line[0].late_at, self._on_time, line[0].late_at)
