@@ -369,3 +369,21 @@ def test_clients_of_two_nodes_that_have_the_same_id_are_not_taken_for_one(story:
         Answers(asked(story, node, subscriber=str(session.id))).joined("news", str(session.id), [1])
     found = Answers(asked(story, node, subscriber=session.address)).joined("news", session.address, [len(messages)])
     assert (found.summary, list(found.connections)) == (f"{session.address} got 0 of 1 messages", ["2"])
+
+
+def test_a_message_of_durability_memory_is_applied_first_and_on_disk_later_while_others_follow() -> None:
+    story = Story()
+    for line in ("cluster nodes=3", "ann @1", "ann: BUS.RULE SET news DURABILITY memory", "ann: PUBLISH news first"):
+        story.carry_out(line)
+    for node in story.world.nodes:
+        node.disk.sync_s = (0.02, 0.02)
+    node, ids = story.world.nodes[0], []
+    for _ in range(100):  # each flush ends while later entries wait for theirs
+        story.carry_out("ann< PUBLISH news x")
+        story.carry_out("wait 0.002")
+        ids.append(node.input().machine(CHANNEL).last_id(CHANNEL))
+    steps = [step for step in explained(story, node, ids[10]).steps if step.what in ("applied", "on_disk")]
+    assert [step.what for step in steps] == ["applied"] * 3 + ["on_disk"] * 3
+    assert all(step.text.startswith("in the memory of a majority") for step in steps[:3])
+    assert steps[-1].after_ms < 100
+    story.end()

@@ -168,8 +168,8 @@ class Engine:
         for replica in replicas:
             if replica.awaits_batch <= completed:  # else some of its log is still on the way
                 self.unsynced.remove(replica.shard)
-                self._journal.on_disk(replica.shard, self.log.last_index(replica.shard))
             replica.persisted(completed)
+            self._journal.on_disk(replica.shard, replica.raft.persisted_index())
         if self.members.peers:
             self.links.flush()  # before anything is applied: the other nodes wait to hear of this disk
         for replica in replicas:
@@ -183,7 +183,7 @@ class Engine:
             try:
                 if type(message) is RaftMessage:
                     number, data = message
-                    shard = self._shard(number)
+                    shard = self.shards[number] if 0 <= number < len(self.shards) else self._shard(number)
                     kind = Raft.peek(data)[0]
                     if kind == _MSG_HEARTBEAT:
                         shard.early.hurry()
@@ -208,9 +208,8 @@ class Engine:
         match message:
             case Forward():
                 self._on_forward(peer, message)
-            case Proposed(number, seq, index, _):
-                shard = self._shard(number)
-                shard.route.on_proposed(seq, index)
+            case Proposed():
+                self._shard(message.shard).route.on_proposed(message.seq, message.log_index)
             case Rejected(number, seq, code, reason):
                 self._shard(number).route.on_rejected(seq, code, reason)
                 self.mark(number)
@@ -333,7 +332,8 @@ class Engine:
         self.applied_entries += 1
         is_early = index > replica.applied_index
         if self._journal.is_on:
-            self._journal.add(shard.number, index, replica.term if is_early else replica.applied_term, applied, origin)
+            term = replica.term if is_early else replica.applied_term
+            self._journal.add(shard.number, index, term, applied, origin, is_early)
         for batch in applied.results:
             self._apply_room -= len(batch.results)
             if batch.origin == origin:

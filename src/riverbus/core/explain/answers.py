@@ -87,6 +87,7 @@ class SeenEntry(msgspec.Struct, omit_defaults=True):
     leader: str = ""  # who proposed it, if this node knows
     on_disk_ms: int | None = None
     is_older: bool = False  # the entry is older than the node's last start: it was read from the node's own log
+    is_early: bool = False  # it was applied before its commit: durability `memory`
 
 
 class Portion(msgspec.Struct):

@@ -120,11 +120,12 @@ class Explain:
         return None, earlier
 
     def _entry(self, shard: int, page: EntryPage, run: RunOf) -> SeenEntry:
-        index, moment, term, time_ms = page.entry_of(run.at)
+        index, moment, term, time_ms, is_early = page.entry_of(run.at)
         now_ms = self._backend.wall_ms() - self._clocks.ahead_ms(self._backend.topology().node)
         proposed_ms = time_ms + now_ms - self._backend.time_ms(shard)
         leader = self._journal.leaders.get((shard, term), 0)
         entry = SeenEntry(shard, index, term, proposed_ms, self._wall_ms(moment), name_of(leader) if leader else "")
+        entry.is_early = is_early
         if index <= self._journal.replayed.get(shard, 0):
             entry.is_older = True
         elif (on_disk := self._journal.disk_moment(shard, index, moment)) is not None:

@@ -109,8 +109,8 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
             continue
         if entry.on_disk_ms is not None:
             add(entry.on_disk_ms, node, "on_disk", "on disk")
-        text = "committed and applied: the publisher is answered" if node == origin else "committed and applied"
-        add(entry.applied_ms, node, "applied", text)
+        text = "in the memory of a majority, and applied" if entry.is_early else "committed and applied"
+        add(entry.applied_ms, node, "applied", f"{text}: the publisher is answered" if node == origin else text)
     found.sort(key=lambda step: step.at_ms)
     for step in found:
         step.after_ms = step.at_ms - found[0].at_ms

@@ -91,8 +91,10 @@ class Journal:
 
     # --- entries ----------------------------------------------------------------------------------------------------
 
-    def add(self, shard: int, index: int, term: int, applied: AppliedEntry, origin: int) -> None:
-        """An entry is applied now. `origin` is this node's."""
+    def add(
+        self, shard: int, index: int, term: int, applied: AppliedEntry, origin: int, is_early: bool = False
+    ) -> None:
+        """An entry is applied now; if `is_early`, before its commit. `origin` is this node's."""
         moment = int(self.time * 1000) * _MS
         if moment <= self._moment:
             moment = self._moment + 1
@@ -104,7 +106,7 @@ class Journal:
         self._page = page
         self._own_runs.clear()
         runs, count = page.runs, page.run_count
-        page.entries.frombytes(_pack_entry(moment, term, applied.time_ms, count))
+        page.entries.frombytes(_pack_entry(moment, -term if is_early else term, applied.time_ms, count))
         if (packed := pack_runs(applied.data, applied.outcomes)) is not None:
             runs += packed
         for batch in applied.results:

@@ -20,7 +20,7 @@ from riverbus.messages import MessageId
 
 RUN = Struct("<qQQIIB")  # the channel's hash, the first id, messages, bytes of their payloads, kind
 _HASH = Struct("<q")
-ENTRY = 4  # numbers of an entry in `entries`: moment, term, time of the log, runs before it
+ENTRY = 4  # numbers of an entry in `entries`: moment, term (negative if applied early), time, runs before it
 SENT = 8  # ... of a batch in `sent`: its first run, a `SentBatch`, its wait, and its place and size in `parts`
 
 
@@ -46,6 +46,7 @@ class EntryOf(NamedTuple):
     moment: int
     term: int
     time_ms: int
+    is_early: bool = False  # it was applied before its commit
 
 
 class SentBatch(NamedTuple):
@@ -91,7 +92,7 @@ class EntryPage:
     def entry_of(self, run: int) -> EntryOf:
         place = bisect_right(self.entries[ENTRY - 1 :: ENTRY], run) - 1
         moment, term, time_ms, _ = self.entries[place * ENTRY : (place + 1) * ENTRY]
-        return EntryOf(self.first + place, moment, term, time_ms)
+        return EntryOf(self.first + place, moment, abs(term), time_ms, term < 0)
 
     def sent_of(self, run: RunOf, id_: MessageId) -> tuple[SentBatch, int, int] | None:
         """The batch with this message, who asked for it, and how many milliseconds it waited until it was sent.
