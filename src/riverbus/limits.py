@@ -288,7 +288,9 @@ HISTORY_AGE_MS_DEFAULT = 5 * 60 * 1000
 HISTORY_BYTES_DEFAULT = 16 * MIB
 RULE_MEMO_MAX = 65_536  # channels whose rule a node remembers; then it begins anew
 RULES_MAX = 256  # set by BUS.RULE: each is matched against every new channel
-TOMBSTONES_MAX = 65_536  # last ids of dropped channels, kept per shard: some 250 bytes each, and ids and gaps exact
+# A tombstone is the last id of a dropped channel. It keeps ids and gaps exact, and takes some 250 bytes.
+TOMBSTONES_MIN, TOMBSTONES_MAX = 1024, 65_536  # of a shard
+RETAINED_BYTES_PER_TOMBSTONE = 16 * KIB  # so those of all shards take a 64th of limits.retained
 NODE_RETAINED_BYTES_DEFAULT = 4 * GIB  # all windows of a node together
 
 SHARDS_DEFAULT = 1  # one order for everything: docs/decisions/0023

@@ -8,8 +8,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.core.state.channels import tombstones
+from riverbus.commands import LevelSet
+from riverbus.core.state.channels import store, tombstones
 from riverbus.core.state.channels.tombstones import Tombstones
+from riverbus.core.state.levels import SHARED_TOMBSTONES
+from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE
+from riverbus.messages import ID_MIN
+from tests.core.state.shard import Shard
 
 STEPS = st.lists(
     st.tuples(st.sampled_from(["add", "pop", "oldest", "freeze", "read"]), st.integers(0, 30)), max_size=200
@@ -42,3 +48,20 @@ def test_they_are_an_ordered_dictionary_of_which_a_frozen_view_never_changes(ste
             assert (len(real), real.get(name)) == (len(model), model.get(name))
             real.invariants()
         assert list(frozen) == list(expected)
+
+
+@pytest.mark.parametrize(("shards", "kept"), [(1, 40), (4, 16), (8, 8), (64, 5)])
+def test_the_shards_of_a_node_divide_its_tombstones_once_the_level_allows_it(
+    shards: int, kept: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store, "TOMBSTONES_MIN", 5)
+    monkeypatch.setattr(store, "TOMBSTONES_MAX", 40)
+    shard = Shard(Rules(default=ChannelRule(age_ms=1), shard_bytes_max=64 * RETAINED_BYTES_PER_TOMBSTONE // shards))
+    for level, expected in ((SHARED_TOMBSTONES - 1, 40), (SHARED_TOMBSTONES, kept)):
+        shard.do(LevelSet(level))
+        names = [b"%d.%d" % (level, number) for number in range(50)]
+        for name in names:
+            shard.publish(name, b"x")
+            shard.tick(10)
+        assert [name for name, _ in shard.machine.forgotten_after(ID_MIN)] == names[-expected:]
+        assert all(shard.machine.read_after(name, ID_MIN).gap_until is not None for name in names)

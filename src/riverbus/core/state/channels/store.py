@@ -7,7 +7,7 @@ heap nothing. A change of rules retires all windows, and later entries move the 
 
 The work of each entry is bounded and depends on the log alone, so that replicas drop the same messages. A limit may be
 exceeded for a moment because of that. An idle, empty channel leaves a tombstone: its last id. The oldest tombstones are
-forgotten; `floor` is the highest id among the forgotten ones.
+forgotten; `floor` is the highest id among the forgotten ones. It is one file, as all of this keeps the same counters.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from riverbus.core.state.channels.chunks import CHUNK_COST
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Cut, Window
+from riverbus.core.state.levels import SHARED_TOMBSTONES
 from riverbus.core.state.rules import MEMORY, QUORUM, UNLIMITED, Rules
-from riverbus.limits import MESSAGE_BYTES_MAX, TOMBSTONES_MAX
+from riverbus.limits import MESSAGE_BYTES_MAX, RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
 PARTITIONS = 1024  # so many that it takes no noticeable time to grow one, or to copy it for a snapshot
@@ -57,6 +58,7 @@ class Store:
 
     def __init__(self, rules: Rules) -> None:
         self.partitions: list[dict[bytes, Channel]] = [{} for _ in range(PARTITIONS)]
+        self.level = 1  # of the shard's log
         self.channels = 0
         self.messages = 0
         self.bytes = 0
@@ -178,7 +180,10 @@ class Store:
         del self.partitions[crc32(channel.name) % PARTITIONS][channel.name]
         self.channels -= 1
         self.tombstones.add(channel.name, channel.last_ms << 64 | channel.last_seq)
-        if len(self.tombstones) > TOMBSTONES_MAX:
+        most = TOMBSTONES_MAX
+        if self.level >= SHARED_TOMBSTONES:
+            most = min(most, max(TOMBSTONES_MIN, self.rules.shard_bytes_max // RETAINED_BYTES_PER_TOMBSTONE))
+        for _ in range(min(2, len(self.tombstones) - most)):  # two for one, if the bound has become lower
             self.floor = max(self.floor, unpack(self.tombstones.pop_oldest()))
 
     def admits(self, memory: int) -> bool:

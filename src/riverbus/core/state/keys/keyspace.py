@@ -83,7 +83,6 @@ class Keyspace:
         self.users = AclState()  # only in shard 0
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
         self.roster: Roster | None = None  # only in shard 0, once somebody has changed the members
-        self.level = 1
         self.erased = 0  # the index of the last BUS.ERASE
         self.count = 0
         self.others: dict[int, tuple[int, int]] = {}  # by database other than 0: its keys, and those that expire
@@ -95,6 +94,14 @@ class Keyspace:
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
         self._expiries = Expiries()
+
+    @property
+    def level(self) -> int:
+        return self.store.level
+
+    @level.setter
+    def level(self, level: int) -> None:
+        self.store.level = level
 
     @property
     def expiring_count(self) -> int:
@@ -177,7 +184,8 @@ class Keyspace:
 
     def charge_stream(self, key: StreamKey, memory: int) -> None:
         key.memory += memory
-        self.charge(memory)
+        self.bytes += memory
+        self.store.charge(memory)
 
     def new_string(self, name: bytes, value: bytes) -> StringKey:
         key = StringKey(name, self.store.epoch, self.index, value)
