@@ -12,6 +12,7 @@ from typing import Annotated, NamedTuple, TypeAlias
 from msgspec import Meta
 
 _U64 = Annotated[int, Meta(ge=0)]  # msgspec checks it where it decodes
+_new = tuple.__new__  # makes a noun in half the time
 
 
 class MessageId(NamedTuple):
@@ -28,12 +29,12 @@ class MessageId(NamedTuple):
 
     def plus(self, count: int) -> MessageId:
         """The id `count` places later in a run, whose messages share their milliseconds."""
-        return MessageId(self.ms, self.seq + count)
+        return _new(MessageId, (self.ms, self.seq + count))
 
     def next(self) -> MessageId:
         """The smallest id above this one (raises ValueError at the very last id)."""
         if self.seq < SEQ_MAX:
-            return MessageId(self.ms, self.seq + 1)
+            return _new(MessageId, (self.ms, self.seq + 1))
         if self.ms < SEQ_MAX:
             return MessageId(self.ms + 1, 0)
         raise ValueError("there is no id after the last")

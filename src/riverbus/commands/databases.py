@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from riverbus.commands.facts import FACTS, Command, keys_of
+from riverbus.commands.facts import FACTS, Command
 from riverbus.commands.keys import Move
 from riverbus.limits import DATABASES, STORED_PREFIX_BYTES
 
@@ -29,7 +29,7 @@ def split_name(name: bytes) -> tuple[int, bytes]:
 
 
 def plain_name(name: bytes) -> bytes:
-    return split_name(name)[1]
+    return split_name(name)[1] if name.startswith(OTHERS) else name
 
 
 def stored_name(name: bytes, database: int) -> bytes:
@@ -38,9 +38,9 @@ def stored_name(name: bytes, database: int) -> bytes:
 
 def touched_by(command: Command) -> tuple[bytes, ...]:
     """The keys and channels that it reads or changes, as they are stored: for MOVE also the one that it makes."""
-    if isinstance(command, Move):
+    if type(command) is Move:
         return command.key, stored_name(plain_name(command.key), command.to)
-    return keys_of(command)
+    return FACTS[type(command)].keys_of(command)
 
 
 def in_database(command: CommandT, database: int) -> CommandT:

@@ -10,7 +10,9 @@ transaction (`keys_of`), what an ACL judges (`subjects_of`), codes in the log (c
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from enum import IntEnum
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 Command: TypeAlias = NamedTuple
@@ -38,7 +40,8 @@ class Subjects(NamedTuple):
     patterns: tuple[bytes, ...] = ()
 
 
-class Facts(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Facts:
     name: str | Callable[[Any], str]  # in full and lower case, as in `client|list`
     order: Order
     order_of: Callable[[Any, ShardOf], Order] | None  # replaces `order` where the order depends on the noun
@@ -103,15 +106,13 @@ def _keys_of(noun: Any) -> Callable[[Any], tuple[bytes, ...]]:
     """The keys and channels that a noun names, in fields that are always called so."""
     fields = noun._fields
     if "new_key" in fields:
-        return lambda it: (it.key, it.new_key)
-    if "key" in fields:
-        return lambda it: (it.key,)
-    if "channel" in fields:
-        return lambda it: (it.channel,)
-    if "keys" in fields:
-        return lambda it: it.keys
-    if "channels" in fields:
-        return lambda it: it.channels
+        return attrgetter("key", "new_key")
+    for field in ("key", "channel"):
+        if field in fields:
+            return itemgetter(slice(fields.index(field), fields.index(field) + 1))
+    for field in ("keys", "channels"):
+        if field in fields:
+            return attrgetter(field)
     return _no_keys
 
 

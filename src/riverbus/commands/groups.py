@@ -52,7 +52,7 @@ class XGroupDelConsumer(NamedTuple):
 
 def _order_of_read(noun: XReadGroup, shard_of: ShardOf) -> Order:
     """A read of several shards checks its groups first, so it must see its connection's earlier writes."""
-    return Order.WRITE if len(set(map(shard_of, noun.keys))) == 1 else Order.READ
+    return Order.WRITE if len(noun.keys) == 1 or len(set(map(shard_of, noun.keys))) == 1 else Order.READ
 
 
 @command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13)

@@ -22,7 +22,10 @@ from riverbus.commands import (
     XReadGroup,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.messages import ID_MIN, Kind, NotAccepted, OutcomeUnknown
+from riverbus.core.handlers.bounded import bounded
+from riverbus.core.handlers.groups import GroupRead
+from riverbus.limits import READ_GROUP_NEW_MAX
+from riverbus.messages import ID_MIN, NULL_ARRAY, Kind, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, xadd
 
 ENTRY = [b"f", b"v"]
@@ -188,6 +191,33 @@ def test_a_read_whose_time_is_over_before_its_first_answer_says_nothing_of_the_s
     waiter.failed(NotAccepted("no majority"))
     node.settle()
     assert [error_text(reply) for reply in reader.read()] == ["CLUSTERDOWN no majority"]
+
+
+@pytest.mark.parametrize("late_s", [0.06, 0.2])
+def test_the_time_of_a_read_counts_from_its_arrival_and_not_from_its_first_answer(
+    node: FakeNode, client: FakeClient, late_s: float
+) -> None:
+    reader = node.connect()
+    reader.send(read(b"a", block=100))
+    *_, waiter = next(queue for queue in node.queues if queue).pop()
+    node.advance(late_s)
+    assert isinstance(waiter, GroupRead)
+    waiter.written(NULL_ARRAY)
+    node.advance(0.03)
+    assert reader.read() == ([] if late_s < 0.1 else [None])
+    node.advance(0.02)
+    assert reader.read() == ([None] if late_s < 0.1 else [])
+
+
+@pytest.mark.parametrize("limit", [None, 1, READ_GROUP_NEW_MAX, READ_GROUP_NEW_MAX + 1])
+@pytest.mark.parametrize("no_ack", [False, True])
+def test_the_usual_read_is_cut_down_like_any_other(
+    node: FakeNode, client: FakeClient, limit: int | None, no_ack: bool
+) -> None:
+    command = read(b"a", limit=limit, block=100)._replace(no_ack=no_ack)
+    client.send(command)
+    [queued] = node.queues[node.shard_of(b"a")]
+    assert bounded(client.session, command)._replace(block_ms=None) in queued
 
 
 def test_in_a_transaction_it_does_not_wait(client: FakeClient) -> None:

@@ -53,18 +53,15 @@ class _WaitingForMajority(_Waiting, eq=False):
 
 
 @final
-class _WaitingWrite:
+class _WaitingWrite(msgspec.Struct, eq=False):
     """A write in the queue, encoded as in the log."""
 
-    __slots__ = ("charge_bytes", "code", "deadline", "fields", "waiter", "work")
-
-    def __init__(self, code: int, fields: bytes, work: int, waiter: Written, deadline: float) -> None:
-        self.code = code
-        self.fields = fields
-        self.work = work
-        self.charge_bytes = len(fields) + limits.WRITE_BYTES * work
-        self.waiter = waiter
-        self.deadline = deadline
+    code: int
+    fields: bytes
+    work: int
+    charge_bytes: int
+    waiter: Written
+    deadline: float
 
 
 _new = tuple.__new__  # makes a noun in half the time
@@ -165,9 +162,9 @@ class Route:
         work = work_of(noun)
         if stored_work:
             work += min(stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        waiting = _WaitingWrite(code, fields, work, waiter, deadline)
-        self.pending_bytes += waiting.charge_bytes
-        self._queue.append(waiting)
+        charge_bytes = len(fields) + limits.WRITE_BYTES * work
+        self.pending_bytes += charge_bytes
+        self._queue.append(_WaitingWrite(code, fields, work, charge_bytes, waiter, deadline))
         return True
 
     def _refuse(self, waiter: Published | Written, channel: bytes, count: int) -> bool:
@@ -299,7 +296,7 @@ class Route:
             # The hot path of single messages: `type` is half of `isinstance`.
             if type(result) is not RunResult:
                 assert isinstance(result, WriteResult)
-                waiters.written(said(result, self._receivers))
+                waiters.written(said(result, self._receivers) if result.runs else result.reply)
                 continue
             if result.first is None:
                 error = result.error or NotAccepted("refused")

@@ -26,12 +26,13 @@ from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, 
 from riverbus.core.journal.journal import Journal
 from riverbus.core.ports import Links, Snapshots, Written
 from riverbus.core.state.backup import Section
+from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.rules import Rules
-from riverbus.core.state.work import copied_keys, grown_by, regrouped_by, searched_keys
+from riverbus.core.state.work import WEIGHED, copied_keys, grown_by, regrouped_by, searched_keys
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5
@@ -77,27 +78,30 @@ class Shard:
     def submit_write(self, noun: Command, waiter: Written, deadline: float) -> bool:
         """Like `Route.submit_write`, but refuses a noun that would stop nodes of the release before."""
         machine = self.replica.machine
-        refusal = refusal_at(machine.level, noun)
-        if refusal is None:
-            copied, fields, searched, grown, regrouped = 0, 0, 0, [], []
-            for each in noun.commands if type(noun) is Transaction else (noun,):
-                for name in copied_keys(each):
-                    copied += machine.copied_bytes(each, name)
-                    fields += sum(machine.field_counts(each, name))
-                    if type(each) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
-                        copied += self.growth.sizes[name]
-                for name in searched_keys(each):
-                    searched += machine.group_work(each, name, self.group_growth.sizes[name])
-                grown += grown_by(each)
-                regrouped += regrouped_by(each)
-            if grown:
-                waiter = self.growth.counted(grown, waiter)
-            if regrouped:
-                waiter = self.group_growth.counted(regrouped, waiter)
-            stored_work = copied // limits.COPIED_BYTES_OF_WRITE + fields // limits.FIELDS_OF_WRITE + searched
-            return self.route.submit_write(noun, waiter, deadline, stored_work)
-        waiter.failed(refusal)
-        return False
+        if machine.level < AT_HOME and (refusal := refusal_at(machine.level, noun)) is not None:
+            waiter.failed(refusal)
+            return False
+        if type(noun) not in WEIGHED:
+            return self.route.submit_write(noun, waiter, deadline)
+        if type(noun) is XReadGroup and not self.group_growth.sizes and (work := machine.read_work(noun)) is not None:
+            return self.route.submit_write(noun, waiter, deadline, work)
+        copied, fields, searched, grown, regrouped = 0, 0, 0, [], []
+        for each in noun.commands if type(noun) is Transaction else (noun,):
+            for name in copied_keys(each):
+                copied += machine.copied_bytes(each, name)
+                fields += sum(machine.field_counts(each, name))
+                if type(each) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
+                    copied += self.growth.sizes[name]
+            for name in searched_keys(each):
+                searched += machine.group_work(each, name, self.group_growth.sizes[name])
+            grown += grown_by(each)
+            regrouped += regrouped_by(each)
+        if grown:
+            waiter = self.growth.counted(grown, waiter)
+        if regrouped:
+            waiter = self.group_growth.counted(regrouped, waiter)
+        stored_work = copied // limits.COPIED_BYTES_OF_WRITE + fields // limits.FIELDS_OF_WRITE + searched
+        return self.route.submit_write(noun, waiter, deadline, stored_work)
 
     def tick_raft(self) -> None:
         if self.recovery.is_under_way:

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from riverbus.core.ports import Written
     from riverbus.core.sessions.session import Session
 
+_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
 _KEYS_PER_STEP = 1024  # after so many keys of one shard, the next shard waits for the next turn
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
 _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
@@ -130,7 +131,7 @@ def rename(session: Session, command: Rename) -> Reply:
 
 
 def write_to(session: Session, shard: int, noun: Command) -> Reply:
-    pending = PendingWrite(session.pipeline.owner, Order.WRITE, charge_bytes=held_bytes(noun))
+    pending = PendingWrite(session.pipeline.owner, _WRITE, 1, held_bytes(noun))
     session.pipeline.expect(pending)
     session.backend.write_shard(shard, noun, pending)
     return NOTHING
@@ -138,7 +139,11 @@ def write_to(session: Session, shard: int, noun: Command) -> Reply:
 
 def held_bytes(noun: Command) -> int:
     """About how many bytes a command in flight holds."""
-    return 64 + sum(len(field) for field in noun if type(field) is bytes)
+    size = 64
+    for field in noun:
+        if type(field) is bytes:
+            size += len(field)
+    return size
 
 
 def read(session: Session, command: Any) -> Reply:

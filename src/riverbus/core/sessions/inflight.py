@@ -14,6 +14,9 @@ from riverbus.limits import SESSION_READS_PENDING_MAX
 if TYPE_CHECKING:
     from riverbus.core.delivery.outbox import PendingReply
 
+# To look a member of an enum up takes as long as a call.
+_FREE, _WRITE, _AFTER_WRITES, _READ = Order.FREE, Order.WRITE, Order.AFTER_WRITES, Order.READ
+
 
 class InFlight:
     """Commands that have started and have no reply yet. Pipelined publishes count one by one in `commands`."""
@@ -30,14 +33,15 @@ class InFlight:
         self.bytes = 0
 
     def add(self, pending: PendingReply) -> None:
-        if pending.order is Order.READ or pending.order is Order.WRITE:
-            pending.names = pending.names or names_of(pending.asked)
+        if pending.order is _READ or pending.order is _WRITE:
+            if not pending.names and pending.asked is not None:
+                pending.names = touched_by(pending.asked)
             self._hold(pending, 1)
         self.commands += pending.count
         self.bytes += pending.charge_bytes
 
     def remove(self, pending: PendingReply) -> None:
-        if pending.order is Order.READ or pending.order is Order.WRITE:
+        if pending.order is _READ or pending.order is _WRITE:
             self._hold(pending, -1)
         self.commands -= pending.count
         self.bytes -= pending.charge_bytes
@@ -45,7 +49,7 @@ class InFlight:
     def _hold(self, pending: PendingReply, more: int) -> None:
         if not pending.names:
             self.unnamed += more
-        if pending.order is Order.WRITE:
+        if pending.order is _WRITE:
             self.writes += more
         else:
             self.reads += more
@@ -68,13 +72,13 @@ class InFlight:
 
     def may_start(self, order: Order, names: tuple[bytes, ...] = ()) -> bool:
         """May a command start now? Without `names` it waits for all commands that its order names."""
-        if order is Order.FREE:
+        if order is _FREE:
             return True
-        if order is Order.WRITE:
+        if order is _WRITE:
             return not self.reads or self._is_elsewhere(names, -1)
-        if order is Order.AFTER_WRITES:
+        if order is _AFTER_WRITES:
             return not self.writes
-        if order is Order.READ:
+        if order is _READ:
             return self.reads < SESSION_READS_PENDING_MAX and (not self.writes or self._is_elsewhere(names, 1))
         return not self.commands and not self.writes
 
@@ -88,11 +92,6 @@ class InFlight:
         assert not self.bytes or self.writes
         assert 0 <= self.unnamed <= self.reads + self.writes
         assert bool(self.names) <= (self.reads + self.writes > self.unnamed)
-
-
-def names_of(command: Command | None) -> tuple[bytes, ...]:
-    """The keys and channels that a command is about. Empty if it may be about others, too."""
-    return () if command is None else touched_by(command)
 
 
 def command_bytes(command: Command) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Generator, Iterable
 from itertools import accumulate
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Pairs
@@ -18,6 +19,7 @@ COMPOUND = frozenset((list, dict, Pairs))  # the types of replies that may be lo
 ITEMS_PER_STEP = 1000  # 1 to 3 ms
 _FIELDS_PER_STEP = 32 * ITEMS_PER_STEP  # names and values of entries: 10 ms
 _ENTRY_BYTES_PER_STEP = 256 * KIB  # 20 ms, if they are fields of one byte
+_value_of = itemgetter(1)
 
 
 def is_long(reply: Reply) -> bool:
@@ -29,10 +31,12 @@ def is_long(reply: Reply) -> bool:
     if type(reply) is dict:
         return any(map(is_long, reply.values()))
     if type(reply) is Entries:
-        if sum([len(run.bodies) for run in reply.runs]) > ITEMS_PER_STEP:
-            return True
-        return sum([sum(map(len, run.bodies)) for run in reply.runs if run.kind == XADD]) > _ENTRY_BYTES_PER_STEP
-    return type(reply) is Pairs and any(is_long(value) for _, value in reply.items)
+        count = size = 0
+        for _, kind, bodies in reply.runs:
+            count += len(bodies)
+            size += sum(map(len, bodies)) if kind == XADD and count <= ITEMS_PER_STEP else 0
+        return count > ITEMS_PER_STEP or size > _ENTRY_BYTES_PER_STEP
+    return type(reply) is Pairs and any(map(is_long, map(_value_of, reply.items)))
 
 
 def _may_be_long(item: Reply) -> bool:

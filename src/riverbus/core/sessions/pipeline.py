@@ -33,10 +33,11 @@ from riverbus.commands import (
     count_of,
     in_database,
     name_of,
+    touched_by,
 )
 from riverbus.core.delivery.outbox import Owner, PendingPublish, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
-from riverbus.core.sessions.inflight import InFlight, command_bytes, names_of
+from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
 from riverbus.core.sessions.pending import PendingMemory, is_answered_early
 from riverbus.core.sessions.transaction import Execution, exec_refused, names_of_exec
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
 
 Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has put itself in line, or answers nothing
 
-_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
+_WRITE, _READ = Order.WRITE, Order.READ  # to look a member of an enum up takes as long as a call
 
 
 class _PlainPublish(PendingPublish, eq=False):
@@ -181,7 +182,7 @@ class Pipeline:
     # --- commands in ------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> bool:
-        """False if they were publishes, whose replies are to come: there is nothing to write, or to look at, now."""
+        """False if they were writes, whose replies are to come: there is nothing to write, or to look at, now."""
         is_more = False
         for command in commands:
             if (
@@ -199,9 +200,11 @@ class Pipeline:
                 if rule.durability != NONE and max(map(len, command.payloads)) <= rule.payload:
                     self._publish(command, is_answered_early(rule, command))
                     continue
-            is_more = True
             if self._backlog or not self._start(command):
                 self._defer(command)
+            elif not self._outbox.unsent and FACTS[type(command)].order is _WRITE:
+                continue
+            is_more = True
         return is_more
 
     def _publish(self, command: Publish, is_early: bool) -> None:
@@ -229,51 +232,47 @@ class Pipeline:
 
     def _start(self, command: Command) -> bool:
         """Carry out a command, or return False: it must wait."""
-        if self._session.is_closing:
+        session, outbox, inflight = self._session, self._outbox, self.inflight
+        if session.is_closing:
             return True
         if self._exclusive is not None:
             return False
-        if self._outbox.reply_bytes > limits.OUTBOX_HIGH_BYTES:
-            self._session.wants_room = True
+        if outbox.unsent_bytes + outbox.held_bytes > limits.OUTBOX_HIGH_BYTES:
+            session.wants_room = True
             return False
-        facts = FACTS[type(command)]
-        registry = self._session.registry
-        pause = registry.pause
-        if pause.is_on and pause.holds(facts.order, self._may_write(command)):
-            return False
-        is_judged = self._rights is not None or not self._is_plain
-        if is_judged and (reply := self._reply_by_state(command, facts)) is not None:
-            self._answer_by_mode(reply)
-            return True
-        asked = command
-        if self._session.database:
-            command = in_database(command, self._session.database)
+        facts, registry, asked = FACTS[type(command)], session.registry, command
+        if self._rights is not None or not self._is_plain:
+            if registry.pause.is_on and registry.pause.holds(facts.order, self._may_write(command)):
+                return False
+            if (reply := self._reply_by_state(command, facts)) is not None:
+                self._answer_by_mode(reply)
+                return True
+            if session.database:
+                command = in_database(command, session.database)
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
-        names = names_of(command)
-        if type(command) is Exec and (names := names_of_exec(self._session)):
-            order = Order.WRITE
-        if not self.inflight.may_start(order, names) or (order is Order.READ and self._session.is_blocked):
-            return False
-        if order is Order.WRITE and self.is_held_back(self.inflight, names):
-            return False
-        if registry.steps_left <= 0:
-            self._session.want_turn()
+        if order is not _WRITE or inflight.reads or self._backend.full_shards:
+            names = touched_by(command)
+            if type(command) is Exec and (names := names_of_exec(session)):
+                order = _WRITE
+            if not inflight.may_start(order, names) or (order is _READ and session.is_blocked):
+                return False
+            if order is _WRITE and self.is_held_back(inflight, names):
+                return False
+        if registry.steps_left <= 0 or (facts.is_long and self._long_in == registry.turn):
+            session.want_turn()
             return False
         if facts.is_long:
-            if self._long_in == registry.turn:
-                self._session.want_turn()
-                return False
             self._long_in = registry.turn
-        tracking, queued, names_read = self._session.tracking, self._session.transaction, None
-        if tracking is not None and self._session.protocol == 3:
-            names_read = tracking.read_by(asked, () if queued is None else queued.commands, self._session.database)
+        tracking, queued, names_read = session.tracking, session.transaction, None
+        if tracking is not None and session.protocol == 3:
+            names_read = tracking.read_by(asked, () if queued is None else queued.commands, session.database)
         if self.reply_mode == "on":
             self._run(facts, command)
         else:
             self._run_muted(facts, command)
         if self._waiting is command:
             self._waiting = asked  # whose names the user's rights are about
-        if names_read and tracking is not None and tracking is self._session.tracking:
+        if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
         return True
 
@@ -292,7 +291,7 @@ class Pipeline:
         """For the present owner."""
         self._session.registry.steps_left -= limits.STEPS_OF_LONG if facts.is_long else facts.steps
         self._asked = command
-        name = self._name = name_of(command)
+        name = self._name = facts.name if type(facts.name) is str else name_of(command)
         self._commands[name] += count_of(command)
         reply = self._handlers[type(command)](self._session, command)
         if reply is not NOTHING:

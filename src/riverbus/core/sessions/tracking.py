@@ -12,9 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from riverbus.commands import FACTS, Command, Eval, Exec, Multi, Order, Select, XRead, in_database, name_of
+from riverbus.commands import FACTS, Command, Eval, Exec, Multi, Order, Select, XRead, in_database, name_of, touched_by
 from riverbus.commands.databases import plain_name
-from riverbus.core.sessions.inflight import names_of
 from riverbus.limits import CACHED_KEYS_MAX
 from riverbus.messages import Push
 
@@ -108,4 +107,4 @@ def _names(commands: Sequence[Command], database: int) -> Iterator[bytes]:
         if isinstance(command, Select):
             database = command.number
         elif isinstance(command, Eval) or (FACTS[type(command)].order is Order.READ and type(command) is not XRead):
-            yield from names_of(in_database(command, database))
+            yield from touched_by(in_database(command, database))

@@ -17,13 +17,13 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.commands import FACTS, Answered, Command, Order, Publish, count_of, in_database
+from riverbus.commands import FACTS, Answered, Command, Order, Publish, count_of, in_database, touched_by
 from riverbus.core.delivery.outbox import PendingReply, PendingWrite, error_reply
 from riverbus.core.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )
-from riverbus.core.sessions.inflight import InFlight, names_of
+from riverbus.core.sessions.inflight import InFlight
 from riverbus.limits import OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import (
     BusError,
@@ -131,7 +131,7 @@ class Execution:
             order = FACTS[type(command)].order
             if not self._inflight.may_start(order):
                 return
-            if order is Order.WRITE and session.pipeline.is_held_back(self._inflight, names_of(command)):
+            if order is Order.WRITE and session.pipeline.is_held_back(self._inflight, touched_by(command)):
                 return
             if session.registry.steps_left <= 0:
                 session.want_turn()
@@ -214,7 +214,7 @@ def names_of_exec(session: Session) -> tuple[bytes, ...]:
         return ()
     found: list[bytes] = []
     for command in queued.commands:
-        names = names_of(in_database(command, session.database))
+        names = touched_by(in_database(command, session.database))
         if not names or FACTS[type(command)].order is not Order.WRITE or type(command) is Publish:
             return ()
         found += names

@@ -32,6 +32,7 @@ from riverbus.messages import NULL_ARRAY, PUBLISH, BusError, ErrorReply, Message
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
 _PLACES = (*_STREAMS, cluster, key_commands, strings, rule_changes, Keyspace)
+_new = tuple.__new__  # makes a noun in half the time
 
 Append = Callable[[Run], MessageId | BusError]  # how the state machine appends a run
 Write = Callable[[Keyspace, Any], Outcome]
@@ -74,9 +75,10 @@ def execute(space: Keyspace, noun: Noun, append_run: Append) -> Done:
     """Carries out a command of the entry that `space.time_ms` and `space.index` belong to."""
     outer, space.events = space.events, []
     runs: list[Appended] = []
-    outcome = _carry_out(space, noun, append_run, runs)
+    write = _WRITES.get(type(noun))
+    outcome = _carry_out(space, noun, append_run, runs) if write is None else write(space, noun)
     events, space.events = space.events, outer
-    return Done(outcome, runs, events)
+    return _new(Done, (outcome, runs, events))
 
 
 def query(space: Keyspace, noun: Noun, now_ms: int) -> Reply:

@@ -19,6 +19,7 @@ from zlib import crc32
 import msgspec
 from xxhash import xxh3_128_digest
 
+from riverbus.commands import XReadGroup
 from riverbus.core.access.replicated import AclState
 from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels import history
@@ -45,7 +46,7 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
-from riverbus.core.state.work import copied_bytes, field_counts, group_work
+from riverbus.core.state.work import copied_bytes, field_counts, group_work, read_work
 from riverbus.core.steps import Steps
 from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageId, Reply
 
@@ -203,10 +204,11 @@ class StateMachine:
         if events and before:  # plain XADDs in this entry caused the events `before`
             events = [*before, *events]
             before.clear()
-        outcomes.extend(effect_of(outcome))
-        runs = [RunResult(run, first, None) for run, first in appended]
-        for _, first in appended:
-            outcomes.extend(first)
+        outcomes += effect_of(outcome)
+        runs = []
+        for run, first in appended:
+            runs.append(RunResult(run, first, None))
+            outcomes += first
         return WriteResult(op, outcome, runs, events)
 
     def _append_or_refuse(self, run: Run) -> MessageId | BusError:
@@ -308,6 +310,10 @@ class StateMachine:
         """See work.py."""
         return group_work(self._keyspace, noun, name, regrouped)
 
+    def read_work(self, noun: XReadGroup) -> int | None:
+        """See work.py."""
+        return read_work(self._keyspace, noun)
+
     def group_count(self, name: bytes) -> int:
         key = self._keyspace.find(name)
         return len(key.groups) if isinstance(key, StreamKey) else 0
@@ -357,7 +363,7 @@ class StateMachine:
     @property
     def level(self) -> int:
         """The level, which says what the shard's log may hold (levels.py)."""
-        return self._keyspace.level
+        return self._store.level
 
     @property
     def erased(self) -> int:

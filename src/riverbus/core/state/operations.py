@@ -38,6 +38,7 @@ _MAY_BE_NEGATIVE = frozenset(
 _NAMES = frozenset({"user", "durable", "key", "keys", "new_key", "channel", "channels", "group", "consumer"})
 _PATTERNS = frozenset({"pattern", "type"})
 _WORD_CHARACTERS_MAX = 64
+_SHORT_BYTES = min(CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX)  # no part of so short a noun is too long
 
 
 class DamagedNoun(ValueError):
@@ -87,14 +88,15 @@ def decode_noun(code: int, fields: bytes, is_in_transaction: bool = False) -> No
     noun_type = TYPES.get(code)
     if noun_type is None:
         raise UnknownNoun(f"command of code {code}")
-    if (code in ONLY_IN_TRANSACTIONS and not is_in_transaction) or (code == _TRANSACTION and is_in_transaction):
+    if code == _TRANSACTION if is_in_transaction else code in ONLY_IN_TRANSACTIONS:
         raise DamagedNoun(f"{noun_type.__name__} is out of place")
     try:
         if code == _TRANSACTION:
             return _decode_transaction(fields)
         noun = _decoders[code](fields)
-        for at, check in _needed_checks[noun_type]:
-            check(noun[at])
+        for at, check in (_needed_checks if len(fields) > _SHORT_BYTES else _checks_of_short)[noun_type]:
+            if (value := noun[at]) is not None:
+                check(value)
     except (DamagedNoun, UnknownNoun):
         raise
     except (ValueError, RecursionError) as error:  # msgspec's own, text that is no text, a damaged body, deep nesting
@@ -332,6 +334,10 @@ _checks: dict[type[Noun], tuple[Callable[[Any], None], ...]] = {
 _needed_checks = {
     noun: [(at, check) for at, check in enumerate(checks) if check is not _check_nothing]
     for noun, checks in _checks.items()
+}
+_OF_SIZE = (_check_name, _check_names, _check_pairs, _check_pattern, _check_text, _check_texts)
+_checks_of_short = {
+    noun: [(at, check) for at, check in checks if check not in _OF_SIZE] for noun, checks in _needed_checks.items()
 }
 
 __all__ = ["CODES", "I64_MAX", "TYPES", "DamagedNoun", "UnknownNoun", "decode_noun", "encode_noun"]

@@ -53,6 +53,7 @@ FORGOTTEN = ErrorReply(
     "UNKNOWN the sequence is older than the idempotency window: the message may be in the channel already"
 )
 ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its fields
+_new = tuple.__new__  # makes a noun in half the time
 
 
 class Deferred(NamedTuple):
@@ -119,10 +120,6 @@ class Part(NamedTuple):
     piece: Piece
     keep: int
 
-    def run(self) -> EntryRun:
-        piece = self.piece
-        return EntryRun(MessageId(piece.ms, piece.seq + piece.skip), piece.kind, piece.payloads(self.keep))
-
     def entries(self) -> list[list[Reply]]:
         piece = self.piece
         kind, ms, seq = piece.kind, piece.ms, piece.seq + piece.skip
@@ -131,16 +128,15 @@ class Part(NamedTuple):
         ]
 
 
-def joined(runs: list[EntryRun]) -> Entries:
-    """Joins runs with consecutive ids, since a run costs its reader more than an entry does."""
-    found: list[EntryRun] = []
-    end: MessageId | None = None
-    kind = -1
-    for run in runs:
-        if run.first == end and run.kind == kind:
-            found[-1].bodies.extend(run.bodies)
+def joined(parts: list[Part]) -> Entries:
+    """Joins parts with consecutive ids, since a run costs its reader more than an entry does."""
+    runs: list[EntryRun] = []
+    end = (-1, 0, 0)  # the kind of the last run, and the id behind it
+    for piece, keep in parts:
+        seq, bodies = piece.seq + piece.skip, piece.payloads(keep)
+        if (piece.kind, piece.ms, seq) == end:
+            runs[-1].bodies.extend(bodies)
         else:
-            found.append(run)
-            kind = run.kind
-        end = run.first.plus(len(run.bodies))
-    return Entries(tuple(found))
+            runs.append(_new(EntryRun, (_new(MessageId, (piece.ms, seq)), piece.kind, bodies)))
+        end = (piece.kind, piece.ms, seq + keep)
+    return _new(Entries, (tuple(runs),))

@@ -65,6 +65,7 @@ _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup)
 _MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
 _MAY_REGROUP = frozenset((Move, Rename, XGroupCreate, XGroupSetId))
 _MAY_SEARCH = frozenset((BusAck, XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
+WEIGHED = _MAY_COPY | _MAY_GROW | _MAY_REGROUP | _MAY_SEARCH | {Transaction}  # `work_of` is all that others take
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
@@ -75,6 +76,14 @@ _OF_SEARCH = 256  # so many pending entries are searched for those of a consumer
 
 def work_of(noun: Noun) -> int:
     match noun:
+        case XReadGroup() if noun.claim_ms is not None or any(noun.after):
+            return _OF_PENDING_READ
+        case XReadGroup():
+            return 1 + (noun.limit or 0) // 256
+        case XAck():
+            return 1 + len(noun.ids) // _OF_RUN
+        case BusAck():
+            return 1 + len(noun.ids) // _OF_RUN if noun.ids else _OF_DROPPING
         case Transaction():
             return sum(map(work_of, noun.commands))
         case Publish():
@@ -85,14 +94,6 @@ def work_of(noun: Noun) -> int:
             return 1 + len(some) // 2
         case PagesLost(_, pages):
             return 1 + len(pages)
-        case BusAck(ids=()):
-            return _OF_DROPPING
-        case XAck() | BusAck():
-            return 1 + len(noun.ids) // _OF_RUN
-        case XReadGroup() if noun.claim_ms is not None or any(after is not None for after in noun.after):
-            return _OF_PENDING_READ
-        case XReadGroup():
-            return 1 + (noun.limit or 0) // 256
         case XAutoClaim():
             return max(1 + noun.limit // 8, 1 if noun.just_id else _OF_PENDING_READ)
         case XAdd() | XTrim() if noun.trim is not None and noun.trim.references != "keepref":
@@ -154,6 +155,25 @@ def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
             return (noun.limit or READ_GROUP_PENDING_MAX) if is_back or regrouped else 0
         case _:
             return 0
+
+
+def read_work(space: Keyspace, noun: XReadGroup) -> int | None:
+    """The further work of the read that consumers send all day: for new entries of one stream. None for other reads.
+
+    It is what the functions below add up to, in a fifth of the time.
+    """
+    group_name, _, names, after, limit, _, _, claim_ms = noun
+    if after != (None,) or claim_ms is not None or not limit:
+        return None
+    key, channel = space.find(names[0]), space.store.get(names[0])
+    if type(key) is not StreamKey or channel is None or (group := key.groups.get(group_name)) is None:
+        return None
+    if group.pending.blocks and group.last_id < group.pending.blocks[-1].last:
+        return None
+    average = channel.retained_bytes // (channel.length or 1)
+    if average * limit < COPIED_BYTES_OF_WRITE:
+        return 0
+    return min(average * min(limit, _offered(channel, group, noun)), READ_GROUP_BYTES_MAX) // COPIED_BYTES_OF_WRITE
 
 
 def copied_keys(noun: Noun) -> tuple[bytes, ...]:

@@ -10,6 +10,7 @@ library that knows nothing of Riverbus shows it like any other. BUS.SUBSCRIBE ha
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any
 
 from riverbus._native import resp_entries
@@ -40,6 +41,7 @@ _HEADERS = [b"%d\r\n" % length for length in range(4 * KIB)]  # the headers of p
 _INTEGERS = [b":%d\r\n" % value for value in range(KIB)]  # the replies of PUBLISH
 _ENTRY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
 _KINDS = {"channel": b"$7\r\nmessage\r\n", "pattern": b"$8\r\npmessage\r\n", "shard": b"$8\r\nsmessage\r\n"}
+_bodies_of = attrgetter("bodies")
 
 Write = Callable[[bytes], None]
 
@@ -67,6 +69,7 @@ class Resp2Encoder:
     _push_mark = b"*"
     _map_mark = b"*"
     _map_items = 2  # how much a pair adds to the count of a map
+    _pair_mark = b"*2\r\n"  # in `Pairs`
     _set_mark = b"*"
     _null = b"$-1\r\n"
     _null_array = b"*-1\r\n"
@@ -156,7 +159,12 @@ class Resp2Encoder:
             self._write(item, write)
 
     def _pairs(self, value: Pairs, write: Write) -> None:
-        self._sequence(b"*", [(plain_name(key), item) for key, item in value.items], write)
+        """A key that was asked for twice stands there twice."""
+        write(b"%b%d\r\n" % (self._map_mark, len(value.items)))
+        for key, item in value.items:
+            name = plain_name(key)
+            write(b"%b$%d\r\n%b\r\n" % (self._pair_mark, len(name), name))
+            self._write(item, write)
 
     def _integer(self, value: int, write: Write) -> None:
         """A count of 64 bits that a client began near the end (XSETID ENTRIESADDED) is signed, as in Redis."""
@@ -233,14 +241,10 @@ class Resp3Encoder(Resp2Encoder):
     _push_mark = b">"
     _map_mark = b"%"
     _map_items = 1
+    _pair_mark = b""
     _set_mark = b"~"
     _null = b"_\r\n"
     _null_array = b"_\r\n"
-
-    def _pairs(self, value: Pairs, write: Write) -> None:
-        write(b"%%%d\r\n" % len(value.items))  # a key that was asked for twice stands there twice
-        for key, item in value.items:
-            self._items((plain_name(key), item), write)
 
     def _boolean(self, value: bool, write: Write) -> None:
         write(b"#t\r\n" if value else b"#f\r\n")
@@ -276,9 +280,9 @@ def _run_ids(ids: RunIds) -> bytes:
 
 
 def _entries(entries: Entries, write: Write) -> None:
-    write(b"*%d\r\n" % sum([len(run.bodies) for run in entries.runs]))
-    for run in entries.runs:
-        _one_run(run, write)
+    write(b"*%d\r\n" % sum(map(len, map(_bodies_of, entries.runs))))
+    for first, kind, bodies in entries.runs:
+        write(resp_entries(first, kind == XADD, bodies))
 
 
 def _one_run(run: EntryRun, write: Write) -> None:

@@ -28,6 +28,7 @@ from riverbus.core.state.channels.history import NOTHING, first_id_of
 from riverbus.messages import MessageId
 
 Id = tuple[int, int]
+_new = tuple.__new__  # makes a MessageId in half the time
 
 
 def first_id(channel: Channel) -> MessageId:
@@ -36,7 +37,7 @@ def first_id(channel: Channel) -> MessageId:
         return MessageId(0, 0)
     head = channel.head or NOTHING
     ms, seq = FIRST_ID.unpack_from(channel.oldest_chunk(), head.offset)
-    return MessageId(ms, seq + head.skip)
+    return _new(MessageId, (ms, seq + head.skip))
 
 
 def delete_messages(channel: Channel, ids: Sequence[Id], garbage: list[bytes | None]) -> tuple[list[Id], int]:

@@ -28,6 +28,7 @@ NOBODY = 2**32 - 1  # the consumer's number of an entry that XNACK gave back
 DELIVERIES_MAX = 2**63 - 1  # more are not counted
 BLOCK_ENTRIES = 512  # so few that each snapshot may copy a whole block
 PENDING_COST = 40  # memory of an entry: 36 bytes and its share of the block's objects
+_ONCE = array("Q", (1,))
 
 
 class PendingEntry(NamedTuple):
@@ -81,6 +82,14 @@ class Block(msgspec.Struct, gc=False):
             self.count[start:stop],
             self.consumer[start:stop],
         )
+
+    def extend(self, other: Block) -> None:
+        self.ms += other.ms
+        self.seq += other.seq
+        self.time += other.time
+        self.count += other.count
+        self.consumer += other.consumer
+        self.oldest = min(self.oldest, other.oldest)
 
     def delete(self, start: int, stop: int) -> None:
         del self.ms[start:stop], self.seq[start:stop], self.time[start:stop]
@@ -198,24 +207,18 @@ class Pending(msgspec.Struct, gc=False):
         return block
 
     def append(self, ms: array[int], seq: array[int], time_ms: int, consumer: int, epoch: int) -> None:
-        """Adds entries above all others, which are delivered for the first time."""
-        at = 0
-        count = len(ms)
-        blocks = self.blocks
-        while at < count:
-            if blocks and len(blocks[-1]) < BLOCK_ENTRIES:
-                block = self._own(len(blocks) - 1, epoch)
-            else:
-                block = new_block(epoch, time_ms)
-                blocks.append(block)
-            some = min(BLOCK_ENTRIES - len(block), count - at)
-            block.ms += ms[at : at + some]
-            block.seq += seq[at : at + some]
-            block.time += array("q", (time_ms,)) * some
-            block.count += array("Q", (1,)) * some
-            block.consumer += array("I", (consumer,)) * some
-            block.oldest = min(block.oldest, time_ms)
-            at += some
+        """Adds entries above all others, which are delivered for the first time. It may keep the two arrays."""
+        count, blocks = len(ms), self.blocks
+        new = Block(
+            epoch, time_ms, ms, seq, array("q", (time_ms,)) * count, _ONCE * count, array("I", (consumer,)) * count
+        )
+        room = BLOCK_ENTRIES - len(blocks[-1].ms) if blocks else 0
+        if room > 0:
+            self._own(len(blocks) - 1, epoch).extend(new if count <= room else new.cut(0, room))
+        if not room and count <= BLOCK_ENTRIES:
+            blocks.append(new)
+        elif count > room:
+            blocks += [new.cut(at, at + BLOCK_ENTRIES) for at in range(room, count, BLOCK_ENTRIES)]
         self.length += count
 
     def put(self, entry: PendingEntry, epoch: int) -> None:
@@ -250,15 +253,15 @@ class Pending(msgspec.Struct, gc=False):
         taken = array("I")
         at = 0
         while at < len(ids) and self.blocks:
-            index = self._index(*ids[at])
-            start = self.blocks[index].position(*ids[at])
-            count = self._matching(self.blocks[index], start, ids, at)
-            if count:
-                block = self._own(index, epoch)
-                taken += block.consumer[start : start + count]
-                block.delete(start, start + count)
-                if not block.ms:
-                    del self.blocks[index]
+            index = self._index(*ids[at]) if len(self.blocks) > 1 else 0
+            block = self.blocks[index]
+            start = 0 if (block.ms[0], block.seq[0]) == ids[at] else block.position(*ids[at])
+            count = self._matching(block, start, ids, at)
+            taken += block.consumer[start : start + count]
+            if count == len(block.ms):
+                del self.blocks[index]
+            elif count:
+                self._own(index, epoch).delete(start, start + count)
             at += count or 1
         self.length -= len(taken)
         return taken
@@ -266,8 +269,10 @@ class Pending(msgspec.Struct, gc=False):
     @staticmethod
     def _matching(block: Block, start: int, ids: Sequence[tuple[int, int]], at: int) -> int:
         """How many of ids[at:] are, in order, the block's entries from `start` on."""
-        wanted = ids[at : at + len(block) - start] if at else ids
-        most = min(len(wanted), len(block) - start)
+        most = min(len(ids) - at, len(block.ms) - start)
+        if most < 2:
+            return most and int((block.ms[start], block.seq[start]) == ids[at])
+        wanted = ids[at : at + most] if at else ids
         there = zip(block.ms[start : start + most], block.seq[start : start + most], strict=True)
         return next(compress(range(most), map(ne, there, wanted)), most)
 

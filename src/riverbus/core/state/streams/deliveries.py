@@ -11,6 +11,7 @@ from array import array
 from collections.abc import Sequence
 from functools import partial
 from itertools import islice
+from typing import cast
 
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup
 from riverbus.core.state import replies
@@ -58,7 +59,8 @@ def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
         places.append(place)
     consumers = []
     for place in places:
-        consumer = consumer_of(space, touched(space, place), noun.consumer)
+        space.touch(place.key)
+        consumer = place.group.consumers.get(noun.consumer) or consumer_of(space, place, noun.consumer)
         if isinstance(consumer, ErrorReply):
             return consumer
         consumer.seen_ms = space.time_ms
@@ -67,13 +69,10 @@ def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
         return _read_and_claim(space, noun, places, consumers, noun.claim_ms)
     answers: list[tuple[bytes, list[Part] | list[Reply]]] = []
     for place, consumer, after in zip(places, consumers, noun.after, strict=True):
-        budget = _Budget(noun.limit)
         if after is not None:
             if after != ID_MAX:  # there is no id above it
-                answers.append((place.key.name, _read_history(space, place, consumer, after, budget)))
-            continue
-        parts = _read_new(space, place, consumer, noun.no_ack, budget)
-        if parts:
+                answers.append((place.key.name, _read_history(space, place, consumer, after, _Budget(noun.limit))))
+        elif parts := _read_new(space, place, consumer, noun.no_ack, _Budget(noun.limit)):
             answers.append((place.key.name, parts))
     return _answer(answers)
 
@@ -86,23 +85,24 @@ def _answer(answers: Sequence[tuple[bytes, list[Part] | list[Reply]]]) -> Outcom
         effect.append(len(found))
         for part in found:
             if isinstance(part, Part):
-                effect += (part.piece.ms, part.piece.seq + part.piece.skip, part.keep)
-    return Deferred(partial(_render, answers), tuple(effect))
+                piece, keep = part
+                effect += (piece.ms, piece.seq + piece.skip, keep)
+    return _new(Deferred, (partial(_render, answers), tuple(effect)))
 
 
 def _render(answers: Sequence[tuple[bytes, list[Part] | list[Reply]]]) -> Reply:
     items: list[tuple[bytes, Reply]] = []
     for name, found in answers:
         if found and isinstance(found[0], Part):
-            items.append((name, replies.joined([part.run() for part in found if isinstance(part, Part)])))
+            items.append((name, replies.joined(cast("list[Part]", found))))
         else:
             items.append((name, found))
-    return Pairs(tuple(items))
+    return _new(Pairs, (tuple(items),))
 
 
 def _read_new(space: Keyspace, place: Place, consumer: Consumer, no_ack: bool, budget: _Budget) -> list[Part]:
     channel, group = place.channel, place.group
-    if not channel.length or channel.last_id <= group.last_id or group.last_id == ID_MAX:
+    if not channel.length or (channel.last_ms, channel.last_seq) <= group.last_id:
         return []
     parts: list[Part] = []
     entries_left, bytes_left = budget.entries, budget.bytes
@@ -114,8 +114,10 @@ def _read_new(space: Keyspace, place: Place, consumer: Consumer, no_ack: bool, b
                 break
         parts.append(_new(Part, (piece, keep)))
         entries_left -= keep
+        if entries_left <= 0:
+            break  # the budget is spent, whatever is left of its bytes
         bytes_left -= piece.body_bytes if keep == piece.count else sum(piece.lengths()[:keep])
-        if keep < available or entries_left <= 0 or bytes_left <= 0:
+        if keep < available or bytes_left <= 0:
             break
     budget.entries, budget.bytes = entries_left, bytes_left
     if not parts:
@@ -242,7 +244,8 @@ def xack(space: Keyspace, noun: XAck) -> Reply:
     place = find_group(space, noun.key, noun.group)
     if not isinstance(place, Place):
         return place or 0
-    return acknowledge(space, touched(space, place).key, noun.group, noun.ids)
+    space.touch(place.key)
+    return acknowledge(space, place.key, noun.group, noun.ids)
 
 
 def xackdel(space: Keyspace, noun: XAckDel) -> Reply:

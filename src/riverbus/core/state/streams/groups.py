@@ -27,6 +27,8 @@ from riverbus.core.state.streams.stream import Found, create, find
 from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply
 
+_new = tuple.__new__  # makes a noun in half the time
+
 
 class Place(NamedTuple):
     """A group for a command that may change it. `touch` the key before the change."""
@@ -37,11 +39,11 @@ class Place(NamedTuple):
 
 
 def find_group(space: Keyspace, name: bytes, group_name: bytes) -> Place | ErrorReply | None:
-    found = find(space, name)
-    if not isinstance(found, Found):
-        return found
-    group = found.key.groups.get(group_name)
-    return None if group is None else Place(*found, group)
+    key = space.take(name)
+    if not isinstance(key, StreamKey):
+        return None if key is None else replies.WRONG_TYPE
+    group = key.groups.get(group_name)
+    return None if group is None else _new(Place, (key, space.store.get(name), group))
 
 
 def touched(space: Keyspace, place: Place) -> Place:
@@ -215,8 +217,9 @@ def advance(place: Place, parts: Sequence[Part]) -> None:
     for number, part in enumerate(parts):
         is_counted = group.entries_read != UNKNOWN and group.last_id >= first
         if is_counted and not has_tombstones(key, channel, group.last_id):
-            group.entries_read += sum(keep for _, keep in parts[number:])
+            for _, keep in parts[number:]:
+                group.entries_read += keep
             piece, keep = parts[-1]
-            group.last_id = MessageId(piece.ms, piece.seq + piece.skip + keep - 1)
+            group.last_id = _new(MessageId, (piece.ms, piece.seq + piece.skip + keep - 1))
             return
         _advance_one_by_one(place, part)
