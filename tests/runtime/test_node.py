@@ -7,11 +7,14 @@ from pathlib import Path
 
 import pytest
 
+import riverbus
+from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.config import load
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.node import Node
 from riverbus.runtime.security.tls import Certificates
+from tests.cli.processes import free_ports
 
 ANY_PORT = {"listen": "127.0.0.1:0"}
 
@@ -41,6 +44,30 @@ def test_a_node_that_can_commit_and_does_not_listen_yet_is_not_ready(
             async with asyncio.timeout(10):
                 told = await node.about("status", {})
             assert list(told["nodes"]) == ["1"]  # type: ignore[call-overload]
+        finally:
+            await node.close()
+
+    asyncio.run(story())
+
+
+def test_the_files_of_a_node_give_the_state_that_it_has_after_snapshots_and_compactions(tmp_path: Path) -> None:
+    """A node that has applied entries of durability `memory` which are then lost relies on that (`Replica._rewind`)."""
+
+    async def story() -> None:
+        address = f"127.0.0.1:{free_ports(1)}"
+        flags = {"node": {"data": tmp_path / "data"}, "resp": {"listen": address}, "admin": ANY_PORT, "peer": ANY_PORT}
+        node = Node(load(flags={**flags, "limits": {"snapshot_log": "1MiB"}, "history": {"count": 5}}, environ={}))
+        try:
+            await node.start()
+            assert node.engine is not None
+            shard, log = node.engine.shards[0], node.engine.log
+            async with asyncio.timeout(60), riverbus.connect(f"redis://{address}") as bus:
+                while shard.keeper.taken < 3:
+                    await bus.publish("news", bytes(100_000))
+                    await bus.execute("INCR", "count")
+                    replica = shard.replica
+                    assert replica.state_at(replica.applied_index).running_hash == replica.running_hash
+            assert log.first_index(0) > BOOTSTRAP_INDEX + 1
         finally:
             await node.close()
 
