@@ -14,14 +14,24 @@ import argparse
 import contextlib
 import statistics
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import latency, pause, publish_none
+from benchmarks import latency, pages, pause, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
-from benchmarks.peers import CHANNEL, THIS, Checkout, Cluster, resp_call, riverbus_cluster, riverbus_node
+from benchmarks.peers import (
+    CHANNEL,
+    THIS,
+    Checkout,
+    Cluster,
+    resp_call,
+    riverbus_cluster,
+    riverbus_node,
+    riverbus_nodes,
+)
 
 TURN = Budget(pairs=6, seconds=0.5, warmup_seconds=0.1, is_quick=False)
 Figures = dict[str, float]  # by unit. Of a rate, which ends in /s, more is better
@@ -34,16 +44,17 @@ def _publish(cluster: Cluster, budget: Budget, nodes: slice = slice(1), **option
     return {"acked/s": outcome.acked_rate}
 
 
-def _add(cluster: Cluster, budget: Budget) -> Figures:
+def _add(cluster: Cluster, budget: Budget, nodes: slice = slice(1)) -> Figures:
     stream = f"{{{CHANNEL}}}.added"
     resp_call(cluster.leader, "DEL", stream)
-    return _publish(cluster, budget, adds=1, window=256, channel=stream)
+    return _publish(cluster, budget, nodes, adds=1, window=256, channel=stream)
 
 
-def _group(cluster: Cluster, budget: Budget, **options: Option) -> Figures:
+def _group(cluster: Cluster, budget: Budget, nodes: slice = slice(1), **options: Option) -> Figures:
     port, stream = cluster.leader, f"{{{CHANNEL}}}.taken"
     resp_call(port, "DEL", stream)
-    return {"entries/s": consume(budget, publish_port=port, consume_ports=[port], stream=stream, bytes=100, **options)}
+    ports: dict[str, Option] = {"publish_port": port, "consume_ports": cluster.all[nodes]}
+    return {"entries/s": consume(budget, stream=stream, bytes=100, **ports, **options)}
 
 
 def _fan_out(node: Cluster, budget: Budget, **options: Option) -> Figures:
@@ -72,6 +83,18 @@ def _pause(node: Cluster, budget: Budget) -> Figures:
     return {"us, worst PING": times.max * 1000}
 
 
+@contextlib.contextmanager
+def _nodes_with_own_ports(checkout: Checkout) -> Iterator[Cluster]:
+    """`riverbus dev` has one port for the backends of all nodes, and chance would deal their connections."""
+    with riverbus_nodes(checkout=checkout) as (first, *others):
+        yield replace(first, others=[node.leader for node in others])
+
+
+def _post(cluster: Cluster, budget: Budget) -> Figures:
+    ports = [port + cluster.pages - cluster.leader for port in cluster.all]
+    return {"requests/s": pages.posting_rate(cluster, ports, budget)}
+
+
 LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     riverbus_cluster: {
         "pipelined": partial(_publish, window=256),
@@ -83,7 +106,9 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "latency": partial(_deliver, rate=10_000),
         "steady": partial(_offer, rate=20_000),
         "xadd": _add,
+        "xadd-follower": partial(_add, nodes=slice(1, 2)),
         "group": partial(_group, consumers=4, count=100, entries=60_000),
+        "group-spread": partial(_group, nodes=slice(3), consumers=4, count=100, entries=60_000),
         "groups": partial(_group, groups=50, consumers=50, count=1, entries=80),
     },
     partial(riverbus_cluster, config=latency.IN_MEMORY): {
@@ -92,6 +117,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "memory-many": partial(_publish, connections=50),
         "memory-pipelined": partial(_publish, window=256),
     },
+    _nodes_with_own_ports: {"post": _post},
     partial(riverbus_node, ""): {
         "fanout": partial(_fan_out, subscribers=10, bytes=100),
         "fanout-1k": partial(_fan_out, subscribers=10, bytes=1024),

@@ -148,6 +148,14 @@ def _posted(nodes: list[Cluster], request: Request, seconds: float) -> dict[str,
         }
 
 
+def posting_rate(node: Cluster, ports: list[int], budget: Budget) -> float:
+    """Requests a second that these ports of Riverbus answer. For against.py."""
+    with _pages_of(node, _pusher_request, SOME, posters=BACKENDS, post_ports=ports) as backends:
+        backends.do("publish", 0, 0, budget.warmup_seconds)
+        closed = backends.do("publish", 0, 0, budget.seconds)
+    return float(closed["sent"] / closed["seconds"])
+
+
 def _killed(crowd: Pages, node: Cluster, many: int, others: list[Cluster]) -> float:
     """Seconds until all pages are subscribed at other nodes."""
     crowd.begin("return", many, [other.pages for other in others])
@@ -173,7 +181,7 @@ def _pages_of(node: Cluster, request: Request, count: int, **options: Option) ->
         (directory / "requests").write_bytes(b"".join(requests))
         known: dict[str, Option] = {"protocol": node.protocol, "post_ports": [node.pages]}
         known |= {"requests": str(directory / "requests"), "size": len(requests[0])}
-        if node.protocol == "resp":
+        if node.protocol == "resp" and "pages" in options:
             known["ping_ports"] = [node.leader]
         with pages(**(known | options)) as crowd:
             yield crowd

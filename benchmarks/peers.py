@@ -258,7 +258,7 @@ def riverbus_node(config: str = "", checkout: Checkout = THIS) -> Iterator[Clust
 
 
 @contextlib.contextmanager
-def riverbus_nodes(config: str = "") -> Iterator[list[Cluster]]:
+def riverbus_nodes(config: str = "", checkout: Checkout = THIS) -> Iterator[list[Cluster]]:
     """Three nodes of one cluster, each with ports of its own, so that one of them can be killed."""
     with scratch_directory() as directory, contextlib.ExitStack() as stack:
         base = free_ports(12)
@@ -268,7 +268,7 @@ def riverbus_nodes(config: str = "") -> Iterator[list[Cluster]]:
         members = ",".join(f"{node + 1}=127.0.0.1:{base + 4 * node + 3}" for node in range(3))
         nodes = []
         for node in range(3):
-            command = THIS.command("serve", "--cluster", members, "--secret-file", str(directory / "secret"))
+            command = checkout.command("serve", "--cluster", members, "--secret-file", str(directory / "secret"))
             command += ["--node-id", str(node + 1), "--data", str(directory / str(node)), *configured]
             resp, log = base + 4 * node, directory / f"{node}.log"
             for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
