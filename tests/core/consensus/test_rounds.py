@@ -12,7 +12,7 @@ from benchmarks.micro_consensus import FOLLOWERS, LEADER, Trio
 from riverbus.core.consensus.rounds import Rounds
 from riverbus.core.state.entries import BatchBuilder
 from riverbus.core.timers import Timers
-from riverbus.limits import GATHER_S, ROUND_BYTES, ROUND_S
+from riverbus.limits import GATHER_S, RETURN_PAUSE_S, RETURN_S, RETURN_WRITES_MIN, ROUND_BYTES, ROUND_S
 from riverbus.messages import PUBLISH
 from riverbus.peer_messages import Forward
 
@@ -56,6 +56,52 @@ class Node:
         self.sizes.append(len(self.waiting))
         self.waiting = []
         return True
+
+    def run(self, round_s: float = 0.0) -> float:
+        """Lets time pass until a round begins. Returns how long that took."""
+        began = self.now
+        while not self.turn(round_s):
+            self.now += 0 if self.has_turn else STEP_S
+            assert self.now < began + 1
+        return self.now - began
+
+
+def test_clients_that_all_waited_for_a_round_share_the_next_one_though_half_of_them_are_late() -> None:
+    node = Node()
+    node.arrive(RETURN_WRITES_MIN)
+    for _ in range(5):
+        node.run(round_s=0.001)
+        node.now = node.settled_at
+        node.arrive(RETURN_WRITES_MIN // 2)
+        assert not node.turn()
+        node.now += 2 * GATHER_S
+        assert not node.turn()
+        node.arrive(RETURN_WRITES_MIN // 2)
+    assert node.sizes == [RETURN_WRITES_MIN] * 5
+
+
+@pytest.mark.parametrize(
+    ("first", "during", "later_s"), [(RETURN_WRITES_MIN - 1, 0, 0), (50, 1, 0), (50, 0, 2 * ROUND_S)]
+)
+def test_others_are_not_waited_for_so_long(first: int, during: int, later_s: float) -> None:
+    node = Node()
+    node.arrive(first)
+    node.run(round_s=0.001)
+    node.arrive(during)
+    node.turn()
+    node.now = node.settled_at + later_s
+    node.arrive(1)
+    assert node.run() <= GATHER_S + STEP_S
+
+
+def test_a_client_whose_pipelines_vary_is_seldom_waited_for_in_vain() -> None:
+    node, waits = Node(), []
+    for size in [20, 1] * 100:
+        node.arrive(size)
+        waits.append(node.run(round_s=0.001))
+        node.now = node.settled_at
+    assert max(waits) <= RETURN_S + STEP_S
+    assert sum(wait > GATHER_S + STEP_S for wait in waits) <= 1 + node.now / RETURN_PAUSE_S
 
 
 def test_a_lone_publish_waits_for_one_empty_turn() -> None:

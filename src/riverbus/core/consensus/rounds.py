@@ -4,7 +4,8 @@ A round costs nearly the same for one message as for a hundred: entries, flushes
 wait until the round under way has ended, but no longer than ROUND_S. Clients that wait for their replies then publish
 again within a few turns of each other. So a round also waits until as many publishes have come as the last round had,
 but no longer than GATHER_S. A lone publish waits for one empty turn. A round with ROUND_BYTES waits for nothing: it is
-worth its cost, and the next one is read while this one is on its way.
+worth its cost, and the next one is read while this one is on its way. If a round had many writes and none came while
+it was under way, all its clients waited for it. The next one waits for them up to RETURN_S, or they would split in two.
 
 The end of each wait is computed once and stored, as `_late_at` or `_gathered_at`. The timer and the comparison must use
 the same float: two computations may round differently, and then the timer fires too early and the wait has no end.
@@ -22,7 +23,15 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
-from riverbus.limits import EARLY_ROUNDS_MAX, GATHER_S, ROUND_BYTES, ROUND_S
+from riverbus.limits import (
+    EARLY_ROUNDS_MAX,
+    GATHER_S,
+    RETURN_PAUSE_S,
+    RETURN_S,
+    RETURN_WRITES_MIN,
+    ROUND_BYTES,
+    ROUND_S,
+)
 from riverbus.messages import DiskFull
 from riverbus.peer_messages import Forward
 
@@ -39,6 +48,9 @@ class Rounds:
         self._arrivals = 0  # since the last round began
         self._forwarded_bytes = 0  # of these
         self._expected = 0
+        self._is_quiet = False  # nothing has arrived while the last round was under way
+        self._is_patient = False  # the last gathering was for up to RETURN_S
+        self._patient_at = 0.0  # such a gathering was in vain: there is no other one before this time
         self._gathered_at: float | None = None  # when the publishes that wait now go, however many they are
         self._late_at = 0.0  # when the wait for the round under way ends
         self._timer: Timer | None = None  # ends the present wait
@@ -67,21 +79,29 @@ class Rounds:
             return False
         if queued_bytes + self._forwarded_bytes < ROUND_BYTES:
             if not is_settled and now < self._late_at:
-                self._gathered_at = None
+                self._gathered_at, self._is_quiet = None, False
                 return self._wait_until(self._late_at)
             if self._gathered_at is None:
-                self._gathered_at = now + GATHER_S
+                self._is_patient = self._is_quiet and self._are_clients_returning(now)
+                self._gathered_at = now + (RETURN_S if self._is_patient else GATHER_S)
             if now < self._gathered_at and self._arrivals < self._expected:
                 return self._wait_until(self._gathered_at)
             if now < self._gathered_at and has_arrivals:
                 self._touch()
                 return True
-        self._gathered_at = None
+            if self._is_patient and self._arrivals < self._expected:
+                self._patient_at = now + RETURN_PAUSE_S
+        self._gathered_at, self._is_quiet = None, True
         self._expected, self._arrivals, self._forwarded_bytes = self._arrivals, 0, 0
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         return False
+
+    def _are_clients_returning(self, now: float) -> bool:
+        """Some are missing of a large round that was just now. A client whose pipelines vary in size looks the same."""
+        is_recent = self._patient_at <= now < self._late_at + ROUND_S
+        return is_recent and self._arrivals < self._expected and self._expected >= RETURN_WRITES_MIN
 
     def _wait_until(self, at: float) -> bool:
         """One timer at a time, and none behind the wait: each would wake the node for nothing."""
