@@ -108,6 +108,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "xadd": _add,
         "xadd-follower": partial(_add, nodes=slice(1, 2)),
         "group": partial(_group, consumers=4, count=100, entries=60_000),
+        "group-fed": partial(_group, consumers=4, count=100, entries=10_000, feeds=1),
         "group-spread": partial(_group, nodes=slice(3), consumers=4, count=100, entries=60_000),
         "groups": partial(_group, groups=50, consumers=50, count=1, entries=80),
     },
