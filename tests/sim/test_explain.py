@@ -378,12 +378,12 @@ def test_a_message_of_durability_memory_is_applied_first_and_on_disk_later_while
     for node in story.world.nodes:
         node.disk.sync_s = (0.02, 0.02)
     node, ids = story.world.nodes[0], []
-    for _ in range(100):  # each flush ends while later entries wait for theirs
+    for _ in range(150):  # most flushes end while later entries wait for theirs
         story.carry_out("ann< PUBLISH news x")
         story.carry_out("wait 0.002")
         ids.append(node.input().machine(CHANNEL).last_id(CHANNEL))
-    steps = [step for step in explained(story, node, ids[10]).steps if step.what in ("applied", "on_disk")]
+    steps = [step for step in explained(story, node, ids[25]).steps if step.what in ("applied", "on_disk")]
     assert [step.what for step in steps] == ["applied"] * 3 + ["on_disk"] * 3
     assert all(step.text.startswith("in the memory of a majority") for step in steps[:3])
-    assert steps[-1].after_ms < 100
+    assert steps[-1].after_ms <= 45, "its own flush, the one before it, and the delay"
     story.end()
