@@ -183,7 +183,7 @@ class Engine:
             try:
                 if type(message) is RaftMessage:
                     number, data = message
-                    shard = self.shards[number] if 0 <= number < len(self.shards) else self._shard(number)
+                    shard = self._shard(number)
                     kind = Raft.peek(data)[0]
                     if kind == _MSG_HEARTBEAT:
                         shard.early.hurry()

@@ -237,12 +237,7 @@ class Driver:
     def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
         """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
         started, applied = time.perf_counter(), engine.applied_entries
-        self.turn.enter()
-        try:
-            act(*arguments)
-        except BaseException as error:
-            self.fail(error)
-            raise
+        self.take(act, *arguments)
         if engine.applied_entries != applied:
             self.applies.observe(time.perf_counter() - started)
         return started

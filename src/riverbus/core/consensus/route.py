@@ -296,7 +296,7 @@ class Route:
             # The hot path of single messages: `type` is half of `isinstance`.
             if type(result) is not RunResult:
                 assert isinstance(result, WriteResult)
-                waiters.written(said(result, self._receivers) if result.runs else result.reply)
+                waiters.written(said(result, self._receivers))
                 continue
             if result.first is None:
                 error = result.error or NotAccepted("refused")
