@@ -1,7 +1,7 @@
 //! Loops over the runs of an entry (core/state/entries.py): they are decoded, and packed as the journal's records
 //! (core/journal/pages.py).
 //!
-//! Every node does both for every run, and a run may be one message. In Python that took a tenth of a node's time.
+//! Every node does both for every run, and a run may be one message.
 
 use pyo3::exceptions::{PyLookupError, PyValueError};
 use pyo3::prelude::*;

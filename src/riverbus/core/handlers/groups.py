@@ -45,7 +45,7 @@ def xreadgroup(session: Session, command: XReadGroup) -> Reply:
 def _parts(session: Session, command: XReadGroup) -> Parts:
     """One command a shard."""
     group, consumer, keys, after, limit, _, no_ack, claim_ms = command
-    if after == (None,) and claim_ms is None:  # what consumers ask all day: the same as below, in a fifth of the time
+    if after == (None,) and claim_ms is None:  # a consumer's usual read: the same as below, in fewer calls
         limit = min(limit or READ_GROUP_NEW_MAX, READ_GROUP_NEW_MAX)
         part = _new(XReadGroup, (group, consumer, keys, after, limit, None, no_ack, None))
         return [(session.backend.shard_of(keys[0]), part)]

@@ -65,7 +65,7 @@ _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup)
 _MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
 _MAY_REGROUP = frozenset((Move, Rename, XGroupCreate, XGroupSetId))
 _MAY_SEARCH = frozenset((BusAck, XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
-WEIGHED = _MAY_COPY | _MAY_GROW | _MAY_REGROUP | _MAY_SEARCH | {Transaction}  # `work_of` is all that others take
+WEIGHED = _MAY_COPY | _MAY_GROW | _MAY_REGROUP | _MAY_SEARCH | {Transaction}  # stored data may add to their work
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
@@ -158,9 +158,9 @@ def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
 
 
 def read_work(space: Keyspace, noun: XReadGroup) -> int | None:
-    """The further work of the read that consumers send all day: for new entries of one stream. None for other reads.
+    """The further work of a read for new entries of one stream. None for other reads.
 
-    It is what the functions below add up to, in a fifth of the time.
+    It is what the functions below add up to, in fewer calls.
     """
     group_name, _, names, after, limit, _, _, claim_ms = noun
     if after != (None,) or claim_ms is not None or not limit:

@@ -248,7 +248,7 @@ class Api:
 
 
 def query_of(text: str) -> dict[str, str]:
-    """The parameters, with names in lower case. Those of an event need no decoding, and take a fifth of the time."""
+    """The parameters, with names in lower case. Those of an event need no decoding, so a split reads them."""
     if _PLAIN_QUERY.fullmatch(text):
         words = text.replace("&", "=").split("=")
         return dict(zip(words[::2], words[1::2], strict=True))
