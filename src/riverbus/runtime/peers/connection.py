@@ -76,16 +76,20 @@ class PeerConnection(asyncio.Protocol):
         parts: list[bytes] = []
         self.write(parts, encode_into(parts, frame))
 
-    def write(self, parts: Sequence[bytes], size: int) -> None:
-        """Write encoded frames, which have `size` bytes together. A closing connection drops them."""
-        if not self.is_open:
-            return
-        assert self._transport is not None
+    def write(self, parts: Sequence[bytes], size: int) -> int:
+        """Write encoded frames, which have `size` bytes together, and return `unsent_bytes`.
+
+        A closing connection drops them.
+        """
+        transport = self._transport
+        if transport is None or self.reason or transport.is_closing():
+            return self.unsent_bytes
         self.bytes_out += size
         if size <= _JOIN_BYTES_MAX:
-            self._transport.write(b"".join(parts))
+            transport.write(b"".join(parts))
         else:
-            self._transport.writelines(parts)
+            transport.writelines(parts)
+        return transport.get_write_buffer_size()
 
     async def wait_writable(self) -> None:
         """Returns when the transport's buffer is low, or the connection is lost."""
@@ -137,17 +141,17 @@ class PeerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.reason:
             return
-        is_first = not self.bytes_in
+        is_first, decoder = not self.bytes_in, self._decoder
         self.bytes_in += len(data)
         if is_first and _TLS_RECORD.match(data):
             self.drop("it speaks TLS and this node does not: set peer.tls on both nodes or on neither")
             return
         self.heard_at = self._loop.time()
-        self._decoder.feed(data)
+        decoder.feed(data)
         try:
-            if not self.handshake.is_over and not self._shake_hands():
+            if decoder.phase is HANDSHAKE and not self._shake_hands():
                 return
-            frames = self._decoder.drain()
+            frames = decoder.drain()
         except FrameError as error:
             self.drop(f"it sent a bad frame: {error}")
             return

@@ -10,7 +10,6 @@ from typing import Protocol
 
 import structlog
 
-from riverbus import limits
 from riverbus.core.state.levels import ROSTER
 from riverbus.core.state.roster import Roster
 from riverbus.peer_messages import PeerMessage
@@ -67,23 +66,15 @@ class Link:
         self.unsent_bytes = 0  # in the transport's buffer after the last write
 
     @property
-    def has_overflowed(self) -> bool:
-        """The peer does not read, and too many bytes wait for it."""
-        if self.outbox_bytes + self.unsent_bytes > limits.PEER_OUTBOX_BYTES_MAX:
-            self.unsent_bytes = self.connection.unsent_bytes
-        return self.outbox_bytes + self.unsent_bytes > limits.PEER_OUTBOX_BYTES_MAX
-
-    @property
     def backlog_bytes(self) -> int:
         if self.unsent_bytes:
             self.unsent_bytes = self.connection.unsent_bytes
         return self.outbox_bytes + self.unsent_bytes
 
     def flush(self) -> None:
-        parts, self.outbox = self.outbox, []
-        self.connection.write(parts, self.outbox_bytes)
-        self.outbox_bytes = 0
-        self.unsent_bytes = self.connection.unsent_bytes
+        parts, size = self.outbox, self.outbox_bytes
+        self.outbox, self.outbox_bytes = [], 0
+        self.unsent_bytes = self.connection.write(parts, size)
 
 
 class Troubles:

@@ -19,7 +19,7 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Mapping
 from functools import partial
 from random import Random
-from typing import cast
+from typing import Any
 
 import structlog
 
@@ -81,6 +81,7 @@ class PeerLinks:
         self._server: asyncio.Server | None = None
         self._connections: dict[PeerConnection, None] = {}
         self._links: dict[int, Link] = {}
+        self._by_connection: dict[PeerConnection, Link] = {}  # the same links
         # When each peer fell silent.
         self._silences: defaultdict[int, deque[float]] = defaultdict(lambda: deque(maxlen=_SILENCES))
         self.dirty: list[Link] = []
@@ -111,11 +112,10 @@ class PeerLinks:
                 self._is_flush_due = True
                 self._loop.call_soon(self._on_flush_due)
         link.outbox_bytes += encode_into(link.outbox, message)
-        if link.has_overflowed:
+        most = limits.PEER_OUTBOX_BYTES_MAX
+        if link.outbox_bytes + link.unsent_bytes > most and link.backlog_bytes > most:
             link.takes_messages = False  # on_down comes when the connection is gone
-            link.connection.drop(
-                f"node {name_of(peer)} does not read: {limits.PEER_OUTBOX_BYTES_MAX} bytes wait for it"
-            )
+            link.connection.drop(f"node {name_of(peer)} does not read: {most} bytes wait for it")
 
     def is_up(self, peer: int) -> bool:
         link = self._links.get(peer)
@@ -127,9 +127,10 @@ class PeerLinks:
 
     def flush(self) -> None:
         """Write the messages that wait. This happens at the end of each turn by itself, but may be called sooner."""
-        dirty, self.dirty = self.dirty, []
-        for link in dirty:
-            link.flush()
+        if dirty := self.dirty:
+            self.dirty = []
+            for link in dirty:
+                link.flush()
 
     # --- life ---------------------------------------------------------------------------------------------------------
 
@@ -375,7 +376,7 @@ class PeerLinks:
         old = self._links.get(theirs.peer)
         if old is not None:
             self._leave(old, "replaced by a newer connection")
-        link = self._links[theirs.peer] = Link(connection, theirs)
+        link = self._links[theirs.peer] = self._by_connection[connection] = Link(connection, theirs)
         self._troubles.forget(link.peer)
         self.visitors.let_in(node_of(link.peer))
         log.info("linked to node", peer=link.peer, address=connection.address)
@@ -391,13 +392,12 @@ class PeerLinks:
             self._maybe_found()
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
-        theirs = connection.handshake.theirs
-        assert theirs is not None
-        link = self._links.get(theirs.peer)
-        if link is None or link.connection is not connection:
+        link = self._by_connection.get(connection)
+        if link is None:
             return
-        messages = cast("list[PeerMessage]", [frame for frame in frames if type(frame) not in CONTROL])
-        if len(messages) < len(frames):
+        messages: list[Any] = frames
+        if not CONTROL.isdisjoint(map(type, frames)):
+            messages = [frame for frame in frames if type(frame) not in CONTROL]
             for frame in frames:
                 if type(frame) in CONTROL:
                     self._on_control(link, frame)
@@ -417,9 +417,7 @@ class PeerLinks:
             self._troubles.say(handshake.other, "no handshake", connection.reason + hint, address=connection.address)
             if connection.bytes_in and not handshake.dials:  # a mere check of the port says nothing
                 self.visitors.refuse(0, connection.address, connection.reason)
-        theirs = handshake.theirs
-        link = None if theirs is None else self._links.get(theirs.peer)
-        if link is not None and link.connection is connection:
+        if (link := self._by_connection.get(connection)) is not None:
             self._leave(link, connection.reason)
 
     # --- links --------------------------------------------------------------------------------------------------------
@@ -430,7 +428,7 @@ class PeerLinks:
             self._handler.on_up(link.peer)
 
     def _leave(self, link: Link, reason: str) -> None:
-        del self._links[link.peer]
+        del self._links[link.peer], self._by_connection[link.connection]
         was_up = link.is_up
         link.is_up = link.takes_messages = False
         link.connection.drop(reason)

@@ -108,9 +108,8 @@ def encode(frame: Frame) -> bytes:
 
 def encode_into(parts: list[bytes], frame: Frame) -> int:
     """Append the bytes of a frame, without a copy of a long body. Returns their number. Raises FrameError."""
-    if type(frame) is RaftMessage and (size := len(frame.data)) < PEER_FRAME_BYTES_MAX - 3:
-        parts.append(_RAFT_HEAD.pack(3 + size, _RAFT_KIND, frame.shard))  # a link's bulk
-        parts.append(frame.data)
+    if type(frame) is RaftMessage and (size := len(data := frame[1])) < PEER_FRAME_BYTES_MAX - 3:
+        parts += (_RAFT_HEAD.pack(3 + size, _RAFT_KIND, frame[0]), data)  # a link's bulk
         return 7 + size
     kind, encoder = _ENCODERS[type(frame)]
     fixed, tail = encoder(frame)
@@ -332,15 +331,15 @@ def _bulk_chunk(body: _Body) -> BulkChunk:
 _Encoder: TypeAlias = Callable[[Any], tuple[bytes, bytes]]
 _Decoder: TypeAlias = Callable[[_Body], Frame]
 
-_RAFT_KIND: Final = 16
+_RAFT_KIND, _FORWARD_KIND, _PROPOSED_KIND = 16, 17, 18
 _TABLE: tuple[tuple[int, type[Frame], _Encoder, _Decoder], ...] = (
     (1, Hello, _hello_bytes, _hello),
     (2, Proof, lambda f: (f.digest, b""), lambda b: Proof(b.take_bytes(32))),
     (3, Accepted, lambda _: (b"", b""), lambda _: Accepted()),
     (4, Refused, lambda f: (_U8.pack(f.code), _text_bytes(f.reason)), _refused),
     (_RAFT_KIND, RaftMessage, lambda f: (_U16.pack(f.shard), f.data), _raft),
-    (17, Forward, lambda f: (_FORWARD.pack(f.shard, f.term, f.seq), f.batch), _forward),
-    (18, Proposed, lambda f: (_PROPOSED.pack(*f), b""), _proposed),
+    (_FORWARD_KIND, Forward, lambda f: (_FORWARD.pack(f.shard, f.term, f.seq), f.batch), _forward),
+    (_PROPOSED_KIND, Proposed, lambda f: (_PROPOSED.pack(*f), b""), _proposed),
     (19, Rejected, _rejected_bytes, _rejected),
     (20, Ask, lambda f: (_U64.pack(f.id), f.question), lambda b: Ask(b.take(_U64)[0], b.rest())),
     (21, Answer, lambda f: (_U64.pack(f.id), f.answer), lambda b: Answer(b.take(_U64)[0], b.rest())),
@@ -417,29 +416,37 @@ class FrameDecoder:
         """All complete frames. Raises FrameError."""
         frames: list[Frame] = []
         while True:
-            if not self._length and self.phase is LINK:
-                self._drain_raft(frames)
-                if self._at == len(self._buffer) and not self._pending:
-                    self._buffer = b""
-                    self._at = 0
-                    return frames
+            if not self._length and self.phase is LINK and self._drain_whole(frames):
+                return frames
             frame = self.next()
             if frame is None:
                 return frames
             frames.append(frame)
 
-    def _drain_raft(self, frames: list[Frame]) -> None:
-        """`next` for complete Raft messages, written out. Most frames are such, and this takes a fifth of the time."""
+    def _drain_whole(self, frames: list[Frame]) -> bool:
+        """`next`, written out for the frames of every round: in a fifth of the time. True if no byte is left."""
         buffer, at = self._buffer, self._at
         have = len(buffer)
         while have - at >= _RAFT_HEAD_BYTES:
             length, kind, shard = _RAFT_HEAD.unpack_from(buffer, at)
             end = at + 4 + length
-            if kind != _RAFT_KIND or shard >= SHARDS_MAX or not 3 <= length <= PEER_FRAME_BYTES_MAX or end > have:
-                break  # another kind, not whole, or bad: `next` knows
-            frames.append(_new(RaftMessage, (shard, buffer[at + _RAFT_HEAD_BYTES : end])))
+            if end > have or shard >= SHARDS_MAX or length > PEER_FRAME_BYTES_MAX:
+                break  # not whole, or bad, or without a shard: `next` knows
+            if kind == _RAFT_KIND and length >= 3:
+                frames.append(_new(RaftMessage, (shard, buffer[at + _RAFT_HEAD_BYTES : end])))
+            elif kind == _PROPOSED_KIND and length == 1 + _PROPOSED.size:
+                frames.append(_new(Proposed, _PROPOSED.unpack_from(buffer, at + 5)))
+            elif kind == _FORWARD_KIND and length > _FORWARD.size:
+                batch = buffer[at + 5 + _FORWARD.size : end]
+                frames.append(_new(Forward, (*_FORWARD.unpack_from(buffer, at + 5), batch)))
+            else:
+                break
             at = end
-        self._at = at
+        if at < have or self._pending:
+            self._at = at
+            return False
+        self._buffer, self._at = b"", 0
+        return True
 
     def _read_head(self) -> bool:
         if not self._has(_HEAD.size):
