@@ -65,9 +65,11 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(runs::pack_runs, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(payloads::resp_ids, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::find_piece, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_bulks, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_commands, module)?)?;
+    module.add_function(wrap_pyfunction!(requests::resp_run, module)?)?;
     module.add_function(wrap_pyfunction!(requests::pack_ids, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;

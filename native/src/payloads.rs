@@ -30,6 +30,17 @@ fn damaged() -> PyErr {
     PyValueError::new_err("the lengths do not fit the bytes")
 }
 
+/// The body of an XADD whose last value is empty, with that value filled in. It is made in `body`.
+pub fn with_last_value<'a>(body: &'a mut Vec<u8>, fields: &[u8], value: &[u8]) -> PyResult<&'a [u8]> {
+    body.clear();
+    body.extend_from_slice(fields);
+    let at = LENGTH_BYTES * length_of(fields.get(..LENGTH_BYTES).ok_or_else(damaged)?);
+    let length = u32::try_from(value.len()).map_err(|_| damaged())?;
+    body.get_mut(at..at + LENGTH_BYTES).ok_or_else(damaged)?.copy_from_slice(&length.to_le_bytes());
+    body.extend_from_slice(value);
+    Ok(body)
+}
+
 #[pyfunction]
 #[pyo3(signature = (data, lengths_at, count, skip = 0, keep = None, /))]
 pub fn split<'py>(
@@ -78,6 +89,32 @@ fn write_fields(out: &mut Vec<u8>, body: &[u8]) -> Option<()> {
     items(rest, length_of(count))?.try_for_each(|item| item.map(|item| write_bulk(out, item)))
 }
 
+/// Writes the ids of one millisecond.
+struct Ids {
+    text: Vec<u8>,
+    seq_at: usize,
+}
+
+impl Ids {
+    fn of(ms: u64) -> Ids {
+        let text = format!("{ms}-").into_bytes();
+        Ids { seq_at: text.len(), text }
+    }
+
+    fn write(&mut self, out: &mut Vec<u8>, seq: u64) {
+        self.text.truncate(self.seq_at);
+        self.text.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
+        write_bulk(out, &self.text);
+    }
+}
+
+#[pyfunction]
+pub fn resp_ids(py: Python<'_>, first: (u64, u64), count: usize) -> Bound<'_, PyBytes> {
+    let (mut out, mut ids) = (Vec::new(), Ids::of(first.0));
+    (first.1..=u64::MAX).take(count).for_each(|seq| ids.write(&mut out, seq));
+    PyBytes::new(py, &out)
+}
+
 #[pyfunction]
 pub fn resp_entries<'py>(
     py: Python<'py>,
@@ -86,13 +123,10 @@ pub fn resp_entries<'py>(
     bodies: Vec<Bound<'py, PyBytes>>,
 ) -> PyResult<Bound<'py, PyBytes>> {
     let mut out = Vec::with_capacity(bodies.iter().map(|body| body.as_bytes().len() + ENTRY_FRAMING_BYTES).sum());
-    let mut id = format!("{}-", first.0).into_bytes();
-    let seq_at = id.len();
+    let mut ids = Ids::of(first.0);
     for (seq, body) in (first.1..=u64::MAX).zip(&bodies) {
-        id.truncate(seq_at);
-        id.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         out.extend_from_slice(b"*2\r\n");
-        write_bulk(&mut out, &id);
+        ids.write(&mut out, seq);
         if has_fields {
             write_fields(&mut out, body.as_bytes()).ok_or_else(damaged)?;
         } else {

@@ -4,6 +4,8 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
+use crate::payloads::with_last_value;
+
 const CRLF: &[u8] = b"\r\n";
 const MSGPACK_PAIR: u8 = 0x92;
 const MSGPACK_U64: u8 = 0xcf;
@@ -78,6 +80,34 @@ pub fn resp_commands<'py>(
         (left, taken) = (rest, taken + count);
     }
     Ok((commands, at + window.len() - left.len()))
+}
+
+#[pyfunction]
+pub fn resp_run<'py>(
+    py: Python<'py>,
+    data: &[u8],
+    at: usize,
+    beginning: &[u8],
+    fields: Option<&[u8]>,
+    count_max: usize,
+    bytes_max: usize,
+) -> PyResult<(Bound<'py, PyList>, usize, usize)> {
+    let data = data.get(at..).unwrap_or_default();
+    let (payloads, mut left, mut size) = (PyList::empty(py), data, 0);
+    let mut body = Vec::new();
+    for _ in 0..count_max {
+        let Some((value, rest)) = left.strip_prefix(beginning).and_then(|rest| bulk(rest, bytes_max)) else { break };
+        let payload = match fields {
+            Some(fields) => with_last_value(&mut body, fields, value)?,
+            None => value,
+        };
+        if size + payload.len() > bytes_max {
+            break;
+        }
+        payloads.append(PyBytes::new(py, payload))?;
+        (left, size) = (rest, size + payload.len());
+    }
+    Ok((payloads, size, at + data.len() - left.len()))
 }
 
 #[pyfunction]

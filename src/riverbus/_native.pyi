@@ -189,8 +189,20 @@ def resp_commands(
     It stops before an empty array, and when those so far have `enough_args` together.
     """
 
+def resp_run(
+    data: bytes, at: int, beginning: bytes, fields: bytes | None, count_max: int, bytes_max: int
+) -> tuple[list[bytes], int, int]:
+    """The payloads of commands from `at` on that are `beginning` and one such bulk string; their bytes; where they end.
+
+    A payload is that string. With `fields`, which `encode_fields` has made with an empty last value, it is that body
+    with the string as its last value. There are at most `count_max` payloads, of at most `bytes_max` together.
+    """
+
 def pack_ids(ids: list[bytes]) -> bytes | None:
     """Ids of the form `ms-seq` as a msgpack array of pairs. None if one has another form, or a leading zero."""
+
+def resp_ids(first: tuple[int, int], count: int) -> bytes:
+    """Consecutive ids of one millisecond, as bulk strings."""
 
 def resp_entries(first: tuple[int, int], has_fields: bool, bodies: list[bytes]) -> bytes:
     """Messages with consecutive ids as items of a RESP array: `[id, [name, value, ...]]` each.

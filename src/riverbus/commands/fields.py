@@ -28,13 +28,6 @@ def encode_fields(fields: Sequence[bytes]) -> bytes:
     return pack(f"<{count + 1}I", count, *map(len, fields)) + b"".join(fields)
 
 
-def encode_many(fields: Sequence[bytes], values: Sequence[bytes]) -> list[bytes]:
-    """`encode_fields([*fields, value])` for each value: where lengths repeat, only the first is packed."""
-    head, names = pack(f"<{len(fields) + 1}I", len(fields) + 1, *map(len, fields)), b"".join(fields)
-    beginnings = {size: head + _COUNT.pack(size) + names for size in set(map(len, values))}
-    return [beginnings[len(value)] + value for value in values]
-
-
 def field_count(body: bytes | memoryview) -> int:
     """How many names and values a sound body has."""
     count: int = _COUNT.unpack_from(body)[0]

@@ -10,7 +10,7 @@ import redis
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.commands.fields import encode_fields, encode_many
+from riverbus.commands.fields import encode_fields
 from riverbus.core.ports import ReplyEncoder
 from riverbus.messages import (
     NULL_ARRAY,
@@ -199,11 +199,3 @@ def test_entries_are_written_as_each_alone(drawn: list[tuple[MessageId, list[Any
             alone.append([first.plus(at).to_bytes(), fields])
     for encoder in (Resp2Encoder(), Resp3Encoder()):
         assert encoder.encode(Entries(tuple(runs))) == encoder.encode(alone)
-
-
-@given(st.lists(st.binary(max_size=3), min_size=1, max_size=3), st.lists(st.binary(max_size=3)))
-def test_fields_of_a_run_are_packed_as_each_alone(fields: list[bytes], values: list[bytes]) -> None:
-    fields = fields if len(fields) % 2 else fields[1:]
-    if not fields:
-        fields = [b"f"]
-    assert encode_many(fields, values) == [encode_fields([*fields, value]) for value in values]

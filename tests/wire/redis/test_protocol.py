@@ -8,8 +8,11 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.commands import Publish
+from riverbus.commands import Command, Publish, Traced
+from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from riverbus.wire.redis.protocol import RedisProtocol
+from riverbus.wire.redis.table import noun_of
+from tests.wire.redis.fuzz_reader import check_runs
 from tests.wire.redis.slow_reader import encode
 
 PAYLOADS = st.one_of(
@@ -25,7 +28,7 @@ PUBLISHES = st.builds(
 XADDS = st.builds(lambda payload: encode([b"XADD", b"a", b"*", b"f", payload]), PAYLOADS)
 DAMAGED = st.builds(
     lambda chunk, at, byte: chunk[: at % len(chunk)] + bytes([byte]) + chunk[at % len(chunk) + 1 :],
-    PUBLISHES,
+    PUBLISHES | XADDS,
     st.integers(min_value=0),
     st.integers(0, 255),
 )
@@ -42,6 +45,45 @@ def test_a_chunk_means_the_same_behind_others(before: list[bytes], chunk: bytes)
     fresh = RedisProtocol(authenticated=True)
     assert experienced.receive_data(chunk) == fresh.receive_data(chunk)
     assert experienced.held_bytes == fresh.held_bytes
+
+
+HEADS = st.sampled_from(
+    [
+        [b"PUBLISH", b"a"],
+        [b"BUS.PUBLISH", b"a"],
+        [b"BUS.PUBLISH", b"a", b"x", b"KEY"],  # its last argument is no payload
+        [b"SPUBLISH", b"c" * 600],
+        [b"XADD", b"a", b"*", b"f"],
+        [b"XADD", b"a", b"*", b"", b"\r\n", b"f"],
+        [b"XADD", b"a", b"MAXLEN", b"5", b"*", b"f"],
+    ]
+)
+SIZES = st.sampled_from([0, 1, 100, 4096, 4097, PUBLISH_RUN_BYTES_MAX - 13, PUBLISH_RUN_BYTES_MAX + 1])
+BURSTS = st.tuples(HEADS, st.lists(SIZES, min_size=1, max_size=4), st.sampled_from([1, 1, 2, 1100]))
+
+
+@given(st.lists(st.lists(BURSTS, min_size=1, max_size=3), max_size=5))
+def test_runs_say_what_their_commands_say_alone(chunks: list[list[tuple[list[bytes], list[int], int]]]) -> None:
+    protocol = RedisProtocol(authenticated=True)
+    for bursts in chunks:
+        commands = [
+            [*head, b"x" * size] for head, sizes, times in bursts for size in sizes * (times if sum(sizes) < 999 else 1)
+        ]
+        nouns = protocol.receive_data(b"".join(map(encode, commands)))
+        while protocol.has_more:
+            nouns += protocol.receive_data(b"")
+        check_runs(nouns)
+        singles: list[Command] = []
+        for noun in nouns:
+            singles += [noun._replace(payloads=[each]) for each in noun.payloads] if type(noun) is Publish else [noun]
+        assert singles == list(map(noun_of, commands))
+
+
+def test_a_monitor_sees_publishes_that_are_like_earlier_ones() -> None:
+    protocol, command = RedisProtocol(authenticated=True), [b"PUBLISH", b"c", b"x"]
+    protocol.receive_data(encode(command) * 50)
+    protocol.is_traced = True
+    assert protocol.receive_data(encode(command) * 50) == [Traced(command, Publish(b"c", 0, [b"x"]))] * 50
 
 
 def test_a_lone_publish_is_read_as_the_one_before() -> None:

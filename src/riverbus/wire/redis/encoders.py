@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any
 
-from riverbus._native import resp_entries
+from riverbus._native import resp_entries, resp_ids
 from riverbus.commands import Pairs, plain_name
 from riverbus.limits import KIB
 from riverbus.messages import (
@@ -86,7 +86,7 @@ class Resp2Encoder:
             ErrorReply: lambda value, write: write(b"-%b\r\n" % _text(value.text)),
             MessageId: lambda value, write: write(_bulk(value.to_bytes())),
             Repeated: lambda value, write: write(b":%d\r\n" % value.value * value.times),
-            RunIds: lambda value, write: write(_run_ids(value)),
+            RunIds: lambda value, write: write(resp_ids(*value)),
             Several: lambda value, write: self._items(value.replies, write),
             Entries: _entries,
             EntryRun: _one_run,
@@ -257,26 +257,7 @@ class Resp3Encoder(Resp2Encoder):
         write(b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text))
 
 
-# --- ids and entries --------------------------------------------------------------------------------------------------
-# The ids of a run are nearly the same bytes again and again: one template is repeated and filled in at once.
-
-
-def _of_equal_digits(first: MessageId, count: int) -> int:
-    """How many of `count` ids from `first` on have the same length."""
-    above: int = 10 ** len(b"%d" % first.seq)
-    return min(count, above - first.seq)
-
-
-def _id_template(first: MessageId) -> bytes:
-    beginning = b"%d-" % first.ms
-    return b"$%d\r\n%b%%d\r\n" % (len(beginning) + len(b"%d" % first.seq), beginning)
-
-
-def _run_ids(ids: RunIds) -> bytes:
-    first, count = ids
-    equal = _of_equal_digits(first, count)
-    text = _id_template(first) * equal % tuple(range(first.seq, first.seq + equal))
-    return text + _run_ids(RunIds(first.plus(equal), count - equal)) if equal < count else text
+# --- entries ----------------------------------------------------------------------------------------------------------
 
 
 def _entries(entries: Entries, write: Write) -> None:
