@@ -102,6 +102,19 @@ def test_a_channel_of_durability_none_gets_them_one_by_one() -> None:
     tell(story)
 
 
+def test_closed_halfway_it_says_what_is_known_of_each_message() -> None:
+    async def story(nodes: list[Node]) -> None:
+        nodes[0].weather[b"BUS.PUBLISHRUN"] = ["ERR one is too large for the rule", "ERR this one", "hang"]
+        async with riverbus.connect(url_of(nodes)) as bus:
+            publishing = asyncio.create_task(bus.publish_many("c", ["1", "2", "3"]))
+            await until(lambda: len(runs(nodes[0])) == 3)
+        with pytest.raises(PartlyPublished) as it:
+            await publishing
+        assert list(map(type, it.value.results)) == [Refused, riverbus.OutcomeUnknown, riverbus.OutcomeUnknown]
+
+    tell(story)
+
+
 def test_cancelled_it_gives_its_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.client.commander.CLIENT_INFLIGHT_BYTES_MAX", 1000)
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable
 from enum import Enum
 from typing import Any, cast
 
@@ -97,10 +96,6 @@ class Room:
                 self._bytes += wanted
                 future.set_result(None)
             self._queue.popleft()
-
-    def returner(self, size: int) -> Callable[[object], None]:
-        """A callback that gives the room back."""
-        return lambda _: self.give_back(size)
 
 
 class Commander:

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias
 
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import (
-    ID_MAX,
     SEQ_MAX,
     BusError,
     DiskFull,
@@ -174,13 +173,12 @@ def reason_of(error: BaseException) -> str:
 
 def id_from_bytes(data: bytes) -> MessageId:
     """b"12-3" or b"12" -> MessageId. Raises ValueError, also for numbers beyond 64 bits."""
-    ms, _, seq = data.partition(b"-")
-    if not ms.isdigit() or not (seq.isdigit() or b"-" not in data):
-        raise ValueError(f"not a message id, such as 1766500000000-0: {name_from_bytes(data)!r}")
-    found = MessageId(int(ms), int(seq or 0))
-    if found > ID_MAX or found.seq > SEQ_MAX:
-        raise ValueError(f"not a message id, such as 1766500000000-0: {name_from_bytes(data)!r}")
-    return found
+    ms, dash, seq = data.partition(b"-")
+    if ms.isdigit() and (seq.isdigit() or not dash):
+        found = int(ms), int(seq or 0)
+        if found[0] | found[1] <= SEQ_MAX:
+            return tuple.__new__(MessageId, found)  # in half the time of a call of the class
+    raise ValueError(f"not a message id, such as 1766500000000-0: {name_from_bytes(data)!r}")
 
 
 def id_from(value: MessageId | str | bytes) -> MessageId:

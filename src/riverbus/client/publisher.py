@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Coroutine, Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, cast
 
 from riverbus.client.commander import Commander, Retry, Sent
 from riverbus.client.connection import encode_command, reply_error
@@ -23,7 +24,33 @@ from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
 
 NO_KEYS = "NOKEYS"  # the error's code
 
+Outcome = MessageId | Exception
 Item = tuple[bytes, asyncio.Future[MessageId], float]  # payload, answer, and the time of the call
+
+
+class _Run:
+    """Messages to one channel that travel together. `on_end` gets an outcome for each of them, once."""
+
+    def __init__(
+        self, channel: bytes, payloads: Sequence[bytes], started_at: float, on_end: Callable[[list[Outcome]], None]
+    ) -> None:
+        self.channel = channel
+        self.payloads = payloads
+        self.started_at = started_at
+        self._outcomes: list[Outcome] = []  # of its first messages
+        self._on_end = on_end
+
+    def add(self, outcomes: Iterable[Outcome]) -> None:
+        """The outcomes of its next messages."""
+        if len(self._outcomes) < len(self.payloads):  # else it was given up
+            self._outcomes += outcomes
+            if len(self._outcomes) == len(self.payloads):
+                self._on_end(self._outcomes)
+
+    def give_up(self) -> None:
+        """Does nothing if each message has its outcome."""
+        if missing := len(self.payloads) - len(self._outcomes):
+            self.add([OutcomeUnknown("the bus was closed before the reply")] * missing)
 
 
 class Publisher:
@@ -33,7 +60,7 @@ class Publisher:
         self._next = 0  # number of the next message
         self._gathered: dict[bytes, list[Item]] = {}  # messages of this turn, by channel
         self._plain: dict[bytes, None] = {}  # channels that refuse numbers
-        self._tasks: dict[asyncio.Task[None], list[Item]] = {}
+        self._tasks: dict[asyncio.Task[None], _Run] = {}
 
     async def publish(self, channel: bytes, payload: bytes) -> MessageId:
         loop = asyncio.get_running_loop()
@@ -53,25 +80,30 @@ class Publisher:
         """Raises PartlyPublished if some messages may be in the channel, and others not."""
         loop = asyncio.get_running_loop()
         room, started_at = self._commander.room, loop.time()
-        items: list[Item] = [(payload, loop.create_future(), started_at) for payload in payloads]
-        try:
-            for run in _runs(items):
-                size = sum(len(payload) + 64 for payload, _, _ in run)
-                await room.take(size)
-                run[-1][1].add_done_callback(room.returner(size))  # the last one of a run is answered last
-                self._send_gathered()  # what was published before comes first
-                self._send(channel, run)
-            results = [await _settled(future) for _, future, _ in items]
-        finally:
-            for _, future, _ in items:
-                if not future.cancel() and not future.cancelled():
-                    future.exception()  # nobody else will ask for it
-        failures = [each for each in results if isinstance(each, BusError)]
+
+        def on_end(size: int, answer: asyncio.Future[list[Outcome]], outcomes: list[Outcome]) -> None:
+            room.give_back(size)
+            if not answer.done():  # else its caller was cancelled
+                answer.set_result(outcomes)
+
+        answers: list[asyncio.Future[list[Outcome]]] = []
+        for part in _parts(payloads):
+            run = payloads[part]
+            size = sum(map(len, run)) + 64 * len(run)
+            await room.take(size)
+            answers.append(loop.create_future())
+            self._send_gathered()  # what was published before comes first
+            self._send(_Run(channel, run, started_at, partial(on_end, size, answers[-1])))
+        results = [outcome for answer in answers for outcome in await answer]
+        failures = [each for each in results if isinstance(each, Exception)]
         if not failures:
-            return [each for each in results if isinstance(each, MessageId)]
+            return cast(list[MessageId], results)
+        for failure in failures:
+            if not isinstance(failure, BusError):
+                raise failure
         if len(failures) == len(results) and not any(isinstance(each, OutcomeUnknown) for each in failures):
             raise failures[0]
-        raise PartlyPublished(results)
+        raise PartlyPublished(cast(list[MessageId | BusError], results))
 
     async def publish_key(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         """Publish with the program's own key instead of a number."""
@@ -79,8 +111,8 @@ class Publisher:
         return id_from_bytes(await self._commander.send(command, Retry.ONCE, asyncio.get_running_loop().time()))
 
     def close(self) -> None:
-        for task, items in self._tasks.items():
-            _fail(items, OutcomeUnknown("the bus was closed before the reply"))
+        for task, run in self._tasks.items():
+            run.give_up()
             task.cancel()
 
     # --- a turn's runs ------------------------------------------------------------------------------------------------
@@ -88,107 +120,92 @@ class Publisher:
     def _send_gathered(self) -> None:
         gathered, self._gathered = self._gathered, {}
         for channel, items in gathered.items():
-            for run in _runs(items):
-                self._send(channel, run)
+            payloads, futures, times = zip(*items, strict=True)
+            for part in _parts(payloads):
+                self._send(_Run(channel, payloads[part], times[part.start], partial(_tell_each, futures[part])))
 
-    def _send(self, channel: bytes, run: list[Item]) -> None:
-        if channel in self._plain:
-            self._start(self._send_plainly(channel, run), run)
+    def _send(self, run: _Run) -> None:
+        if run.channel in self._plain:
+            work = self._send_plainly(run, run.payloads)
         else:
-            self._send_run(channel, run)
+            first = self._next
+            self._next += len(run.payloads)
+            command = self._command(run.channel, first, run.payloads)
+            connection = self._commander.usable
+            sent = None if connection is None else (connection, connection.call(command))
+            work = self._carry(run, first, run.payloads, command, sent)
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks[task] = run
+        task.add_done_callback(self._on_done)
 
-    def _send_run(self, channel: bytes, items: list[Item]) -> None:
-        first = self._next
-        self._next += len(items)
-        command = self._command(channel, first, items)
-        connection = self._commander.usable
-        sent = None if connection is None else (connection, connection.call(command))
-        self._start(self._carry(channel, first, items, command, sent), items)
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.pop(task).give_up()  # it may have been cancelled
 
-    def _command(self, channel: bytes, first: int, items: Sequence[Item]) -> bytes:
-        payloads = [payload for payload, _, _ in items]
+    def _command(self, channel: bytes, first: int, payloads: Sequence[bytes]) -> bytes:
         return encode_command(b"BUS.PUBLISHRUN", channel, self._producer, b"%d" % first, *payloads)
 
-    def _start(self, work: Coroutine[Any, Any, None], items: list[Item]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks[task] = items
-        task.add_done_callback(self._tasks.pop)
-
-    async def _carry(self, channel: bytes, first: int, items: list[Item], command: bytes, sent: Sent | None) -> None:
+    async def _carry(self, run: _Run, first: int, payloads: Sequence[bytes], command: bytes, sent: Sent | None) -> None:
+        """`payloads` are the next ones of the run, and `first` is the number of the first of them."""
         try:
-            reply = await self._commander.send(command, Retry.ONCE, items[0][2], sent)
-            if not isinstance(reply, list) or len(reply) != len(items):
-                raise Refused("ERR", f"the node answered a run of {len(items)} messages by {reply!r:.100}")
-            for (_, future, _), one in zip(items, reply, strict=True):
-                _tell(future, one)
+            reply = await self._commander.send(command, Retry.ONCE, run.started_at, sent)
+            if not isinstance(reply, list) or len(reply) != len(payloads):
+                raise Refused("ERR", f"the node answered a run of {len(payloads)} messages by {reply!r:.100}")
         except Refused as error:
-            await self._on_refused(channel, first, items, error)
-        except BaseException as error:
-            _fail(items, error)
-            if not isinstance(error, Exception):
-                raise
+            await self._on_refused(run, first, payloads, error)
+        except Exception as error:  # noqa: BLE001 - the callers raise it
+            run.add([error] * len(payloads))
+        else:
+            run.add(map(_outcome_of, reply))
 
-    async def _on_refused(self, channel: bytes, first: int, items: list[Item], error: Refused) -> None:
+    async def _on_refused(self, run: _Run, first: int, payloads: Sequence[bytes], error: Refused) -> None:
         if error.code == NO_KEYS:
-            self._plain[channel] = None
+            self._plain[run.channel] = None
             while len(self._plain) > CLIENT_PLAIN_CHANNELS_MAX:
                 del self._plain[next(iter(self._plain))]
-            await self._send_plainly(channel, items)
-        elif len(items) == 1:
-            _fail(items, error)
+            await self._send_plainly(run, payloads)
+        elif len(payloads) == 1:
+            run.add([error])
         else:  # one message may be the cause, such as by its size: send each one alone, under its own number
-            for at, item in enumerate(items):
-                await self._carry(channel, first + at, [item], self._command(channel, first + at, [item]), None)
+            for number, payload in enumerate(payloads, first):
+                await self._carry(run, number, [payload], self._command(run.channel, number, [payload]), None)
 
-    async def _send_plainly(self, channel: bytes, items: list[Item]) -> None:
+    async def _send_plainly(self, run: _Run, payloads: Sequence[bytes]) -> None:
         sending = [
-            self._commander.send(encode_command(b"BUS.PUBLISH", channel, payload), Retry.IF_SAFE, started_at)
-            for payload, _, started_at in items
+            self._commander.send(encode_command(b"BUS.PUBLISH", run.channel, payload), Retry.IF_SAFE, run.started_at)
+            for payload in payloads
         ]
-        replies = await asyncio.gather(*sending, return_exceptions=True)
-        for (_, future, _), reply in zip(items, replies, strict=True):
-            _tell(future, reply)
-            if isinstance(reply, bytes) and id_from_bytes(reply) != ID_MIN:
-                self._plain.pop(channel, None)  # its rule has changed
+        outcomes = list(map(_outcome_of, await asyncio.gather(*sending, return_exceptions=True)))
+        if any(isinstance(each, MessageId) and each != ID_MIN for each in outcomes):
+            self._plain.pop(run.channel, None)  # its rule has changed
+        run.add(outcomes)
 
 
-def _runs(items: list[Item]) -> Iterator[list[Item]]:
+def _parts(payloads: Sequence[bytes]) -> Iterator[slice]:
     """Parts that a node takes at once."""
     start = size = 0
-    for at, (payload, _, _) in enumerate(items):
-        if at > start and (size + len(payload) > PUBLISH_RUN_BYTES_MAX or at - start == PUBLISH_RUN_MESSAGES_MAX):
-            yield items[start:at]
+    for at, length in enumerate(map(len, payloads)):
+        if at > start and (size + length > PUBLISH_RUN_BYTES_MAX or at - start == PUBLISH_RUN_MESSAGES_MAX):
+            yield slice(start, at)
             start, size = at, 0
-        size += len(payload)
-    if items:
-        yield items[start:] if start else items
+        size += length
+    if payloads:
+        yield slice(start, None)
 
 
-async def _settled(future: asyncio.Future[MessageId]) -> MessageId | BusError:
+def _outcome_of(reply: Any) -> Outcome:
+    if isinstance(reply, Exception):
+        return reply_error(reply)
     try:
-        return await future
-    except BusError as error:
-        return error
+        return id_from_bytes(reply)
+    except (AttributeError, TypeError, ValueError) as broken:
+        return Refused("ERR", f"the node answered no id: {broken}")
 
 
-def _tell(future: asyncio.Future[MessageId], reply: Any) -> None:
-    """Give one publish its answer: an id, or an error."""
-    if future.done():  # its caller was cancelled
-        return
-    error = reply if isinstance(reply, Exception) else None
-    if error is not None:
-        future.set_exception(reply_error(error))
-        return
-    try:
-        future.set_result(id_from_bytes(reply))
-    except (TypeError, ValueError) as broken:
-        future.set_exception(Refused("ERR", f"the node answered no id: {broken}"))
-
-
-def _fail(items: Sequence[Item], error: BaseException) -> None:
-    for _, future, _ in items:
-        if not future.done():
-            if isinstance(error, Exception):
-                future.set_exception(error)
-            else:
-                future.cancel()
+def _tell_each(futures: Sequence[asyncio.Future[MessageId]], outcomes: list[Outcome]) -> None:
+    for future, outcome in zip(futures, outcomes, strict=True):
+        if future.done():  # its caller was cancelled
+            continue
+        if isinstance(outcome, Exception):
+            future.set_exception(outcome)
+        else:
+            future.set_result(outcome)
