@@ -40,9 +40,9 @@ def is_foreign(app: App, headers: Mapping[bytes, bytes]) -> bool:
 
 def address_of(peer: Address, headers: Mapping[bytes, bytes], proxies: Sequence[Network]) -> Address:
     """A client's address. Each proxy adds its own client to X-Forwarded-For; the entries before that may be lies."""
-    for said in reversed(headers.get(b"x-forwarded-for", b"").split(b",")):
-        via, client = ip_address(peer.host), _forwarded(said.strip())
-        if via is None or client is None or not any(via in proxy for proxy in proxies):
+    for said in reversed(headers.get(b"x-forwarded-for", b"").split(b",")) if proxies else ():
+        via = ip_address(peer.host)
+        if via is None or not any(via in proxy for proxy in proxies) or (client := _forwarded(said.strip())) is None:
             break
         peer = Address(str(client), 0)
     return peer
