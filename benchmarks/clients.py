@@ -65,7 +65,7 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_node() as node:
             return figures("riverbus", node.leader)
 
-    pairs = interleave(ours, peer, (REDIS, NATS), budget.pairs)
+    pairs = interleave(ours, peer, (REDIS, NATS), budget)
     rows = []
     for case, text in CASES.items():
         for name in pairs.peers:

@@ -41,7 +41,7 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_node() as node:
             return figures(node.leader)
 
-    pairs = interleave(ours, peer, (REDIS, VALKEY), budget.pairs)
+    pairs = interleave(ours, peer, (REDIS, VALKEY), budget)
     rows = []
     for subscribers, size, window in CASES:
         bytes_each = "1 KiB" if size == 1024 else f"{size} B"

@@ -40,13 +40,14 @@ class Budget:
     seconds: float
     warmup_seconds: float
     is_quick: bool
+    steal_max: float = 100.0  # percent. A sample in which other tenants took more of the machine is void
 
     def scaled(self, count: int) -> int:
         """A number of messages that is a full run's; a fiftieth of it in a quick one."""
         return count // 50 if self.is_quick else count
 
 
-FULL = Budget(pairs=3, seconds=5.0, warmup_seconds=1.5, is_quick=False)
+FULL = Budget(pairs=3, seconds=5.0, warmup_seconds=1.5, is_quick=False, steal_max=5.0)
 QUICK = Budget(pairs=1, seconds=0.3, warmup_seconds=0.2, is_quick=True)
 
 
@@ -69,6 +70,7 @@ class Row:
     samples_ours: list[float] = field(default_factory=list)
     samples_peer: list[float] = field(default_factory=list)
     steal_percent: float | None = None
+    void_samples: int = 0
     details: dict[str, object] = field(default_factory=dict)
     error: str = ""
 
@@ -113,42 +115,56 @@ class Samples(dict[str, list[float]]):
 
     error = ""
 
-    def add(self, measure: Measure) -> None:
-        if self.error:
-            return
-        try:
-            for figure, value in measure().items():
-                self.setdefault(figure, []).append(value)
-        except BenchmarkError as error:
-            self.error = str(error)
-
 
 @dataclass(slots=True)
 class Pairs:
-    """Samples of Riverbus and of each peer. `steal_percent` is what other tenants took of the machine meanwhile."""
+    """Samples of Riverbus and of each peer. `steals` is what other tenants took of the machine in each, in percent."""
 
     ours: Samples = field(default_factory=Samples)
     peers: dict[str, Samples] = field(default_factory=dict)
-    steal_percent: float = 0.0
+    steals: list[float] = field(default_factory=list)
+    void_samples: int = 0
+
+    def add(self, samples: Samples, measure: Measure, budget: Budget) -> None:
+        """A void sample is taken again, until as many were void as are wanted in all. Then the quietest try counts."""
+        if samples.error:
+            return
+        tries: list[tuple[float, dict[str, float]]] = []
+        while True:
+            before = processor_time()
+            try:
+                figures = measure()
+            except BenchmarkError as error:
+                samples.error = str(error)
+                return
+            tries.append((steal_since(before), figures))
+            if tries[-1][0] <= budget.steal_max or self.void_samples == budget.pairs * (1 + len(self.peers)):
+                break
+            self.void_samples += 1
+        steal, figures = min(tries, key=lambda each: each[0])
+        self.steals.append(steal)
+        for figure, value in figures.items():
+            samples.setdefault(figure, []).append(value)
 
     def fill(self, row: Row, figure: str, peer_figure: str = "") -> Row:
         """Compare our samples of `figure` with those of the row's peer, of the same figure unless another is named."""
         peer = self.peers[row.peer_name]
         row.take(self.ours.get(figure, []), peer.get(peer_figure or figure, []))
         row.error = "; ".join(error for error in (self.ours.error, peer.error) if error)
-        row.steal_percent = self.steal_percent
+        row.steal_percent = round(statistics.fmean(self.steals), 1) if self.steals else None
+        row.void_samples = self.void_samples
         return row
 
 
-def interleave(ours: Measure, peer: Callable[[str], dict[str, float]], peer_names: Sequence[str], pairs: int) -> Pairs:
+def interleave(
+    ours: Measure, peer: Callable[[str], dict[str, float]], peer_names: Sequence[str], budget: Budget
+) -> Pairs:
     """Each peer, Riverbus, each peer, ...: each call starts its servers, measures its figures and stops them."""
     result = Pairs(peers={name: Samples() for name in peer_names})
-    before = processor_time()
-    for _ in range(pairs):
+    for _ in range(budget.pairs):
         for name, samples in result.peers.items():
-            samples.add(partial(peer, name))
-        result.ours.add(ours)
-    result.steal_percent = round(steal_since(before), 1)
+            result.add(samples, partial(peer, name), budget)
+        result.add(result.ours, ours, budget)
     return result
 
 

@@ -12,6 +12,7 @@ kernel's work for disks and sockets.
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 
 from benchmarks.harness import BenchmarkError, Budget, Row, busy_seconds, interleave, processor_time, steal_since
 from benchmarks.load import Outcome, generate
@@ -67,7 +68,8 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_cluster(config=IN_MEMORY) as cluster:
             return result | offer("Riverbus", cluster, cluster.leader, _MEMORY, USUAL)
 
-    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget.pairs if budget.is_quick else PAIRS)
+    all_minutes = budget if budget.is_quick else replace(budget, pairs=PAIRS, steal_max=100)
+    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), all_minutes)
 
     def row(question: str, peer_name: str, key: str, figure: str) -> Row:
         unit = "cores" if figure == "cores" else "ms"

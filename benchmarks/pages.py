@@ -17,6 +17,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from hashlib import md5
 from pathlib import Path
@@ -49,13 +50,13 @@ def measure(budget: Budget) -> list[Row]:
         partial(_measured_on_one, riverbus_node, _pusher_request, many, some, seconds),
         lambda _: _measured_on_one(centrifugo, _centrifugo_request, many, some, seconds),
         (CENTRIFUGO,),
-        budget.pairs,
+        budget,
     )
     three = interleave(
         partial(_measured_on_three, many, channels, seconds, gone_seconds),
         lambda _: _measured_on_two(many, channels, seconds),
         (CENTRIFUGO,),
-        min(budget.pairs, CLUSTER_PAIRS_MAX),
+        replace(budget, pairs=min(budget.pairs, CLUSTER_PAIRS_MAX)),
     )
     return _rows(one, three, many, some)
 

@@ -56,7 +56,7 @@ def measure(budget: Budget) -> list[Row]:
             raise BenchmarkError(f"stall: {done.stderr.strip()}")
         return {"pause": float(done.stdout) / 1000}
 
-    pairs = interleave(ours, peer, (_PEER,), budget.pairs)
+    pairs = interleave(ours, peer, (_PEER,), budget)
     figure = f"worst pause, {messages:,} x 1 KiB through a window of {retained:,}"
     row = Row("pause", figure, "ms", _PEER, judged="ours", is_more_better=False, floor=20)
     pairs.fill(row, "pause")

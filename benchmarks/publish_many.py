@@ -53,7 +53,7 @@ def measure(budget: Budget) -> list[Row]:
                 result[f"{place} {count}"] = outcome.must_be_complete().acked_rate
         return result
 
-    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget.pairs)
+    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget)
     name, question = "publish_many", "3 nodes, 50 publishers, 1 in flight each, 100 B"
     rows = [pairs.fill(Row(name, question, "acked/s", NATS_SYNCED, floor=1.5, aim=3), "leader")]
     rows.append(pairs.fill(Row(name, question, "acked/s", NATS), "leader"))

@@ -33,7 +33,7 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_node(RULES) as node:
             return figures(node.leader)
 
-    pairs = interleave(ours, peer, (REDIS, VALKEY), budget.pairs)
+    pairs = interleave(ours, peer, (REDIS, VALKEY), budget)
     rows = []
     for subscribers in CASES:
         to = "nobody" if not subscribers else "1 subscriber"

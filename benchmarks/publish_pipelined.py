@@ -33,7 +33,7 @@ def measure(budget: Budget) -> list[Row]:
             sizes = {"100": (100, cluster.leader), "1024": (1024, cluster.leader), _FORWARDED: (100, cluster.others[0])}
             return figures(cluster, sizes)
 
-    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget.pairs)
+    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget)
     figure = "3 nodes, 1 publisher, 256 in flight"
     rows = []
     for size, text, floor, aim in (("100", "100 B", 2.0, 4.0), ("1024", "1 KiB", 1.5, 2.5)):

@@ -164,6 +164,7 @@ def _markdown(entries: Sequence[dict[str, Any]]) -> str:
         ours, peer = (", ".join(map(_number, samples)) for samples in (row.samples_ours, row.samples_peer))
         details = "; ".join(f"{name}: {_detail(value)}" for name, value in row.details.items())
         steal = "?" if row.steal_percent is None else f"{row.steal_percent:g} %"
+        steal += f", and {row.void_samples} void" if row.void_samples else ""
         lines.append(f"| {row.figure} | {ours} | {peer} | {steal} | {details} |")
     return "\n".join(lines) + "\n"
 

@@ -68,7 +68,7 @@ def measure(budget: Budget) -> list[Row]:
         with redis_server(snapshots="1 1") as port:
             return figures(port, 1, lambda: int(_info(port, "stats")["total_forks"]))
 
-    pairs = interleave(ours, peer, (_PEER,), budget.pairs)
+    pairs = interleave(ours, peer, (_PEER,), budget)
     figure = f"worst pause, snapshots of {retained:,} x 1 KiB at {RATE:,} publishes/s"
     row = Row("snapshot", figure, "ms", _PEER, judged="ours", is_more_better=False, floor=20)
     pairs.fill(row, "pause")

@@ -28,7 +28,7 @@ def measure(budget: Budget) -> list[Row]:
         with riverbus_cluster() as cluster:
             return {_LEADER: rate(cluster.leader), _FORWARDED: rate(cluster.others[0])}
 
-    pairs = interleave(ours, peer, (REDIS, VALKEY), budget.pairs)
+    pairs = interleave(ours, peer, (REDIS, VALKEY), budget)
     question = "3 nodes, 1 publisher by XADD, 256 in flight, 100 B; the peer 1 node, fsync always"
     rows = [pairs.fill(Row("streams_add", question, "acked/s", name, floor=0.8), _LEADER) for name in pairs.peers]
     forwarded = Row("streams_add", "the same, publisher at a node that doesn't lead", "acked/s", REDIS)

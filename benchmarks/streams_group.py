@@ -46,7 +46,7 @@ def measure(budget: Budget) -> list[Row]:
             spread = {_SPREAD: rate(_SPREAD, cluster.all, entries=budget.scaled(ENTRIES))}
             return figures(cluster.leader) | spread
 
-    pairs = interleave(ours, peer, (REDIS, VALKEY), budget.pairs)
+    pairs = interleave(ours, peer, (REDIS, VALKEY), budget)
     question = f"3 nodes, {CONSUMERS} consumers of a group, {COUNT} a time, 100 B, stream filled beforehand"
     questions = {_FILLED: question, _FED: "the same, while a publisher adds, 256 in flight"}
     rows = [

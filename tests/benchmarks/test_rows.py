@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from benchmarks import report
-from benchmarks.harness import BenchmarkError, Row, interleave
+from benchmarks import harness, report
+from benchmarks.harness import QUICK, BenchmarkError, Row, interleave
 
 
 def a_row(**fields: Any) -> Row:
@@ -48,7 +49,7 @@ def test_a_system_that_fails_is_not_asked_again_and_the_others_are_still_measure
             raise BenchmarkError("it is not on this machine")
         return {"rate": 10.0}
 
-    pairs = interleave(lambda: {"rate": 5.0}, peer, ("redis", "valkey"), 3)
+    pairs = interleave(lambda: {"rate": 5.0}, peer, ("redis", "valkey"), replace(QUICK, pairs=3))
     assert asked == ["redis", "valkey", "valkey", "valkey"]
     row = pairs.fill(a_row(floor=1), "rate")
     assert row.samples_ours == [5.0, 5.0, 5.0]
@@ -58,7 +59,7 @@ def test_a_system_that_fails_is_not_asked_again_and_the_others_are_still_measure
 
 
 def test_a_row_can_be_compared_with_another_figure_of_its_peer() -> None:
-    pairs = interleave(lambda: {"forwarded": 5.0}, lambda _: {"leader": 10.0}, ("redis",), 1)
+    pairs = interleave(lambda: {"forwarded": 5.0}, lambda _: {"leader": 10.0}, ("redis",), QUICK)
     assert pairs.fill(a_row(), "forwarded", "leader").ratio == 0.5
 
 
@@ -75,3 +76,27 @@ def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> Non
     text = (tmp_path / "results.md").read_text()
     assert "| to 10 | 200 deliveries/s | 100 redis | 2.00x | 0.8x | 1.2x | aim |" in text
     assert (tmp_path / "results.png").stat().st_size < 200_000
+
+
+@pytest.mark.parametrize(
+    ("steals", "peer", "ours", "void"),
+    [
+        ([1, 2, 3, 5], [1, 3], [2, 5], 0),
+        ([20, 1, 9, 6, 2, 3, 4], [1, 3], [2, 4], 3),
+        ([30, 10, 20, 40, 50, 60, 70, 1], [10, 70], [60, 1], 4),  # a machine that is never quiet
+    ],
+)
+def test_a_sample_with_much_steal_is_taken_again(
+    monkeypatch: pytest.MonkeyPatch, steals: list[float], peer: list[float], ours: list[float], void: int
+) -> None:
+    """The figure of each sample is its steal."""
+    figures, told = iter(steals), iter(steals)
+    monkeypatch.setattr(harness, "steal_since", lambda _: next(told))
+
+    def measure(name: str = "") -> dict[str, float]:
+        return {"rate": next(figures)}
+
+    row = interleave(measure, measure, ("redis",), replace(QUICK, pairs=2, steal_max=5)).fill(a_row(), "rate")
+    assert (row.samples_peer, row.samples_ours, row.void_samples) == (peer, ours, void)
+    assert row.steal_percent == round(sum(peer + ours) / 4, 1)
+    assert next(figures, None) is None
