@@ -292,6 +292,7 @@ class Engine:
         if self.turns.dirty:
             self.turns.end()
         if self._in_memory:
+            self.links.flush()  # followers deliver a new entry as soon as they have it
             self._in_memory = [shard for shard in self._in_memory if shard.end_turn_in_memory()]
         if self.members.peers:
             self.links.flush()  # before the log: a round waits for the other nodes' disks

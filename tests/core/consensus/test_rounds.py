@@ -22,7 +22,8 @@ STEP_S = 0.0001
 class Node:
     """Runs turns when there is something to do, as the engine does: an arrival, a touch, or a timer that is due."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_in_memory: bool = False) -> None:
+        self.is_in_memory = is_in_memory
         self.now = 0.0
         self.timers = Timers()
         self.has_turn = False
@@ -50,7 +51,7 @@ class Node:
         self.has_turn = False
         if self.rounds.is_waiting(self.now, self.now >= self.settled_at) or not self.waiting:
             return False
-        self.rounds.on_begun(self.now)
+        self.rounds.on_begun(self.now, self.is_in_memory)
         self.settled_at = self.now + round_s
         self.waits += [self.now - at for at in self.waiting]
         self.sizes.append(len(self.waiting))
@@ -102,6 +103,31 @@ def test_a_client_whose_pipelines_vary_is_seldom_waited_for_in_vain() -> None:
         node.now = node.settled_at
     assert max(waits) <= RETURN_S + STEP_S
     assert sum(wait > GATHER_S + STEP_S for wait in waits) <= 1 + node.now / RETURN_PAUSE_S
+
+
+def test_in_memory_a_steady_stream_gets_short_rounds_again_after_a_long_one() -> None:
+    node, round_steps = Node(is_in_memory=True), 3
+    node.arrive(12)
+    for _ in range(100):
+        node.arrive(1)
+        while node.has_turn:
+            node.turn(round_steps * STEP_S)
+        node.now += STEP_S
+    assert max(node.sizes[3:]) <= round_steps + 1
+
+
+def test_in_memory_clients_that_all_wait_still_share_a_round() -> None:
+    node = Node(is_in_memory=True)
+    node.arrive(4)
+    for _ in range(5):
+        node.run(round_s=0.001)
+        node.now = node.settled_at
+        for _ in range(3):
+            node.arrive(1)
+            assert not node.turn()
+            assert not node.turn()
+        node.arrive(1)
+    assert node.sizes == [4] * 5
 
 
 def test_a_lone_publish_waits_for_one_empty_turn() -> None:

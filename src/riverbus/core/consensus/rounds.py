@@ -49,6 +49,7 @@ class Rounds:
         self._forwarded_bytes = 0  # of these
         self._expected = 0
         self._is_quiet = False  # nothing has arrived while the last round was under way
+        self._is_in_memory = False  # see `on_begun`: such rounds need no flush each, so they may be shorter
         self._is_patient = False  # the last gathering was for up to RETURN_S
         self._patient_at = 0.0  # such a gathering was in vain: there is no other one before this time
         self._gathered_at: float | None = None  # when the publishes that wait now go, however many they are
@@ -61,8 +62,10 @@ class Rounds:
         self._arrivals += count
         self._forwarded_bytes += forwarded_bytes
 
-    def on_begun(self, now: float) -> None:
+    def on_begun(self, now: float, is_in_memory: bool = False) -> None:
+        """`is_in_memory`: the round is of a shard with channels of durability `memory`."""
         self._late_at = now + ROUND_S
+        self._is_in_memory = is_in_memory
 
     @property
     def is_gathering(self) -> bool:
@@ -79,6 +82,8 @@ class Rounds:
             return False
         if queued_bytes + self._forwarded_bytes < ROUND_BYTES:
             if not is_settled and now < self._late_at:
+                if self._is_quiet and self._is_in_memory:
+                    self._expected //= 2  # a steady stream: to wait for as many would keep its rounds long
                 self._gathered_at, self._is_quiet = None, False
                 return self._wait_until(self._late_at)
             if self._gathered_at is None:
@@ -204,7 +209,7 @@ class ShardTurns:
             shard.early.hurry()
             replica.advance()
         if replica.has_submitted and (time_ms := self._clocks.stamp(shard.number)) is not None:
-            self.rounds.on_begun(self._timers.now)
+            self.rounds.on_begun(self._timers.now, shard.memory_acks.is_on)
             replica.propose(time_ms)
             replica.advance()  # while another node takes over, proposals wait for the next tick
         if shard.install.has_work or (shard.keeper.writer is not None and shard.keeper.is_busy):
