@@ -75,9 +75,10 @@ class _Publisher:
         self.is_stopping = False  # a flag: redis-py can lose a cancellation that meets its own timeouts
 
     async def run(self) -> None:
+        """A time counts from the answer before, so a stall of this process also shows in a client that rests."""
         loop = asyncio.get_running_loop()
+        begun = loop.time()
         while not self.is_stopping:
-            begun = loop.time()
             try:
                 await self._client.publish("well-behaved", "x")
             except ResponseError as error:
@@ -85,6 +86,7 @@ class _Publisher:
                     raise
                 self.unknown += 1
             self.worst_s, self.count = max(self.worst_s, loop.time() - begun), self.count + 1
+            begun = loop.time()
             await asyncio.sleep(0.005)
         await self._client.aclose()
 
