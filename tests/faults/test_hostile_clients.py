@@ -75,7 +75,6 @@ class _Publisher:
         self.is_stopping = False  # a flag: redis-py can lose a cancellation that meets its own timeouts
 
     async def run(self) -> None:
-        """A time counts from the answer before, so a stall of this process also shows in a client that rests."""
         loop = asyncio.get_running_loop()
         begun = loop.time()
         while not self.is_stopping:
@@ -85,9 +84,8 @@ class _Publisher:
                 if not str(error).startswith("UNKNOWN"):
                     raise
                 self.unknown += 1
-            self.worst_s, self.count = max(self.worst_s, loop.time() - begun), self.count + 1
-            begun = loop.time()
-            await asyncio.sleep(0.005)
+            self.worst_s, self.count, begun = max(self.worst_s, loop.time() - begun), self.count + 1, loop.time()
+            await asyncio.sleep(0.005)  # counts, too: a stall of this process must show in each of its clients
         await self._client.aclose()
 
     def __str__(self) -> str:
