@@ -199,6 +199,7 @@ impl Store for Disk {
 
     fn submit(&mut self, number: u64, batch: Batch) {
         self.handed = number;
+        self.state.is_awaited.store(batch.is_awaited, Ordering::Relaxed);
         self.state.counters.queue_depth.fetch_add(1, Ordering::Relaxed);
         if let Some(jobs) = &self.jobs {
             // Fails only if the thread is gone, which `completed` reports.

@@ -31,8 +31,16 @@ const PREWRITTEN_WRITES: usize = 40;
 const SMALL_WRITE_BYTES: usize = 64 << 10;
 static ZEROS: [u8; PREWRITTEN_BYTES] = [0; PREWRITTEN_BYTES];
 
-/// The newest files stay in the page cache: they have the log that a restarted peer catches up from.
+/// While a peer is behind, the newest files stay in the page cache: they have the log that it catches up from.
 const CACHED_FILES: usize = 8;
+/// Otherwise a file leaves the page cache in such steps, one step behind its end. No page of the kernel's is larger.
+const UNCACHED_STEP_BYTES: u64 = 2 << 20;
+
+/// The bytes leave the page cache; 0 means all from `start` on. A failure is harmless.
+fn uncache(file: &File, start: u64, bytes: u64) {
+    // SAFETY: plain system call on a descriptor that is open as long as `file`.
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), start as i64, bytes as i64, libc::POSIX_FADV_DONTNEED) };
+}
 
 pub struct Files {
     state: Arc<WriterState>,
@@ -45,7 +53,7 @@ impl Files {
     }
 
     /// For each new file an old one leaves the page cache, and not many at once when they are purged (decision 28).
-    /// That takes milliseconds, so a thread of its own does it. A failure is harmless.
+    /// That takes milliseconds, so a thread of its own does it.
     fn cache(&self, file: &Arc<File>) {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         cached.push_back(Arc::downgrade(file));
@@ -53,9 +61,7 @@ impl Files {
             return;
         }
         if let Some(old) = cached.pop_front().and_then(|old| old.upgrade()) {
-            // SAFETY: plain system call on a descriptor that is open as long as `old`.
-            let uncache = move || unsafe { libc::posix_fadvise(old.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-            let _ = std::thread::Builder::new().name("riverbus-uncache".into()).spawn(uncache);
+            let _ = std::thread::Builder::new().name("riverbus-uncache".into()).spawn(move || uncache(&old, 0, 0));
         }
     }
 }
@@ -158,11 +164,12 @@ pub struct Cursor {
     offset: u64,
     allocated: u64,
     prewritten: u64,
+    uncached: u64,
 }
 
 impl Cursor {
     fn new(file: Arc<LogFile>) -> Cursor {
-        Cursor { file, offset: 0, allocated: 0, prewritten: 0 }
+        Cursor { file, offset: 0, allocated: 0, prewritten: 0, uncached: 0 }
     }
 
     /// Zeros behind the end of a small write, in room that was allocated and holds nothing. An fdatasync of blocks that
@@ -182,6 +189,15 @@ impl Cursor {
         self.prewritten = end + room;
         let _ = self.file.file.write_at(&ZEROS[..room as usize], end);
     }
+
+    /// Gives back the pages of earlier writes, so that the next ones can have them (decision 28).
+    fn uncache_behind(&mut self) {
+        let end = (self.offset / UNCACHED_STEP_BYTES).saturating_sub(1) * UNCACHED_STEP_BYTES;
+        if end > self.uncached && !self.file.state.is_awaited.load(Ordering::Relaxed) {
+            uncache(&self.file.file, self.uncached, end - self.uncached);
+        }
+        self.uncached = end;
+    }
 }
 
 impl Write for Cursor {
@@ -190,6 +206,7 @@ impl Write for Cursor {
             self.offset += bytes.len() as u64;
             return Ok(bytes.len());
         }
+        self.uncache_behind();
         self.prewrite(bytes.len());
         let written = self.file.state.with_room(|| self.file.file.write_at(bytes, self.offset))?;
         self.offset += written as u64;

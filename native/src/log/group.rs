@@ -3,6 +3,8 @@
 //! Invariants: `sizes` has one element per retained entry; `cache` is a contiguous tail of the log and holds at least
 //! all entries that are not durable yet (the store may not have them) — so a read below the cache finds the store's
 //! copy final. Eviction never passes the applied index: what is to be applied next never needs a disk read.
+//!
+//! The cache is for peers that are behind. While all keep up it is small, and its memory is used again and again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,6 +19,10 @@ use crate::log::store::Store;
 const CACHE_GROUP_BYTES: u64 = 8 << 20;
 /// Over all groups of a log.
 pub const CACHE_LOG_BYTES: u64 = 64 << 20;
+/// Over all groups: so much stays of the entries that all peers have. A follower needs them if it becomes the leader.
+const CACHE_TAIL_BYTES: u64 = 1 << 20;
+/// Freed at once, when a peer has caught up.
+const RELEASED_BYTES_MAX: u64 = 4 << 20;
 /// Bytes of an entry beside its data, for the accounts of memory and disk.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
@@ -24,7 +30,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 pub struct Group {
     pub record: Record,
     pub metas: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub applied: u64,
+    applied: u64,
     pub damage: Option<String>,
     sizes: VecDeque<u32>,
     retained_bytes: u64,
@@ -42,6 +48,11 @@ pub fn entry_bytes(entry: &Entry) -> u64 {
 /// The bytes of the cache that each of so many groups may keep in any case.
 pub fn cache_share(groups: usize) -> u64 {
     CACHE_GROUP_BYTES.min(CACHE_LOG_BYTES / groups.max(1) as u64)
+}
+
+/// The bytes of the cache that each of so many groups keeps while nobody lacks them.
+pub fn cache_tail(groups: usize) -> u64 {
+    CACHE_TAIL_BYTES / groups.max(1) as u64
 }
 
 impl Group {
@@ -170,10 +181,16 @@ impl Group {
         }
     }
 
-    /// Frees cached bytes beyond its share, the oldest first; returns how many.
-    pub fn evict(&mut self, wanted: u64, share: u64) -> u64 {
+    /// The entries up to `index` are applied, and all peers have those up to `replicated`. It keeps `tail` bytes of these.
+    pub fn on_applied(&mut self, index: u64, replicated: u64, tail: u64) {
+        self.applied = index;
+        self.evict(replicated, RELEASED_BYTES_MAX, tail);
+    }
+
+    /// Frees cached entries up to `last` and beyond its share, the oldest first; returns their bytes.
+    pub fn evict(&mut self, last: u64, wanted: u64, share: u64) -> u64 {
         let before = self.cache_bytes;
-        let limit = self.durable.min(self.applied);
+        let limit = last.min(self.durable).min(self.applied);
         while self.cache_bytes > share
             && before - self.cache_bytes < wanted
             && self.cache.front().is_some_and(|entry| entry.index <= limit)

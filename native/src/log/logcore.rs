@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::errors::{Error, Result};
-use crate::log::group::{cache_share, entry_bytes, Group, CACHE_LOG_BYTES};
+use crate::log::group::{cache_share, cache_tail, Group, CACHE_LOG_BYTES};
 use crate::log::record::Index;
 use crate::log::store::{Batch, Change, Store};
 use crate::log::windows::Windows;
@@ -20,6 +20,8 @@ pub const BOOTSTRAP_INDEX: u64 = 5;
 pub const BOOTSTRAP_TERM: u64 = 5;
 /// A full cache is cut by so much more than it must, so that not every entry makes it look at all groups.
 const CACHE_STEP_BYTES: u64 = 256 << 10;
+/// With more in the cache, somebody is behind.
+const CACHE_USUAL_BYTES: u64 = 8 << 20;
 
 /// What recovery does about a group that is damaged.
 #[derive(Clone, Copy, PartialEq)]
@@ -39,7 +41,7 @@ pub struct LogCore {
     completed: u64,
     /// The batches that are not known to be durable: each number with each group that it has.
     under_way: VecDeque<(u64, u64)>,
-    /// What the groups have cached together, or more: it is counted anew when it passes the limit.
+    /// What the groups have cached together.
     cached_bytes: u64,
     /// Set once and for ever: damage, a failed write, a crash of the simulator, the close.
     fault: Option<Error>,
@@ -74,7 +76,7 @@ impl LogCore {
             damage.get_or_insert(format!("group {group} is not in the index of groups"));
         }
         let mut groups = BTreeMap::new();
-        let share = cache_share(index.groups.len());
+        let share = cache_tail(index.groups.len());
         for (group, sequence) in &index.groups {
             let state = match Group::recover(store.as_ref(), *group, *sequence, share, on_damage) {
                 Ok(state) => state,
@@ -139,9 +141,8 @@ impl LogCore {
     }
 
     pub fn append(&mut self, group: u64, entries: &[Entry]) -> Result<()> {
-        self.group(group)?.append(entries)?;
+        self.change_cache(group, |state| state.append(entries))??;
         self.change(group, true).append(entries);
-        self.cached_bytes += entries.iter().map(entry_bytes).sum::<u64>();
         self.evict();
         Ok(())
     }
@@ -162,8 +163,8 @@ impl LogCore {
 
     /// Queues the replacement of the whole log by a snapshot.
     pub fn install(&mut self, group: u64, index: u64, term: u64, conf_state: ConfState) -> Result<()> {
+        self.change_cache(group, |state| state.reset(index, term))?;
         let state = self.group(group)?;
-        state.reset(index, term);
         state.record.conf_state = conf_state;
         state.record.conf_index = index;
         self.change(group, true).reset(index);
@@ -191,7 +192,7 @@ impl LogCore {
     }
 
     pub fn compact(&mut self, group: u64, index: u64) -> Result<()> {
-        if self.group(group)?.compact(index)? {
+        if self.change_cache(group, |state| state.compact(index))?? {
             let change = self.change(group, true);
             change.compact = Some(change.compact.unwrap_or(0).max(index));
         }
@@ -219,8 +220,10 @@ impl LogCore {
         entries.pop().ok_or_else(|| Error::Damaged(format!("group {group}: entry {index} is missing")))
     }
 
-    pub fn applied(&mut self, group: u64, index: u64) -> Result<()> {
-        self.group(group)?.applied = index;
+    /// No peer will ask for the entries up to `replicated`.
+    pub fn applied(&mut self, group: u64, index: u64, replicated: u64) -> Result<()> {
+        let tail = cache_tail(self.groups.len());
+        self.change_cache(group, |state| state.on_applied(index, replicated, tail))?;
         self.evict();
         Ok(())
     }
@@ -232,7 +235,8 @@ impl LogCore {
             return Ok(self.index.sequence);
         }
         let number = self.index.sequence + 1;
-        let mut batch = Batch { changes: std::mem::take(&mut self.pending), index: Vec::new() };
+        let is_awaited = self.cached_bytes > CACHE_USUAL_BYTES;
+        let mut batch = Batch { changes: std::mem::take(&mut self.pending), index: Vec::new(), is_awaited };
         for (group, change) in &mut batch.changes {
             let state = self.groups.entry(*group).or_default();
             state.handed_over(number);
@@ -300,15 +304,21 @@ impl LogCore {
         self.pending.entry(group).or_default()
     }
 
+    fn change_cache<T>(&mut self, group: u64, change: impl FnOnce(&mut Group) -> T) -> Result<T> {
+        let state = self.group(group)?;
+        let (before, outcome, after) = (state.cache_bytes(), change(state), state.cache_bytes());
+        self.cached_bytes = self.cached_bytes - before + after;
+        Ok(outcome)
+    }
+
     fn evict(&mut self) {
         if self.cached_bytes <= CACHE_LOG_BYTES {
             return;
         }
-        self.cached_bytes = self.groups.values().map(Group::cache_bytes).sum();
         let share = cache_share(self.groups.len());
         for state in self.groups.values_mut() {
             let excess = self.cached_bytes.saturating_sub(CACHE_LOG_BYTES - CACHE_STEP_BYTES);
-            self.cached_bytes -= state.evict(excess, share);
+            self.cached_bytes -= state.evict(u64::MAX, excess, share);
         }
     }
 }

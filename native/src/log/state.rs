@@ -79,6 +79,8 @@ pub struct WriterState {
     pub files_in_use: Mutex<()>,
     /// Off while the log is opened: there a full disk is an error.
     pub waits_for_room: AtomicBool,
+    /// As the last batch says: see `Batch::is_awaited`.
+    pub is_awaited: AtomicBool,
     pub is_closing: AtomicBool,
     /// After a failure no byte is written any more, not even by raft-engine's destructors.
     pub is_dead: AtomicBool,
@@ -94,6 +96,7 @@ impl WriterState {
             withheld: Mutex::new(None),
             files_in_use: Mutex::new(()),
             waits_for_room: AtomicBool::new(false),
+            is_awaited: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             is_dead: AtomicBool::new(false),
         })

@@ -45,6 +45,8 @@ pub struct Batch {
     pub changes: BTreeMap<u64, Change>,
     /// The encoded list of all groups, with the batch that last wrote each.
     pub index: Vec<u8>,
+    /// A peer is behind, and will read this from the store.
+    pub is_awaited: bool,
 }
 
 /// A store applies batches in order, durably. Reads see completed batches at least.

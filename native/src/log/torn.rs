@@ -157,7 +157,7 @@ mod tests {
                 }
                 change.metas.push((b"key".to_vec(), (number % 2 == 0).then(|| vec![1, 2, 3])));
                 change.compact = (number == 4).then_some(7);
-                (number, Batch { changes: [(3, change)].into(), index: vec![9; 20] })
+                (number, Batch { changes: [(3, change)].into(), index: vec![9; 20], is_awaited: false })
             })
             .collect()
     }

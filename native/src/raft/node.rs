@@ -111,7 +111,7 @@ impl Node {
             election_ticks: settings.election_ticks,
             drawn_for: (u64::MAX, StateRole::Follower, 0),
         };
-        lock(&node.core).applied(group, settings.applied)?;
+        lock(&node.core).applied(group, settings.applied, 0)?;
         node.draw_timeout();
         Ok(node)
     }
@@ -486,7 +486,9 @@ impl Node {
             return Ok(());
         }
         self.raw.advance_apply_to(index);
-        lock(&self.core).applied(self.group, index)
+        let peers = self.raw.raft.prs().iter().filter(|_| self.is_leader());
+        let replicated = peers.map(|(_, peer)| peer.matched).min().unwrap_or(index);
+        lock(&self.core).applied(self.group, index, replicated)
     }
 
     pub fn offer_snapshot(&mut self, snapshot: Snapshot) -> Result<()> {

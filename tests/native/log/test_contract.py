@@ -152,10 +152,10 @@ def test_reads_below_the_cache_come_from_the_store(kind: Kind) -> None:
         raft.propose(bytes([number]) * (1 << 20))
         settle(log, raft)
     statistics = log.statistics()
-    assert statistics["cache_bytes"] <= 66 << 20
+    assert statistics["cache_bytes"] <= 1 << 20
     assert statistics["live_bytes"] > 99 << 20
     log = kind.reopen(log)
-    assert log.statistics()["cache_bytes"] <= 9 << 20
+    assert log.statistics()["cache_bytes"] <= 1 << 20
     raft = make_raft(log, 1, applied=5)
     raft.campaign()  # its last commit index was never flushed
     committed = settle(log, raft)[:-1]

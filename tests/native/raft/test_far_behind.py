@@ -47,6 +47,41 @@ def test_large_entries_of_one_turn_are_not_joined_to_one_message() -> None:
     assert max(len(data) for _, data in leader.take()) < PEER_FRAME_BYTES_MAX
 
 
+def test_only_the_leader_keeps_entries_in_memory_and_only_while_a_peer_lacks_them() -> None:
+    cluster = Cluster()
+    leader = cluster.elect(1)
+
+    def cached_after(entries: int) -> list[int]:
+        for _ in range(entries):
+            leader.raft.propose(bytes(256 * KIB))
+            leader.raft.tick()
+            cluster.deliver()
+        return [node.log.statistics()["cache_bytes"] // MIB for node in cluster.nodes.values()]
+
+    assert cached_after(40) == [0, 0, 0]
+    cluster.cut = {3}
+    assert cached_after(80) == [20, 0, 0]
+    cluster.cut = set()
+    assert cached_after(1)[0] >= 15, "it is freed in steps"
+    assert cached_after(10) == [0, 0, 0]
+    assert len(cluster.payloads(3)) == 131
+
+
+def test_a_new_leader_reads_from_its_disk_what_the_other_follower_lacks() -> None:
+    cluster = Cluster()
+    leader = cluster.elect(1)
+    cluster.cut = {3}
+    for number in range(40):
+        leader.raft.propose(bytes([number]) * 256 * KIB)
+        cluster.deliver()
+    assert cluster.nodes[2].log.statistics()["cache_bytes"] <= MIB
+    cluster.cut = {1}
+    for number in (2, 3):
+        cluster.nodes[number].raft.report(1, "unreachable")
+    cluster.elect(2)
+    assert [data[0] for data in cluster.payloads(3)] == list(range(40))
+
+
 class Shards:
     """Three nodes with many groups in one log each. Node 1 leads all of them."""
 
