@@ -175,9 +175,13 @@ def processor_time() -> tuple[int, int]:
 
 
 def busy_seconds() -> float:
-    """The time that all cores have worked since boot: for processes, for the kernel and for interrupts."""
-    user, nice, system, _, _, hard, soft, _ = _ticks()
-    return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
+    """The time that all cores have worked: for processes, for the kernel and for interrupts. Use differences of it.
+
+    It is what idle and stolen time leave over. The kernel measures these, but only samples the rest at its ticks. So it
+    may see all of a load that comes once a millisecond, or nothing.
+    """
+    *_, idle, waiting, _, _, stolen = _ticks()
+    return os.sysconf("SC_NPROCESSORS_ONLN") * time.monotonic() - (idle + waiting + stolen) / os.sysconf("SC_CLK_TCK")
 
 
 def _ticks() -> list[int]:

@@ -6,7 +6,8 @@ leads the channel, the subscriber at another. Against NATS JetStream with a stre
 without its fsync, and a push consumer, so that all deliver only what is committed (a core NATS subscriber would get it
 before). What NATS had not delivered five seconds after the end is missing from its percentiles, which are then lower
 bounds; `details` says so. The processor time is that of the whole machine without the load generator, so it has the
-kernel's work for disks and sockets.
+kernel's work for disks and sockets. A bare relay in C (native/relay.c) shows what the machine asks of any three nodes
+that flush.
 """
 
 from __future__ import annotations
@@ -16,12 +17,24 @@ from dataclasses import replace
 
 from benchmarks.harness import BenchmarkError, Budget, Row, busy_seconds, interleave, processor_time, steal_since
 from benchmarks.load import Outcome, generate
-from benchmarks.peers import DELIVERED, NATS, NATS_SYNCED, Cluster, nats_cluster, push_consumer, riverbus_cluster
+from benchmarks.peers import (
+    DELIVERED,
+    NATS,
+    NATS_SYNCED,
+    RELAYS,
+    Cluster,
+    bare_relay,
+    nats_cluster,
+    push_consumer,
+    riverbus_cluster,
+)
 
 RATES = (1_000, 10_000, 50_000)
+SIZE = 100
 PAIRS = 10  # a quarter of an hour, with good minutes and bad ones
 USUAL = 10_000  # the rate of the rows that have only one
 IN_MEMORY = '[[channel]]\nmatch = "*"\ndurability = "memory"\n'
+_JETSTREAMS = (NATS_SYNCED, NATS)
 _FORWARDED, _MEMORY = "forwarded", "memory"
 
 
@@ -42,7 +55,7 @@ def measure(budget: Budget) -> list[Row]:
             subscribers=1,
             stamps=1,
             rate=rate,
-            bytes=100,
+            bytes=SIZE,
             **options,
         )
         cores = (busy_seconds() - busy - outcome.cpu_seconds) / (time.monotonic() - began)
@@ -52,6 +65,9 @@ def measure(budget: Budget) -> list[Row]:
         return {f"{key} p50": p50, f"{key} p99": p99, f"{key} cores": cores}
 
     def peer(name: str) -> dict[str, float]:
+        if name in RELAYS:
+            with bare_relay(name, SIZE) as relay:
+                return offer(name, relay, relay.leader, str(USUAL), USUAL)
         result: dict[str, float] = {}
         with nats_cluster(name) as cluster:
             push_consumer(cluster)
@@ -69,7 +85,7 @@ def measure(budget: Budget) -> list[Row]:
             return result | offer("Riverbus", cluster, cluster.leader, _MEMORY, USUAL)
 
     all_minutes = budget if budget.is_quick else replace(budget, pairs=PAIRS, steal_max=100)
-    pairs = interleave(ours, peer, (NATS_SYNCED, NATS), all_minutes)
+    pairs = interleave(ours, peer, (*_JETSTREAMS, *RELAYS), all_minutes)
 
     def row(question: str, peer_name: str, key: str, figure: str) -> Row:
         unit = "cores" if figure == "cores" else "ms"
@@ -79,8 +95,9 @@ def measure(budget: Budget) -> list[Row]:
     rows = []
     for rate in RATES:
         question = f"3 nodes, publish to deliver at {rate:,}/s"
-        rows += [row(f"{question}, p50", name, str(rate), "p50") for name in pairs.peers]
-        synced, as_it_comes = (row(f"{question}, p99", name, str(rate), "p99") for name in pairs.peers)
+        names = pairs.peers if rate == USUAL else _JETSTREAMS
+        rows += [row(f"{question}, p50", name, str(rate), "p50") for name in names]
+        synced, as_it_comes = (row(f"{question}, p99", name, str(rate), "p99") for name in _JETSTREAMS)
         synced.floor, synced.aim, synced.details = 25, 5, details[str(rate)]
         rows += [synced, as_it_comes]
     same = f"the same at {USUAL:,}/s"

@@ -13,7 +13,8 @@ import pytest
 
 from benchmarks import fanout, growth, pause, run, snapshot
 from benchmarks.harness import QUICK, BenchmarkError, find_program
-from benchmarks.peers import REDIS, VALKEY
+from benchmarks.load import generate
+from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay
 
 in_long_runs = pytest.mark.skipif(os.environ.get("RIVERBUS_BENCHMARKS") != "long", reason="RIVERBUS_BENCHMARKS=long")
 
@@ -65,6 +66,15 @@ def test_latency_is_measured_for_both(capsys: pytest.CaptureFixture[str]) -> Non
     shown = capsys.readouterr().out
     assert code == (1 if missing("nats-server") else 0), shown
     assert "publish to deliver" in shown
+
+
+@pytest.mark.parametrize("name", RELAYS)
+def test_the_bare_relay_answers_and_delivers_every_publish(name: str) -> None:
+    with bare_relay(name, 333) as relay:
+        outcome = generate(
+            QUICK, publish_ports=[relay.leader], subscribe_ports=relay.others, subscribers=1, window=500, bytes=333
+        )
+    assert outcome.must_be_complete().delivered
 
 
 @in_long_runs
