@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import latency, pages, pause, publish_none
+from benchmarks import latency, pages, pause, publish_channels, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import (
@@ -44,6 +44,10 @@ def _publish(cluster: Cluster, budget: Budget, nodes: slice = slice(1), **option
     return {"acked/s": outcome.acked_rate}
 
 
+def _go_round(cluster: Cluster, budget: Budget, publishers: int, window: int) -> Figures:
+    return {"acked/s": publish_channels.acked_rate(cluster, budget, publishers, window)}
+
+
 def _add(cluster: Cluster, budget: Budget, nodes: slice = slice(1)) -> Figures:
     stream = f"{{{CHANNEL}}}.added"
     resp_call(cluster.leader, "DEL", stream)
@@ -57,16 +61,17 @@ def _group(cluster: Cluster, budget: Budget, nodes: slice = slice(1), **options:
     return {"entries/s": consume(budget, stream=stream, bytes=100, **ports, **options)}
 
 
-def _fan_out(node: Cluster, budget: Budget, **options: Option) -> Figures:
-    outcome = generate(budget, publish_ports=node.all, subscribe_ports=node.all, window=1024, **options)
+def _fan_out(node: Cluster, budget: Budget, window: int = 1024, **options: Option) -> Figures:
+    outcome = generate(budget, publish_ports=node.all, subscribe_ports=node.all, window=window, **options)
     return {"deliveries/s": outcome.must_be_complete().delivered_rate}
 
 
 def _deliver(cluster: Cluster, budget: Budget, rate: int) -> Figures:
-    ports: dict[str, Option] = {"publish_ports": [cluster.leader], "subscribe_ports": cluster.others[:1]}
-    times = generate(budget, subscribers=1, stamps=1, rate=rate, bytes=100, **ports).must_be_complete().deliver_times
+    ports: dict[str, Option] = {"publish_ports": [cluster.leader], "subscribe_ports": cluster.others[:1] or cluster.all}
+    outcome = generate(budget, subscribers=1, stamps=1, rate=rate, bytes=100, **ports).must_be_complete()
+    times = outcome.deliver_times
     assert times is not None
-    return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000}
+    return {"us, p50": times.p50 * 1000, "us, p99": times.p99 * 1000, "% of a core": outcome.cores * 100}
 
 
 def _offer(cluster: Cluster, budget: Budget, rate: int) -> Figures:
@@ -102,6 +107,8 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "lone": _publish,
         "many": partial(_publish, connections=50),
         "spread": partial(_publish, nodes=slice(3), connections=50, channels=50, channel=f"{CHANNEL}."),
+        "channels": partial(_go_round, publishers=50, window=1),
+        "channels-pipelined": partial(_go_round, publishers=1, window=256),
         "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
         "latency": partial(_deliver, rate=10_000),
         "steady": partial(_offer, rate=20_000),
@@ -120,7 +127,9 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     },
     _nodes_with_own_ports: {"post": _post},
     partial(riverbus_node, ""): {
+        "one-latency": partial(_deliver, rate=10_000),
         "fanout": partial(_fan_out, subscribers=10, bytes=100),
+        "fanout-short": partial(_fan_out, subscribers=10, bytes=100, window=256),
         "fanout-1k": partial(_fan_out, subscribers=10, bytes=1024),
         "fanout-wide": partial(_fan_out, subscribers=1000, bytes=100),
     },
@@ -148,7 +157,7 @@ def compare(loads: dict[str, Load], start: Start, other: Checkout, starts: int, 
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
         of_starts = " ".join(f"{statistics.median(ratios[at : at + pairs]):.2f}" for at in range(0, len(ratios), pairs))
         print(
-            f"{name:13} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:14}"
+            f"{name:18} {statistics.median(ours):12,.0f} against {statistics.median(theirs):12,.0f} {unit:14}"
             f" {middle:.2f} ({low:.2f} to {high:.2f}), starts {of_starts}, steal {steal_since(before):.1f} %",
             flush=True,
         )

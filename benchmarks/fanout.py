@@ -2,8 +2,8 @@
 
 Against the Pub/Sub of redis-server and of its fork Valkey, which keep nothing; Riverbus keeps each message in its
 window and on disk before it delivers. The publisher is at most so many messages ahead of the slowest subscriber, and
-has at most as many that are not acknowledged: 1,024 asks what a node can carry; in the rows of 256, for orientation,
-Riverbus waits for its disk.
+has at most as many that are not acknowledged: 1,024 asks what a node can carry; in the rows of 256 and 64, for
+orientation, Riverbus waits for its disk.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from benchmarks.peers import REDIS, VALKEY, redis_server, riverbus_node
 WINDOW = 1024
 WINDOW_SHORT = 256
 CASES = [(subscribers, size, WINDOW) for size in (100, 1024) for subscribers in (10, 100, 1000)]
-CASES += [(10, size, WINDOW_SHORT) for size in (100, 1024)]
+CASES += [(10, size, WINDOW_SHORT) for size in (100, 1024)] + [(10, 100, 64)]
 
 
 def measure(budget: Budget) -> list[Row]:

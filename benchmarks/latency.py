@@ -12,10 +12,9 @@ that flush.
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 
-from benchmarks.harness import BenchmarkError, Budget, Row, busy_seconds, interleave, processor_time, steal_since
+from benchmarks.harness import BenchmarkError, Budget, Row, interleave, processor_time, steal_since
 from benchmarks.load import Outcome, generate
 from benchmarks.peers import (
     DELIVERED,
@@ -45,7 +44,6 @@ def measure(budget: Budget) -> list[Row]:
         system: str, cluster: Cluster, publish_port: int, key: str, rate: int, **options: str
     ) -> dict[str, float]:
         subscribe_port = cluster.others[1 if publish_port == cluster.others[0] else 0]
-        began, busy = time.monotonic(), busy_seconds()
         before = processor_time()
         outcome = generate(
             budget,
@@ -58,11 +56,10 @@ def measure(budget: Budget) -> list[Row]:
             bytes=SIZE,
             **options,
         )
-        cores = (busy_seconds() - busy - outcome.cpu_seconds) / (time.monotonic() - began)
         if cluster.protocol == "resp":
             outcome.must_be_complete()
         p50, p99 = _percentiles(outcome, details[key], system, steal_since(before))
-        return {f"{key} p50": p50, f"{key} p99": p99, f"{key} cores": cores}
+        return {f"{key} p50": p50, f"{key} p99": p99, f"{key} cores": outcome.cores}
 
     def peer(name: str) -> dict[str, float]:
         if name in RELAYS:

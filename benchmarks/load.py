@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from benchmarks.harness import STOP_SECONDS_MAX, BenchmarkError, Budget, compiled
+from benchmarks.harness import STOP_SECONDS_MAX, BenchmarkError, Budget, busy_seconds, compiled
 
 MARGIN_SECONDS = 60.0  # connecting, draining and sorting the samples, on a busy machine
 
@@ -40,7 +41,7 @@ class Outcome:
     delivered: int
     unacked: int
     undelivered: int
-    cpu_seconds: float
+    cores: float  # that the whole machine used during the whole run, without the load generator
     ack_times: Times | None
     deliver_times: Times | None
     ping_times: Times | None
@@ -61,6 +62,8 @@ class Outcome:
 
 def generate(budget: Budget, **options: Option) -> Outcome:
     """Run native/load.c; `options` are its own. Raises BenchmarkError if the run is void."""
+    compiled("load")
+    began, busy = time.monotonic(), busy_seconds()
     result = _run("load", budget, options)
     return Outcome(
         seconds=result["seconds"],
@@ -68,7 +71,7 @@ def generate(budget: Budget, **options: Option) -> Outcome:
         delivered=result["delivered"],
         unacked=result["unacked"],
         undelivered=result["undelivered"],
-        cpu_seconds=result["cpu_seconds"],
+        cores=(busy_seconds() - busy - result["cpu_seconds"]) / (time.monotonic() - began),
         ack_times=times_of(result, "ack_us"),
         deliver_times=times_of(result, "deliver_us"),
         ping_times=times_of(result, "ping_us"),

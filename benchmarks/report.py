@@ -123,11 +123,13 @@ def save(rows: Sequence[Row], directory: Path) -> None:
 NAMES = (
     "publish_pipelined",
     "publish_many",
+    "publish_channels",
     "streams_add",
     "streams_group",
     "fanout",
     "publish_none",
     "latency",
+    "one_node",
     "pause",
     "snapshot",
     "memory",

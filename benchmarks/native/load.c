@@ -1,9 +1,10 @@
 /* A load generator lighter than any server that it drives: one thread, epoll, raw bytes, no client library.
  *
- * Publishers work in a closed loop (`window` in flight on each connection; with subscribers, at most `window` messages
+ * Publishers work in a closed loop (`window` in flight on each connection; with subscribers, at most `ahead` messages
  * ahead of the slowest of them) or in an open loop (`rate`: message i is due at start + i/rate, and its latency counts
  * from then, whether or not it could be written: coordinated omission is in the figures). Subscribers count bytes, since
  * each delivery has one size; during the warm-up they compare every byte. A pinger sends PING each millisecond, open loop.
+ * With several `channels`, each publisher has one of them, or goes round all (`rotates`). Subscribers take all.
  *
  * Arguments are key=value, see `options`. Prints one JSON object. Exit code 1: the run is void, reason on stderr.
  * What was acknowledged or delivered is counted between the end of the warm-up and the end; then all is drained, and
@@ -28,6 +29,8 @@
 #define OUT_BYTES_MAX (256u << 20)
 #define DRAIN_NS 5000000000u
 #define PORTS_MAX 16
+#define CHANNELS_MAX 1000
+#define CHANNEL_DIGITS 3 /* of each channel's number, so that all deliveries have one size */
 #define TIMES_MAX (1u << 22) /* requests in flight on one connection, at most; a power of two */
 
 enum role { PUBLISHER, SUBSCRIBER, PINGER };
@@ -38,9 +41,9 @@ struct ports {
 };
 
 static struct {
-    bool nats, stamps, adds; /* adds: XADD instead of PUBLISH */
+    bool nats, stamps, rotates, adds; /* adds: XADD instead of PUBLISH */
     struct ports publish, subscribe, ping; /* connections are dealt over them in turn */
-    long connections, window, subscribers, channels, messages;
+    long connections, window, ahead, subscribers, channels, messages;
     size_t bytes;
     double rate, warmup, seconds, ping_interval;
     const char *channel, *deliver; /* what publishers write to, and what subscribers subscribe to */
@@ -55,6 +58,8 @@ struct connection {
     char *in; /* what was read and is not a whole frame yet */
     size_t in_size;
     struct bytes request;
+    long channel;     /* of the next request */
+    size_t digits_at; /* where the request has that number */
     uint64_t *times; /* when each request in flight was due */
     size_t times_room;
     uint64_t sent, answered;
@@ -63,7 +68,7 @@ struct connection {
 
 static struct connection *publishers, *subscribers, *pinger;
 static struct bytes delivery; /* the bytes of one delivery, and where its stamp is */
-static size_t delivery_stamp_at, request_stamp_from_end;
+static size_t delivery_stamp_at, delivery_digits_at, request_stamp_from_end;
 static struct samples ack_times, deliver_times, ping_times;
 static uint64_t now, start_ns, warm_ns, end_ns;
 static uint64_t sent_total, acked_total, delivered_bytes_total, delivered_total, errors_total;
@@ -81,6 +86,21 @@ static void die(const char *format, ...) {
 }
 
 static bool is_measured(uint64_t due) { return due >= warm_ns && due < end_ns; }
+
+static void write_digits(char *at, long number) {
+    for (int digit = CHANNEL_DIGITS; digit--; number /= 10) at[digit] = (char)('0' + number % 10);
+}
+
+/* Valid until the next call. */
+static const char *name_of(const char *stem, long channel) {
+    static char name[256];
+    snprintf(name, sizeof name, "%s%0*ld", stem, CHANNEL_DIGITS, channel);
+    return options.channels > 1 ? name : stem;
+}
+
+static size_t end_of(const char *stem, struct bytes frame) {
+    return (size_t)((char *)memmem(frame.data, frame.size, stem, strlen(stem)) - frame.data) + strlen(stem);
+}
 
 static void on_error(const char *text, size_t size) {
     if (errors_total++ == 0) snprintf(first_error, sizeof first_error, "%.*s", (int)(size < 190 ? size : 190), text);
@@ -110,8 +130,10 @@ static void handshake(struct connection *connection, long number) {
             snprintf(request, sizeof request, NATS_CONNECT "SUB _INBOX.load%ld 1\r\nPING\r\n", number);
         exchange(connection->fd, request, "PONG\r\n", answer, sizeof answer);
     } else if (connection->role == SUBSCRIBER) {
-        resp_subscribe(options.deliver, request, expected, sizeof request);
-        exchange(connection->fd, request, expected, answer, sizeof answer);
+        for (long channel = 0; channel < options.channels; channel++) {
+            resp_subscribe(name_of(options.deliver, channel), channel + 1, request, expected, sizeof request);
+            exchange(connection->fd, request, expected, answer, sizeof answer);
+        }
     } else {
         exchange(connection->fd, "*1\r\n$4\r\nPING\r\n", "+PONG\r\n", answer, sizeof answer);
     }
@@ -138,22 +160,22 @@ static void open_connections(void) {
     struct bytes payload = make_payload(options.bytes);
     publishers = calloc((size_t)options.connections, sizeof *publishers);
     subscribers = calloc((size_t)options.subscribers + 1, sizeof *subscribers);
-    delivery = resp_delivery(options.deliver, payload);
+    delivery = resp_delivery(name_of(options.deliver, 0), payload);
+    delivery_digits_at = end_of(options.deliver, delivery);
     delivery_stamp_at = delivery.size - options.bytes - 2;
     request_stamp_from_end = options.bytes + 2;
     for (long number = 0; number < options.subscribers; number++)
         open_connection(&subscribers[number], SUBSCRIBER, &options.subscribe, number);
     for (long number = 0; number < options.connections; number++) {
-        char channel[256], inbox[64];
+        char inbox[64];
         open_connection(&publishers[number], PUBLISHER, &options.publish, number);
-        if (options.channels > 1)
-            snprintf(channel, sizeof channel, "%s%ld", options.channel, number % options.channels);
-        else
-            snprintf(channel, sizeof channel, "%s", options.channel);
+        publishers[number].channel = number % options.channels;
+        const char *channel = name_of(options.channel, publishers[number].channel);
         snprintf(inbox, sizeof inbox, "_INBOX.load%ld", number);
         publishers[number].request = options.nats   ? nats_publish(channel, inbox, payload)
                                      : options.adds ? resp_add(channel, payload)
                                                     : resp_publish(channel, payload);
+        publishers[number].digits_at = end_of(options.channel, publishers[number].request);
     }
     if (options.ping.count) open_connection(pinger = calloc(1, sizeof *pinger), PINGER, &options.ping, 0);
 }
@@ -208,6 +230,10 @@ static void request(struct connection *connection, uint64_t due) {
     append(connection, connection->request.data, connection->request.size);
     if (connection->role != PUBLISHER) return;
     sent_total++;
+    if (options.rotates) {
+        connection->channel = (connection->channel + 1) % options.channels;
+        write_digits(connection->request.data + connection->digits_at, connection->channel);
+    }
     if (options.stamps) memcpy(connection->out + connection->out_tail - request_stamp_from_end, &due, sizeof due);
 }
 
@@ -220,7 +246,7 @@ static uint64_t slowest_delivered(void) {
 
 static void fill_windows(void) {
     uint64_t window = (uint64_t)options.window;
-    uint64_t sent_max = options.subscribers ? slowest_delivered() + window : UINT64_MAX;
+    uint64_t sent_max = options.subscribers ? slowest_delivered() + (uint64_t)options.ahead : UINT64_MAX;
     if (options.messages && (uint64_t)options.messages < sent_max) sent_max = (uint64_t)options.messages;
     for (long number = 0; number < options.connections; number++) {
         struct connection *publisher = &publishers[number];
@@ -292,6 +318,7 @@ static size_t take_replies(struct connection *connection, const char *data, size
 static size_t take_stamped(struct connection *connection, const char *data, size_t size) {
     size_t used = 0;
     for (; size - used >= delivery.size; used += delivery.size) {
+        if (options.channels > 1) memcpy(delivery.data + delivery_digits_at, data + used + delivery_digits_at, CHANNEL_DIGITS);
         if (memcmp(data + used, delivery.data, delivery_stamp_at) != 0) die("not a delivery: %.80s", data + used);
         on_delivery(connection, data + used + delivery_stamp_at);
     }
@@ -393,12 +420,14 @@ static void parse(const char *argument) {
 #define KEY(name) (size == strlen(name) && memcmp(argument, name, size) == 0)
     if (KEY("protocol")) options.nats = strcmp(value, "nats") == 0;
     else if (KEY("stamps")) options.stamps = atoi(value) != 0;
+    else if (KEY("rotates")) options.rotates = atoi(value) != 0;
     else if (KEY("adds")) options.adds = atoi(value) != 0;
     else if (KEY("publish_ports")) options.publish = parse_ports(value);
     else if (KEY("subscribe_ports")) options.subscribe = parse_ports(value);
     else if (KEY("ping_ports")) options.ping = parse_ports(value);
     else if (KEY("connections")) options.connections = atol(value);
     else if (KEY("window")) options.window = atol(value);
+    else if (KEY("ahead")) options.ahead = atol(value);
     else if (KEY("subscribers")) options.subscribers = atol(value);
     else if (KEY("channels")) options.channels = atol(value);
     else if (KEY("messages")) options.messages = atol(value);
@@ -415,6 +444,10 @@ static void parse(const char *argument) {
 int main(int count, char **arguments) {
     for (int at = 1; at < count; at++) parse(arguments[at]);
     if (options.deliver == NULL) options.deliver = options.channel;
+    if (options.ahead == 0) options.ahead = options.window;
+    if (options.channels < 1 + options.rotates || options.channels > CHANNELS_MAX)
+        die("there are 1 to %d channels, and at least 2 to go round", CHANNELS_MAX);
+    if (options.channels > 1 && options.subscribers && !options.stamps) die("subscribers of several channels need stamps=1");
     if (options.bytes < sizeof(uint64_t)) die("payloads have room for a stamp: at least 8 bytes");
     poller = epoll_create1(0);
     open_connections();

@@ -62,7 +62,7 @@ static void store(int log) {
 
 static void follow(int leader, int log, int listener) {
     char request[512], confirmation[512], stored;
-    resp_subscribe(channel, request, confirmation, sizeof request);
+    resp_subscribe(channel, 1, request, confirmation, sizeof request);
     struct pollfd ready[] = {{leader, POLLIN}, {listener, POLLIN}};
     for (int subscriber = -1; poll(ready, 2, -1) > 0;) {
         if (ready[1].revents) close(subscriber), subscriber = next_client(listener, confirmation);

@@ -55,10 +55,10 @@ static struct bytes resp_delivery(const char *channel, struct bytes payload) {
     return framed(head, payload);
 }
 
-/* `:1` answers the first and only subscription of a connection, so the confirmation has a fixed size. */
-static void resp_subscribe(const char *channel, char *request, char *confirmation, size_t room) {
+/* `count`: how many subscriptions the connection has with this one. */
+static void resp_subscribe(const char *channel, long count, char *request, char *confirmation, size_t room) {
     snprintf(request, room, "*2\r\n$9\r\nSUBSCRIBE\r\n$%zu\r\n%s\r\n", strlen(channel), channel);
-    snprintf(confirmation, room, "*3\r\n$9\r\nsubscribe\r\n$%zu\r\n%s\r\n:1\r\n", strlen(channel), channel);
+    snprintf(confirmation, room, "*3\r\n$9\r\nsubscribe\r\n$%zu\r\n%s\r\n:%ld\r\n", strlen(channel), channel, count);
 }
 
 static struct bytes nats_publish(const char *subject, const char *inbox, struct bytes payload) {

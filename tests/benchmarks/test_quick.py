@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import os
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from benchmarks import fanout, growth, pause, run, snapshot
+from benchmarks import fanout, growth, pause, publish_channels, run, snapshot
 from benchmarks.harness import QUICK, BenchmarkError, find_program
 from benchmarks.load import generate
-from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay
+from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay, resp_call, riverbus_node
 
 in_long_runs = pytest.mark.skipif(os.environ.get("RIVERBUS_BENCHMARKS") != "long", reason="RIVERBUS_BENCHMARKS=long")
 
@@ -53,7 +54,7 @@ def test_pauses_while_snapshots_are_written_are_measured_for_both(capsys: pytest
 
 @in_long_runs
 def test_streams_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
-    code = run.main(["--quick", "streams_add", "streams_group"])
+    code = run.main(["--quick", "streams_add", "streams_group", "one_node"])
     shown = capsys.readouterr().out
     assert code == (1 if missing(REDIS, VALKEY) else 0), shown
     assert "1 publisher by XADD" in shown
@@ -66,6 +67,13 @@ def test_latency_is_measured_for_both(capsys: pytest.CaptureFixture[str]) -> Non
     shown = capsys.readouterr().out
     assert code == (1 if missing("nats-server") else 0), shown
     assert "publish to deliver" in shown
+
+
+def test_publishers_go_round_all_channels_and_the_subscriber_gets_all() -> None:
+    with riverbus_node() as node:
+        assert publish_channels.acked_rate(replace(node, others=node.all), QUICK, publishers=1, window=256)
+        lengths = [int(resp_call(node.leader, "XLEN", f"bench.{at:03}")[1:]) for at in range(publish_channels.CHANNELS)]
+    assert 0 < max(lengths) - 1 <= min(lengths)
 
 
 @pytest.mark.parametrize("name", RELAYS)
