@@ -1,6 +1,7 @@
 //! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
 //! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
-//! entry (runs.rs), the messages of a run (payloads.rs) and the arguments of a request (requests.rs).
+//! entry (runs.rs), the messages of a run (payloads.rs) and the arguments of a request (requests.rs). The retained
+//! messages of a channel are in channel.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -40,8 +41,10 @@
 //!
 //! `cargo test` needs no maturin (without the feature pyo3/extension-module the test binary links libpython).
 
+mod channel;
 mod errors;
 mod log;
+mod nouns;
 mod payloads;
 mod raft;
 mod random;
@@ -59,6 +62,11 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<log::Log>()?;
     module.add_class::<raft::Raft>()?;
     module.add_class::<raft::ready::Ready>()?;
+    module.add_class::<channel::Channel>()?;
+    module.add_class::<channel::Head>()?;
+    module.add_class::<requests::PublishModel>()?;
+    module.add_function(wrap_pyfunction!(channel::append::append_runs, module)?)?;
+    module.add_function(wrap_pyfunction!(runs::encode_runs, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
     module.add_function(wrap_pyfunction!(runs::decode_runs, module)?)?;
@@ -66,10 +74,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_ids, module)?)?;
-    module.add_function(wrap_pyfunction!(payloads::find_piece, module)?)?;
+    module.add_function(wrap_pyfunction!(payloads::resp_messages, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_bulks, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_commands, module)?)?;
-    module.add_function(wrap_pyfunction!(requests::resp_run, module)?)?;
     module.add_function(wrap_pyfunction!(requests::pack_ids, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
@@ -84,5 +91,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("PRE_CANDIDATE", 3)?;
     module.add("ENTRY_NORMAL", 0)?;
     module.add("ENTRY_CONF_CHANGE", 2)?;
+    module.add("CHANNEL_COST", channel::CHANNEL_COST)?;
+    module.add("CHUNK_COST", channel::CHUNK_COST)?;
+    module.add("CHUNK_LARGE_BYTES", channel::CHUNK_LARGE_BYTES)?;
     Ok(())
 }

@@ -1,18 +1,18 @@
-//! Loops over the messages of a run: they are cut out of their stored form, and written as entries of a stream.
+//! Loops over the messages of a run: they are cut out of their stored form, and written in RESP.
 //!
-//! The stored form is that of core/state/entries.py, and the fields of an XADD are those of commands/fields.py. A piece is
-//! a run in a channel's history (core/state/channels/chunks.py).
+//! The stored form is that of core/state/entries.py, and the fields of an XADD are those of commands/fields.py.
+
+use std::io::Write;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList};
+use pyo3::types::{PyBytes, PyList, PySequence, PyTuple};
 
-const LENGTH_BYTES: usize = 4;
-const PIECE_HEADER_BYTES: usize = 25;
+pub const LENGTH_BYTES: usize = 4;
 /// What RESP adds to an entry with one field, about.
 const ENTRY_FRAMING_BYTES: usize = 64;
 
-fn length_of(bytes: &[u8]) -> usize {
+pub fn length_of(bytes: &[u8]) -> usize {
     bytes.try_into().map_or(0, u32::from_le_bytes) as usize
 }
 
@@ -26,7 +26,7 @@ fn items(data: &[u8], count: usize) -> Option<impl Iterator<Item = Option<&[u8]>
     }))
 }
 
-fn damaged() -> PyErr {
+pub fn damaged() -> PyErr {
     PyValueError::new_err("the lengths do not fit the bytes")
 }
 
@@ -55,20 +55,6 @@ pub fn split<'py>(
     let wanted = all.skip(skip).take(keep.unwrap_or(count));
     let payloads = wanted.map(|item| item.map(|item| PyBytes::new(py, item))).collect::<Option<Vec<_>>>();
     PyList::new(py, payloads.ok_or_else(damaged)?)
-}
-
-#[pyfunction]
-pub fn find_piece(chunk: &[u8], mut offset: usize, end: usize, ms: u64, seq: u64) -> PyResult<usize> {
-    let number = |bytes: &[u8]| u128::from(bytes.try_into().map_or(0, u64::from_le_bytes));
-    while offset < end {
-        let header = chunk.get(offset..).and_then(|rest| rest.get(..PIECE_HEADER_BYTES)).ok_or_else(damaged)?;
-        let (count, body_bytes) = (length_of(&header[17..21]), length_of(&header[21..]));
-        if (number(&header[..8]), number(&header[8..16]) + count as u128) > (ms.into(), seq.into()) {
-            break;
-        }
-        offset += PIECE_HEADER_BYTES + LENGTH_BYTES * count + body_bytes;
-    }
-    Ok(offset)
 }
 
 fn write_header(out: &mut Vec<u8>, mark: u8, number: usize) {
@@ -135,4 +121,41 @@ pub fn resp_entries<'py>(
         }
     }
     Ok(PyBytes::new(py, &out))
+}
+
+#[pyfunction]
+pub fn resp_messages<'py>(
+    py: Python<'py>,
+    beginning: &[u8],
+    pattern: Option<&[u8]>,
+    channel: &[u8],
+    payloads: &Bound<'py, PySequence>,
+) -> PyResult<Bound<'py, PyBytes>> {
+    let mut head = Vec::with_capacity(ENTRY_FRAMING_BYTES + channel.len());
+    head.extend_from_slice(beginning);
+    pattern.into_iter().chain([channel]).for_each(|name| write_bulk(&mut head, name));
+    let (shared, payloads) = (head.len(), payloads.to_tuple()?);
+    let payloads = slices_of(&payloads)?;
+    let digits = |length: usize| 1 + length.max(1).ilog10() as usize;
+    let size = payloads.iter().map(|payload| shared + "$\r\n\r\n".len() + digits(payload.len()) + payload.len()).sum();
+    PyBytes::new_with(py, size, |mut out| {
+        for alike in payloads.chunk_by(|one, other| one.len() == other.len()) {
+            head.truncate(shared);
+            write_header(&mut head, b'$', alike[0].len());
+            for payload in alike {
+                out.write_all(&head)?;
+                out.write_all(payload)?;
+                out.write_all(b"\r\n")?;
+            }
+        }
+        Ok(())
+    })
+}
+
+pub fn slices_of<'a>(payloads: &'a Bound<'_, PyTuple>) -> PyResult<Vec<&'a [u8]>> {
+    let mut slices = Vec::with_capacity(payloads.len());
+    for payload in payloads.iter_borrowed() {
+        slices.push(payload.extract()?);
+    }
+    Ok(slices)
 }

@@ -2,8 +2,9 @@
 //! and stops before anything else. Python reads that, and words the errors.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList};
+use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
 
+use crate::nouns::noun;
 use crate::payloads::with_last_value;
 
 const CRLF: &[u8] = b"\r\n";
@@ -82,32 +83,87 @@ pub fn resp_commands<'py>(
     Ok((commands, at + window.len() - left.len()))
 }
 
-#[pyfunction]
-pub fn resp_run<'py>(
-    py: Python<'py>,
-    data: &[u8],
-    at: usize,
-    beginning: &[u8],
-    fields: Option<&[u8]>,
-    count_max: usize,
-    bytes_max: usize,
-) -> PyResult<(Bound<'py, PyList>, usize, usize)> {
-    let data = data.get(at..).unwrap_or_default();
-    let (payloads, mut left, mut size) = (PyList::empty(py), data, 0);
-    let mut body = Vec::new();
-    for _ in 0..count_max {
-        let Some((value, rest)) = left.strip_prefix(beginning).and_then(|rest| bulk(rest, bytes_max)) else { break };
-        let payload = match fields {
-            Some(fields) => with_last_value(&mut body, fields, value)?,
-            None => value,
-        };
-        if size + payload.len() > bytes_max {
-            break;
-        }
-        payloads.append(PyBytes::new(py, payload))?;
-        (left, size) = (rest, size + payload.len());
+/// Which commands are the same publish but for their channels and payloads, and how they are joined to nouns.
+#[pyclass(frozen, module = "riverbus._native")]
+pub struct PublishModel {
+    before: Vec<u8>,
+    between: Vec<u8>,
+    fields: Option<Vec<u8>>,
+    class: Py<PyType>,
+    kind: Py<PyAny>,
+    style: Py<PyAny>,
+    bounds: Bounds,
+}
+
+#[derive(FromPyObject)]
+struct Bounds {
+    reserved: Py<PyBytes>,
+    channel_bytes: usize,
+    run_messages: usize,
+    run_bytes: usize,
+    nouns: usize,
+}
+
+impl PublishModel {
+    /// The channel and the last argument of the command at the start of `data`, and what follows it.
+    fn command<'a>(&self, data: &'a [u8]) -> Option<(&'a [u8], &'a [u8], &'a [u8])> {
+        let (channel, rest) = bulk(data.strip_prefix(&*self.before)?, self.bounds.channel_bytes)?;
+        // To compare with an empty slice, whose address is not mapped, takes some processors 100 ns.
+        let rest = if self.between.is_empty() { rest } else { rest.strip_prefix(&*self.between)? };
+        let (value, rest) = bulk(rest, self.bounds.run_bytes)?;
+        Some((channel, value, rest))
     }
-    Ok((payloads, size, at + data.len() - left.len()))
+}
+
+#[pymethods]
+impl PublishModel {
+    #[new]
+    fn new(
+        like: &Bound<'_, PyAny>,
+        before: &[u8],
+        between: &[u8],
+        fields: Option<&[u8]>,
+        bounds: Bounds,
+    ) -> PyResult<Self> {
+        let (class, kind, style) = (like.get_type().unbind(), like.get_item(1)?.unbind(), like.get_item(3)?.unbind());
+        let (before, between, fields) = (before.into(), between.into(), fields.map(Vec::from));
+        Ok(PublishModel { before, between, fields, class, kind, style, bounds })
+    }
+
+    fn read<'py>(
+        &self,
+        data: &[u8],
+        at: usize,
+        nouns: &Bound<'py, PyList>,
+        open: Option<usize>,
+    ) -> PyResult<(usize, usize)> {
+        let (py, bounds) = (nouns.py(), &self.bounds);
+        let data = data.get(at..).unwrap_or_default();
+        let last = open.map(|_| nouns.as_any().get_item(-1)).transpose()?;
+        let mut run: Option<(&[u8], Bound<'py, PyList>)> = None;
+        if let Some(last) = &last {
+            run = Some((last.cast::<PyTuple>()?.get_borrowed_item(0)?.extract()?, last.get_item(2)?.cast_into()?));
+        }
+        let (mut left, mut size, mut body) = (data, open.unwrap_or(0), Vec::new());
+        while let Some((channel, value, rest)) = self.command(left) {
+            let payload = self.fields.as_ref().map_or(Ok(value), |fields| with_last_value(&mut body, fields, value))?;
+            let fits = size + payload.len() <= bounds.run_bytes;
+            match &run {
+                Some((name, payloads)) if fits && payloads.len() < bounds.run_messages && *name == channel => {
+                    payloads.append(PyBytes::new(py, payload))?;
+                }
+                _ if channel.starts_with(bounds.reserved.as_bytes(py)) => break,
+                _ if nouns.len() >= bounds.nouns || payload.len() > bounds.run_bytes => break,
+                _ => {
+                    let (name, payloads) = (PyBytes::new(py, channel), list_of(py, &[payload])?);
+                    nouns.append(noun(self.class.bind(py), (&name, &self.kind, &payloads, &self.style))?)?;
+                    (run, size) = (Some((channel, payloads)), 0);
+                }
+            }
+            (left, size) = (rest, size + payload.len());
+        }
+        Ok((at + data.len() - left.len(), size))
+    }
 }
 
 #[pyfunction]

@@ -1,11 +1,15 @@
-//! Loops over the runs of an entry (core/state/entries.py): they are decoded, and packed as the journal's records
-//! (core/journal/pages.py).
+//! Loops over the runs of an entry (core/state/entries.py): they are encoded, decoded, and packed as the journal's
+//! records (core/journal/pages.py).
 //!
-//! Every node does both for every run, and a run may be one message.
+//! A run may be one message.
+
+use std::io::Write;
 
 use pyo3::exceptions::{PyLookupError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList};
+use pyo3::types::{PyBytes, PyList, PyTuple};
+
+use crate::payloads::slices_of;
 
 const ENTRY_VERSION: u8 = 1;
 const OPCODE_RUN: u8 = 1;
@@ -103,4 +107,25 @@ fn records(entry: &[u8], ids: &[u8], hash: impl Fn(&[u8]) -> Option<i64>) -> Opt
 pub fn pack_runs<'py>(py: Python<'py>, entry: &[u8], ids: &[u8]) -> Option<Bound<'py, PyBytes>> {
     let hash = |channel: &[u8]| PyBytes::new(py, channel).hash().ok().map(|hash| hash as i64);
     records(entry, ids, hash).map(|records| PyBytes::new(py, &records))
+}
+
+#[pyfunction]
+pub fn encode_runs<'py>(runs: &Bound<'py, PyList>, size: usize) -> PyResult<Bound<'py, PyBytes>> {
+    PyBytes::new_with(runs.py(), size, |mut out| {
+        for run in runs {
+            let run = run.cast::<PyTuple>()?;
+            let channel: &[u8] = run.get_borrowed_item(0)?.extract()?;
+            let payloads = run.get_borrowed_item(2)?.cast::<PyList>()?.to_tuple();
+            let payloads = slices_of(&payloads)?;
+            let lengths = || payloads.iter().map(|payload| payload.len());
+            out.write_all(&[OPCODE_RUN, run.get_borrowed_item(1)?.extract()?])?;
+            out.write_all(&u16::try_from(channel.len())?.to_le_bytes())?;
+            out.write_all(&u32::try_from(payloads.len())?.to_le_bytes())?;
+            out.write_all(&u32::try_from(lengths().sum::<usize>())?.to_le_bytes())?;
+            out.write_all(channel)?;
+            lengths().try_for_each(|length| out.write_all(&(length as u32).to_le_bytes()))?;
+            payloads.iter().try_for_each(|payload| out.write_all(payload))?;
+        }
+        out.is_empty().then_some(()).ok_or_else(|| PyValueError::new_err("the runs have fewer bytes than was said"))
+    })
 }

@@ -1,8 +1,14 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, final
+
+from riverbus.commands import Command, Publish
+from riverbus.core.state.channels.channel import ChannelKey
+from riverbus.core.state.channels.store import Store
+from riverbus.core.state.channels.windows import Window
+from riverbus.messages import MessageId
 
 class RaftError(Exception): ...
 
@@ -15,6 +21,9 @@ class RaftPanic(RaftError): ...
 class LogError(Exception): ...
 class LogDamaged(LogError): ...
 
+CHANNEL_COST: int
+CHUNK_COST: int
+CHUNK_LARGE_BYTES: int
 FOLLOWER: int
 CANDIDATE: int
 LEADER: int
@@ -144,6 +153,93 @@ def remove_file(path: Path) -> None:
     Whoever has the file open can read it to its end. Raises OSError.
     """
 
+@final
+class Head:
+    """The dropped part of the oldest chunk: all pieces before `offset`, and `skip` messages of the piece there."""
+
+    offset: int
+    skip: int
+    count: int  # all dropped messages of this chunk
+    bytes: int  # their payloads
+    def __new__(cls, offset: int, skip: int, count: int, size: int, /) -> Head: ...
+
+@final
+class Channel:
+    """See core/state/channels/channel.py. Methods raise ValueError if a piece does not fit into its chunk.
+
+    Those that drop messages return the memory given back, and put freed chunks into `garbage`.
+    """
+
+    queued: int  # its key in the heap of `home`: never above `key()`, so that the channel comes up in time
+    name: bytes
+    rule: Window  # its limits apply; after a change of rules, the next append renews it
+    home: Window | None  # the channel is in its heap; a stream leaves the heap when it comes to the top
+    epoch: int  # number of the last snapshot that has the channel, or does not need it
+    last_ms: int
+    last_seq: int
+    dropped_ms: int
+    dropped_seq: int
+    length: int
+    retained_bytes: int
+    added: int  # messages ever appended; a new stream counts anew
+    tail: bytes
+    tail_count: int
+    tail_bytes: int
+    chunks: list[bytes | None] | None
+    base: int
+    head: Head | None
+    is_explicit: bool  # a stream
+    stream: ChannelKey | None  # a stream's key
+    def __new__(
+        cls, queued: int, name: bytes, rule: Window, home: Window | None, epoch: int, last: tuple[int, int]
+    ) -> Channel:
+        """An empty channel whose messages up to `last` are dropped."""
+    def __lt__(self, other: Channel, /) -> bool:
+        """By `queued`, then by name: the order of the heaps in store.py."""
+    @property
+    def first_id(self) -> MessageId:
+        """The id of the oldest message; 0-0 if there is none."""
+    @property
+    def last_id(self) -> MessageId: ...
+    @property
+    def dropped_id(self) -> MessageId:
+        """The id of the newest message that was dropped; 0-0 if none ever was."""
+    @property
+    def has_chunks(self) -> bool: ...
+    def key(self) -> int:
+        """The time of the newest message of the oldest chunk, which is dropped first."""
+    def oldest(self) -> tuple[tuple[int, int], int, int]:
+        """The last id, the number and the bytes of the retained messages of the oldest chunk, or of a lone tail."""
+    def memory(self) -> int:
+        """Bytes held, including the bookkeeping. The time that this takes grows with the number of chunks."""
+    def seek(self, ms: int, seq: int) -> tuple[bytes, int, int, int] | None:
+        """The place of the first retained message at or above ms-seq, as the arguments of `walk`."""
+    def append(self, first: tuple[int, int], kind: int, count: int, body_bytes: int, packed: bytes, /) -> int:
+        """Adds messages with consecutive ids, given as u32 lengths and bodies. Returns the memory taken."""
+    def drop_messages(self, count: int, garbage: list[bytes | None]) -> int:
+        """Drops the `count` oldest messages."""
+    def drop_bytes(self, excess: int, garbage: list[bytes | None]) -> int:
+        """Drops the oldest messages until `excess` bytes or more are gone."""
+    def drop_older(self, cut_ms: int, garbage: list[bytes | None], chunks_max: int) -> int:
+        """Drops messages of cut_ms and before, at most `chunks_max` whole chunks."""
+    def drop_chunk(self, garbage: list[bytes | None]) -> int:
+        """Drops the rest of the oldest chunk, or a lone tail."""
+    def drop_all(self, garbage: list[bytes | None]) -> int: ...
+    def frozen(self) -> Channel:
+        """A copy for a snapshot, without `stream`. It shares the chunks, which never change."""
+
+def append_runs(
+    store: Store, ops: list[Any], at: int, time_ms: int, make: type, results: list[Any], outcomes: list[int]
+) -> tuple[int, tuple[int, int, int, int, int]]:
+    """Appends the runs from `ops[at]` on, which is one, and trims their channels. It stops before an unusual one.
+
+    `results` gets `make(run, first id, None)` for each, and `outcomes` the two numbers of that id. Returns where it
+    has stopped, and the arguments of `Store.count_growth`.
+    """
+
+def encode_runs(runs: Sequence[tuple[bytes, int, list[bytes]] | Publish], size: int) -> bytes:
+    """A list of (channel, kind, payloads) as operations of a batch. It fails unless they take exactly `size` bytes."""
+
 def decode_runs(
     into: list[Any],
     make: Callable[[bytes, int, int, int, bytes, int], object],
@@ -169,12 +265,6 @@ def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | N
     Raises ValueError if they do not fit into `data`.
     """
 
-def find_piece(chunk: bytes, offset: int, end: int, ms: int, seq: int) -> int:
-    """The offset of the first piece from `offset` on that has an id at or above ms-seq; `end` or more if there is none.
-
-    Raises ValueError if a piece does not fit into `chunk`.
-    """
-
 def resp_bulks(data: bytes, at: int, count: int, bulk_bytes_max: int) -> tuple[list[bytes], int]:
     """At most `count` bulk strings from `at` on, and where they end.
 
@@ -189,17 +279,28 @@ def resp_commands(
     It stops before an empty array, and when those so far have `enough_args` together.
     """
 
-def resp_run(
-    data: bytes, at: int, beginning: bytes, fields: bytes | None, count_max: int, bytes_max: int
-) -> tuple[list[bytes], int, int]:
-    """The payloads of commands from `at` on that are `beginning` and one such bulk string; their bytes; where they end.
+@final
+class PublishModel:
+    """Reads commands that are `before`, a channel, `between` and a payload, as publishes `like` the given one.
 
-    A payload is that string. With `fields`, which `encode_fields` has made with an empty last value, it is that body
-    with the string as its last value. There are at most `count_max` payloads, of at most `bytes_max` together.
+    `fields` is what `encode_fields` has made with an empty last value. Then a payload is that body, with the command's
+    last argument as that value. `bounds` is the `_Bounds` of wire/redis/protocol.py.
     """
+
+    def __new__(
+        cls, like: Publish, before: bytes, between: bytes, fields: bytes | None, bounds: object
+    ) -> PublishModel: ...
+    def read(self, data: bytes, at: int, nouns: list[Command], open_bytes: int | None, /) -> tuple[int, int]:
+        """Appends the publishes from `at` on. Returns where they end, and the bytes of the last noun's payloads.
+
+        With `open_bytes`, the last noun is such a publish already, has so many bytes, and may grow.
+        """
 
 def pack_ids(ids: list[bytes]) -> bytes | None:
     """Ids of the form `ms-seq` as a msgpack array of pairs. None if one has another form, or a leading zero."""
+
+def resp_messages(beginning: bytes, pattern: bytes | None, channel: bytes, payloads: Sequence[bytes]) -> bytes:
+    """For each payload: `beginning`, then the pattern if there is one, the channel and the payload as bulk strings."""
 
 def resp_ids(first: tuple[int, int], count: int) -> bytes:
     """Consecutive ids of one millisecond, as bulk strings."""

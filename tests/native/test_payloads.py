@@ -8,11 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import decode_runs, find_piece, resp_entries, split
+from riverbus._native import decode_runs, resp_entries, split
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.channels.chunks import PIECE, walk
 from riverbus.core.state.entries import Run
-from riverbus.messages import PUBLISH, SEQ_MAX
+from riverbus.messages import PUBLISH
 
 PAYLOADS = st.lists(st.binary(max_size=20), min_size=1, max_size=12)
 SIZES = st.integers(0, 40) | st.sampled_from([2**32, 2**62, 2**64 - 1])
@@ -41,20 +40,5 @@ def test_no_bytes_and_no_numbers_make_them_panic(data: bytes, at: int, count: in
         assert sum(map(len, split(data, at, count, skip, keep))) <= len(data)
     with suppress(ValueError):
         resp_entries((at, count), True, [data])
-    with suppress(ValueError):
-        assert find_piece(data, at, count, skip, keep) >= at
     with suppress(ValueError, LookupError):
         assert at <= decode_runs([], Run, b"\1" + data, at, count, 2) <= count
-
-
-PARTS = st.integers(0, 9) | st.integers(SEQ_MAX - 9, SEQ_MAX)
-
-
-@given(st.sets(st.tuples(PARTS, st.sampled_from([0, 4, SEQ_MAX - 2])), max_size=6), st.integers(1, 3), PARTS, PARTS)
-def test_the_piece_that_is_found_is_the_first_that_reaches_the_id(
-    firsts: set[tuple[int, int]], count: int, ms: int, seq: int
-) -> None:
-    run = Run.of(b"c", PUBLISH, [b"xy"] * count)
-    chunk = b"".join(PIECE.pack(*first, PUBLISH, count, run.body_bytes) + run.data for first in sorted(firsts))
-    reaching = (piece.offset for piece in walk(chunk, 0, 0, len(chunk)) if (piece.ms, piece.last_seq) >= (ms, seq))
-    assert find_piece(chunk, 0, len(chunk), ms, seq) == next(reaching, len(chunk))

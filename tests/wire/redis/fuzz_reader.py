@@ -13,7 +13,7 @@ from itertools import pairwise
 from random import Random
 
 from riverbus.commands import Answered, Command, Malformed, Publish
-from riverbus.limits import COMMAND_BYTES_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
+from riverbus.limits import CHANNEL_BYTES_MAX, COMMAND_BYTES_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.table import ROWS, noun_of
@@ -89,10 +89,19 @@ def _argument(random: Random) -> bytes:
     return random.randbytes(random.choice([0, 1, 3, 10, 100, 100, 4090, 4200]))
 
 
+def _channel(random: Random) -> bytes:
+    odd = [b"", b"c" * CHANNEL_BYTES_MAX, b"c" * (CHANNEL_BYTES_MAX + 1), b"__riverbus__:gap", b"__riverbus__:db1:a"]
+    return random.choice([*odd, b"\r\n"] if random.random() < 0.1 else [b"a", b"bb"])
+
+
 def _command(random: Random) -> list[bytes]:
     choice = random.random()
     if choice < 0.4:
-        return [random.choice([b"PUBLISH", b"publish"]), random.choice([b"a", b"bb"]), _argument(random)]
+        return [
+            random.choice([b"PUBLISH", b"publish", b"SPUBLISH", b"BUS.PUBLISH"]),
+            _channel(random),
+            _argument(random),
+        ]
     if choice < 0.5:
         return [b"XADD", b"a", b"*", b"f", _argument(random)]
     row = random.choice(list(ROWS.values()))
@@ -123,6 +132,9 @@ def one_case(seed: int) -> None:
     commands = []
     for _ in range(random.randrange(1, 20)):
         commands += [_command(random)] * random.choice([1, 1, 1, 2, 30])
+        if random.random() < 0.2:  # the same to other channels
+            name, rest = commands[-1][0], commands[-1][2:]
+            commands += [[name, _channel(random), *rest] for _ in range(random.choice([2, 60]))]
     data = _mutated(b"".join(map(resp_reference.encode, commands)), random)
     authenticated = random.random() < 0.7
     cuts = [random.randrange(len(data) + 1) for _ in range(random.choice([0, 1, 5]))]

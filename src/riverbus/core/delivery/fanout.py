@@ -184,6 +184,8 @@ class Fanout:
         self.traffic.add(channel, run.count, run.body_bytes)
         if self._blocked.waiting:
             self._blocked.on_run(channel, run.count)
+        if not self.held_bytes:  # nobody subscribes here
+            return
         if channel == self._channel and kind == self._kind and self.runs:
             self.runs.append((first, run.payloads()))
             return
@@ -219,7 +221,8 @@ class Fanout:
             space = "channel" if self._kind == PUBLISH else "shard"
             for encoder, members in exact.groups:
                 self._hand_out(members, encoder.deliver(space, channel, None, first, payloads), len(payloads))
-            self._settle((space, channel, None), runs, len(payloads))
+            if self.hits:
+                self._settle((space, channel, None), runs, len(payloads))
         for subscribers in matched:
             assert subscribers.glob is not None
             pattern = subscribers.glob.pattern

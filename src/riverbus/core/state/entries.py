@@ -22,7 +22,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from riverbus._native import decode_runs, split
+from riverbus._native import decode_runs, encode_runs, split
+from riverbus.commands import Publish
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state.operations import DamagedNoun, Noun, UnknownNoun, decode_noun, encode_noun
 from riverbus.core.state.rules import Rules, rules_from_bytes
@@ -41,8 +42,9 @@ RUN = Struct("<BBHII")
 RULES_OP = Struct("<BI")
 WRITE = Struct("<BBI")
 LENGTH = Struct("<I")
-RUN_BYTES_MAX = 2**31  # the lengths of a run add up to a u32
 IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered before their commit
+_RUN_BYTES = RUN.size
+_NAME_BYTES_MAX = CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES
 _KIND_MAX = int(max(Kind))
 
 
@@ -113,15 +115,13 @@ class Entry(msgspec.Struct):
 class BatchBuilder:
     """Makes one batch: what a node wants to append to a shard's log in one turn."""
 
-    __slots__ = ("_body_bytes", "_channel", "_kind", "_origin", "_parts", "_payloads", "_results", "_rules", "_size")
+    __slots__ = ("_origin", "_parts", "_results", "_rules", "_runs", "_runs_at", "_size")
 
     def __init__(self, origin: int) -> None:
         self._origin = origin
         self._parts: list[bytes] = []
-        self._payloads: list[bytes] = []
-        self._channel = b""
-        self._kind = -1
-        self._body_bytes = 0
+        self._runs: list[tuple[bytes, int, list[bytes]]] = []  # not encoded yet; the last one may grow
+        self._runs_at = 0  # the batch's size without them
         self._rules = 0
         self._results = 0
         self._size = BATCH.size
@@ -133,27 +133,29 @@ class BatchBuilder:
 
     def add_run(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> tuple[int, int]:
         """Returns (index of the run among the batch's results, index of the first payload in that run)."""
-        count = len(payloads)
-        body_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
-        open_payloads = self._payloads
-        if channel == self._channel and kind == self._kind and self._body_bytes + body_bytes < RUN_BYTES_MAX:
-            offset = len(open_payloads)
-            open_payloads += payloads
-            self._body_bytes += body_bytes
-            self._size += body_bytes + 4 * count
+        runs, count = self._runs, len(payloads)
+        size = 4 + len(payloads[0]) if count == 1 else 4 * count + sum(map(len, payloads))
+        if not runs:
+            self._runs_at = self._size
+        elif (last := runs[-1])[0] == channel and last[1] == kind:
+            offset = len(last[2])
+            last[2].extend(payloads)
+            self._size += size
             return self._results - 1, offset
-        assert len(channel) <= CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES, "the front checks names"
+        assert len(channel) <= _NAME_BYTES_MAX, "the front checks names"
         assert count, "a run holds a message"
-        if open_payloads:
-            self._close_run()
-        self._channel = channel
-        self._kind = kind
-        self._payloads = list(payloads)
-        self._body_bytes = body_bytes
-        self._size += RUN.size + len(channel) + body_bytes + 4 * count
-        run = self._results
-        self._results = run + 1
-        return run, 0
+        runs.append((channel, kind, [*payloads]))
+        self._size += _RUN_BYTES + len(channel) + size
+        self._results += 1
+        return self._results - 1, 0
+
+    def add_runs(self, publishes: list[Publish], count: int, size: int) -> None:
+        """Each publish becomes a run of its own. They have `count` messages, and `size` bytes of names and payloads."""
+        self._close_runs()
+        size += _RUN_BYTES * len(publishes) + 4 * count
+        self._parts.append(encode_runs(publishes, size))
+        self._size += size
+        self._results += len(publishes)
 
     def add_write(self, noun: Noun) -> int:
         """Returns its index among the batch's results: runs and writes have one each, in order."""
@@ -161,41 +163,31 @@ class BatchBuilder:
 
     def add_encoded(self, code: int, fields: bytes) -> int:
         """Like `add_write`, but takes the result of `encode_noun`."""
-        if self._payloads:
-            self._close_run()
+        if self._runs:
+            self._close_runs()
         self._parts += (WRITE.pack(OPCODE_WRITE, code, len(fields)), fields)
         self._size += WRITE.size + len(fields)
         self._results += 1
         return self._results - 1
 
     def add_rules(self, rules: bytes) -> None:
-        self._close_run()
+        self._close_runs()
         self._parts += (RULES_OP.pack(OPCODE_RULES, len(rules)), rules)
         self._rules += 1
         self._size += RULES_OP.size + len(rules)
 
     def finish(self, seq: int) -> bytes:
         """Returns the batch. Call it last, and once."""
-        self._close_run()
+        self._close_runs()
         header = BATCH.pack(self._origin, seq, self._size - BATCH.size, self._results + self._rules)
         batch = b"".join((header, *self._parts))
         assert len(batch) == self._size
         return batch
 
-    def _close_run(self) -> None:
-        payloads = self._payloads
-        if payloads:
-            count = len(payloads)
-            header = RUN.pack(OPCODE_RUN, self._kind, len(self._channel), count, self._body_bytes)
-            if count == 1:
-                self._parts += (header, self._channel, LENGTH.pack(self._body_bytes), payloads[0])
-            else:
-                self._parts += (header, self._channel, array("I", map(len, payloads)).tobytes())
-                self._parts += payloads
-            self._payloads = []
-        self._channel = b""
-        self._kind = -1
-        self._body_bytes = 0
+    def _close_runs(self) -> None:
+        if self._runs:
+            self._parts.append(encode_runs(self._runs, self._size - self._runs_at))
+            self._runs = []
 
 
 def encode_entry(time_ms: int, batches: Sequence[bytes]) -> bytes:

@@ -14,11 +14,11 @@ from __future__ import annotations
 from array import array
 from collections.abc import Collection, Iterator, Mapping
 from struct import Struct
-from zlib import crc32
 
 import msgspec
 from xxhash import xxh3_128_digest
 
+from riverbus._native import append_runs
 from riverbus.commands import XReadGroup
 from riverbus.core.access.replicated import AclState
 from riverbus.core.state.attendance import Attendance
@@ -26,7 +26,7 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.chunks import newest
 from riverbus.core.state.channels.history import ReadResult, View
-from riverbus.core.state.channels.store import PARTITIONS, Store
+from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.channels.windows import Cut
 from riverbus.core.state.cursors import Cursors
@@ -48,11 +48,8 @@ from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
 from riverbus.core.state.work import copied_bytes, field_counts, group_work, read_work
 from riverbus.core.steps import Steps
-from riverbus.messages import ID_MIN, SEQ_MAX, XADD, BusError, Message, MessageId, Reply
+from riverbus.messages import ID_MIN, XADD, BusError, Message, MessageId, Reply
 
-COPY_BYTES = 2048  # a larger run is copied straight from the entry into its chunk; a smaller one is sliced first
-
-_new = tuple.__new__  # makes a MessageId in half the time
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
@@ -145,62 +142,38 @@ class StateMachine:
         return AppliedEntry(time_ms, results, events, store.generation != generation, data, packed)
 
     def _apply_ops(self, ops: list[Op], time_ms: int, outcomes: list[int]) -> list[RunResult | WriteResult]:
-        """A hot path: it runs once for each run, which may be a single message. Rare cases are left to `_append`."""
+        """A run may be a single message. So a native loop does for the usual ones what `_append` does for any."""
         store = self._store
-        partitions = store.partitions
-        epoch = store.epoch
         results: list[RunResult | WriteResult] = []
-        for run in ops:
-            if not isinstance(run, Run):
-                if isinstance(run, RulesOp):
-                    store.change_rules(run.rules.with_commands_of(store.latest_rules), time_ms)
-                else:
-                    results.append(self._execute(run, outcomes))
-                continue
-            name = run.channel
-            count = run.count
-            channel = partitions[crc32(name) % PARTITIONS].get(name)
-            if (
-                channel is None
-                or channel.is_explicit
-                or channel.epoch != epoch
-                or channel.rule.is_retired
-                or run.kind == XADD
-                or count > channel.rule.count
-            ):
-                outcome = self._append(run, channel, time_ms)
-                if isinstance(outcome, BusError):
-                    outcomes.append(0)
-                    results.append(RunResult(run, None, outcome))
-                    continue
-                first = outcome
-                ms, seq = first
+        at = 0
+        while at < len(ops):
+            op, end = ops[at], at
+            if isinstance(op, WriteOp):
+                results.append(self._execute(op, outcomes))
+            elif isinstance(op, RulesOp):
+                store.change_rules(op.rules.with_commands_of(store.latest_rules), time_ms)
             else:
-                if time_ms > channel.last_ms:
-                    ms, seq = time_ms, 0
-                elif channel.last_seq + count <= SEQ_MAX:
-                    ms, seq = channel.last_ms, channel.last_seq + 1
-                else:  # a client chose the last id, for a stream that is deleted now
-                    ms, seq = channel.last_ms + 1, 0
-                body_bytes = run.body_bytes
-                start = run.lengths_at
-                end = start + 4 * count + body_bytes
-                packed = run.data[start:end] if body_bytes < COPY_BYTES else memoryview(run.data)[start:end]
-                store.memory_bytes += channel.append(ms, seq, run.kind, count, body_bytes, packed)
-                store.messages += count
-                store.bytes += body_bytes
-                window = channel.rule
-                if channel.length > window.count or channel.retained_bytes > window.bytes:
-                    store.trim(channel, window, count, body_bytes)
-                first = _new(MessageId, (ms, seq))
-            outcomes.append(ms)
-            outcomes.append(seq)
-            results.append(RunResult(run, first, None))
+                if op.kind != XADD:
+                    end, growth = append_runs(store, ops, at, time_ms, RunResult, results, outcomes)
+                if end > at:
+                    store.count_growth(*growth)
+                    at = end
+                    continue
+                results.append(self._apply_run(op, outcomes))
+            at += 1
         return results
+
+    def _apply_run(self, run: Run, outcomes: list[int]) -> RunResult:
+        outcome = self._append(run)
+        if isinstance(outcome, BusError):
+            outcomes.append(0)
+            return RunResult(run, None, outcome)
+        outcomes += outcome
+        return RunResult(run, outcome, None)
 
     def _execute(self, op: WriteOp, outcomes: list[int]) -> WriteResult:
         before = self._keyspace.events
-        outcome, appended, events = execute(self._keyspace, op.noun, self._append_or_refuse)
+        outcome, appended, events = execute(self._keyspace, op.noun, self._append)
         if events and before:  # plain XADDs in this entry caused the events `before`
             events = [*before, *events]
             before.clear()
@@ -211,12 +184,10 @@ class StateMachine:
             outcomes += first
         return WriteResult(op, outcome, runs, events)
 
-    def _append_or_refuse(self, run: Run) -> MessageId | BusError:
-        return self._append(run, self._store.get(run.channel), self.time_ms)
-
-    def _append(self, run: Run, channel: Channel | None, time_ms: int) -> MessageId | BusError:
+    def _append(self, run: Run) -> MessageId | BusError:
         """Appends to any channel: to a new one, a stream, one that a snapshot must copy, or one under old rules."""
-        store = self._store
+        store, time_ms = self._store, self.time_ms
+        channel = store.get(run.channel)
         stream = channel.stream if channel is not None else None
         if stream is not None and (self._keyspace.flushed or 0 <= stream.expire_ms <= time_ms):
             self._keyspace.take(run.channel)
@@ -233,7 +204,7 @@ class StateMachine:
         if run.count > channel.rule.count:
             return self._append_newest(run, channel, *first)
         end = run.lengths_at + 4 * run.count + run.body_bytes
-        taken = channel.append(*first, run.kind, run.count, run.body_bytes, run.data[run.lengths_at : end])
+        taken = channel.append(first, run.kind, run.count, run.body_bytes, run.data[run.lengths_at : end])
         store.memory_bytes += taken
         store.messages += run.count
         store.bytes += run.body_bytes
@@ -248,10 +219,11 @@ class StateMachine:
         store.discard(channel)
         keep = window.count
         body_bytes, packed = newest(run.data, run.lengths_at, run.count, run.body_bytes, keep)
-        channel.skip(ms, seq, run.count - keep)
+        channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = ms, seq + run.count - keep - 1
+        channel.added += run.count - keep
         store.dropped += run.count - keep
         if keep:
-            store.memory_bytes += channel.append(ms, seq + run.count - keep, run.kind, keep, body_bytes, packed)
+            store.memory_bytes += channel.append((ms, seq + run.count - keep), run.kind, keep, body_bytes, packed)
             store.messages += keep
             store.bytes += body_bytes
             store.trim(channel, window, keep, body_bytes)

@@ -194,7 +194,9 @@ class Restore:
                 store.retired.append(home)
         elif flags & FLAG_QUEUED:
             home = store.window_for(name)
-        channel = Channel(queued, name, rule, home, 0, last_ms, last_seq, dropped_ms, dropped_seq, length, size, added)
+        channel = Channel(queued, name, rule, home, 0, (last_ms, last_seq))
+        channel.dropped_ms, channel.dropped_seq = dropped_ms, dropped_seq
+        channel.length, channel.retained_bytes, channel.added = length, size, added
         channel.tail = record[name_at + name_bytes :]
         channel.tail_count = tail_count
         channel.tail_bytes = tail_bytes

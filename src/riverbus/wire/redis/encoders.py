@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any
 
-from riverbus._native import resp_entries, resp_ids
+from riverbus._native import resp_entries, resp_ids, resp_messages
 from riverbus.commands import Pairs, plain_name
 from riverbus.limits import KIB
 from riverbus.messages import (
@@ -37,10 +37,9 @@ from riverbus.messages import (
 )
 from riverbus.wire.redis.parsing import GAP_CHANNEL, INT64_MAX
 
-_HEADERS = [b"%d\r\n" % length for length in range(4 * KIB)]  # the headers of payloads, after their `$`
 _INTEGERS = [b":%d\r\n" % value for value in range(KIB)]  # the replies of PUBLISH
 _ENTRY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
-_KINDS = {"channel": b"$7\r\nmessage\r\n", "pattern": b"$8\r\npmessage\r\n", "shard": b"$8\r\nsmessage\r\n"}
+_KINDS = {"channel": b"3\r\n$7\r\nmessage", "pattern": b"4\r\n$8\r\npmessage", "shard": b"3\r\n$8\r\nsmessage"}
 _bodies_of = attrgetter("bodies")
 
 Write = Callable[[bytes], None]
@@ -75,6 +74,7 @@ class Resp2Encoder:
     _null_array = b"*-1\r\n"
 
     def __init__(self) -> None:
+        self._beginnings = {space: b"%b%b\r\n" % (self._push_mark, kind) for space, kind in _KINDS.items()}
         self._writers: dict[type, Callable[[Any, Write], None]] = {
             int: self._integer,
             bytes: lambda value, write: write(_bulk(value)),
@@ -189,35 +189,14 @@ class Resp2Encoder:
             if len(payloads) == 1:
                 return self.encode(Push((b"bus.message", channel, first, payloads[0])))
             return b"".join(self._bus_messages(channel, first, payloads))
-        beginning = self._message_beginning(_KINDS[space], channel, pattern)
-        size = len(payloads[0])
-        if len(payloads) == 1:
-            return b"%b%d\r\n%b\r\n" % (beginning, size, payloads[0])
-        if set(map(len, payloads)) == {size}:
-            beginning += b"%d\r\n" % size
-            bodies = list(payloads)
-        else:
-            try:
-                bodies = [_HEADERS[len(payload)] + payload for payload in payloads]
-            except IndexError:
-                bodies = [b"%d\r\n%b" % (len(payload), payload) for payload in payloads]
-        bodies[0] = beginning + bodies[0]  # not to the joined bytes, which would be copied again
-        bodies[-1] += b"\r\n"
-        return (b"\r\n" + beginning).join(bodies)
+        return resp_messages(self._beginnings[space], pattern, channel, payloads)
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
         """Some of the messages in (after, until] are gone for ever."""
         if space == "bus":
             return self.encode(Push((b"bus.gap", channel, after, until)))
         payload = b"%b %b %b" % (channel, after.to_bytes(), until.to_bytes())
-        beginning = self._message_beginning(_KINDS[space], GAP_CHANNEL, pattern)
-        return b"%b%d\r\n%b\r\n" % (beginning, len(payload), payload)
-
-    def _message_beginning(self, kind: bytes, channel: bytes, pattern: bytes | None) -> bytes:
-        """All of a message up to its payload's length."""
-        if pattern is None:
-            return b"%b3\r\n%b$%d\r\n%b\r\n$" % (self._push_mark, kind, len(channel), channel)
-        return b"%b4\r\n%b%b%b$" % (self._push_mark, kind, _bulk(pattern), _bulk(channel))
+        return resp_messages(self._beginnings[space], pattern, GAP_CHANNEL, (payload,))
 
     def _bus_messages(self, channel: bytes, first: MessageId, payloads: Sequence[bytes]) -> list[bytes]:
         digits = len(b"%d" % first.seq)

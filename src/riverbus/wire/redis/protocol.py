@@ -2,7 +2,8 @@
 
 Clients send many similar commands in a row. So a chunk is read in three gears, from the fastest to the most general.
 All give the same result, and each one hands over to the next where it cannot go on:
-1. `_read_run` takes publishes that differ from an earlier one only in their payloads. They become one `Publish`.
+1. A `PublishModel` takes publishes that differ from an earlier one only in their channels and payloads. Those to one
+   channel become one `Publish`.
 2. `RequestReader.read_simple` takes any short commands, in one native call.
 3. `RequestReader.read_one` takes everything else, and can go on after any byte.
 
@@ -11,12 +12,13 @@ Nouns come in the order of their commands. After a `Malformed` there is nothing 
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
-from riverbus._native import resp_run
+from riverbus._native import PublishModel
 from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Publish, Traced, XReadGroup
 from riverbus.commands.fields import encode_fields
 from riverbus.limits import (
+    CHANNEL_BYTES_MAX,
     KIB,
     NOUNS_PER_TURN,
     PUBLISH_RUN_BYTES_MAX,
@@ -25,22 +27,22 @@ from riverbus.limits import (
     STRANGER_COMMANDS_PER_TURN,
 )
 from riverbus.messages import XADD, ErrorReply
+from riverbus.wire.redis.parsing import RESERVED_PREFIX
 from riverbus.wire.redis.reader import SIMPLE_WINDOW_BYTES_MAX, ProtocolError, RequestReader
 from riverbus.wire.redis.table import may_be_shown, noun_of
 
 _FIRST_WINDOW_BYTES = 5 * KIB  # what gear 2 reads before gear 1 is tried; then fourfold each time
 _REMEMBERED_BYTES_MAX = 512
-_new = tuple.__new__  # makes a noun in half the time
 
 
-class _Model(NamedTuple):
-    """A publish without its payload."""
+class _Bounds(NamedTuple):
+    """Of a `PublishModel`."""
 
-    beginning: bytes  # the command as it is sent, up to its last argument
-    fields: bytes | None  # of an XADD: its body, with an empty last value
-    channel: bytes
-    kind: int
-    style: str
+    reserved: bytes = RESERVED_PREFIX
+    channel_bytes: int = CHANNEL_BYTES_MAX
+    run_messages: int = PUBLISH_RUN_MESSAGES_MAX
+    run_bytes: int = PUBLISH_RUN_BYTES_MAX
+    nouns: int = NOUNS_PER_TURN
 
 
 class RedisProtocol:
@@ -75,8 +77,8 @@ class RedisProtocol:
         self._reader = RequestReader()
         self._is_broken = False
         self._is_idle = True  # True: the reader holds no part of a command
-        self._model: _Model | None = None  # the next chunk probably begins with such a publish
-        self._last_hash = 0  # of the last publish that gear 2 has read, without its payload
+        self._model: PublishModel | None = None  # the next chunk probably begins with such a publish
+        self._last_hash = 0  # of the last publish that gear 2 has read, without its channel and its payload
         self._read_args: list[bytes] = []  # of the last XREADGROUP: a consumer sends the same one again and again
         self._read_noun: Command
         self._run: Publish | None = None  # while receive_data runs: the last noun, if it may grow; else None
@@ -108,8 +110,11 @@ class RedisProtocol:
             self._unread = b""
         at = 0
         if self._is_idle and self.authenticated:
-            if (model := self._model) is not None and data.startswith(model[0]) and not self.is_traced:
-                at = self._read_run(data, 0, model, nouns)
+            if self._model is not None and not self.is_traced:
+                at, self._run_bytes = self._model.read(data, 0, nouns, None)
+                if at == len(data):
+                    return nouns
+                self._run = cast(Publish, nouns[-1]) if nouns else None
             if at < len(data):
                 batch, at = self._reader.read_simple(data, at, _FIRST_WINDOW_BYTES)
                 for args in batch:
@@ -238,24 +243,16 @@ class RedisProtocol:
         """
         if (run := self._run) is None:
             return at
-        shared = args[:-1]
-        before, self._last_hash = self._last_hash, hash(tuple(shared))
+        name, _, *middle, _ = args
+        before, self._last_hash = self._last_hash, hash((name, *middle))
         if len(run.payloads) < 2 and before != self._last_hash:
             return at
-        beginning = b"*%d\r\n" % len(args) + b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in shared])
-        fields = encode_fields([*shared[3:], b""]) if run.kind == XADD else None
-        model = _Model(beginning, fields, run.channel, run.kind, run.style)
-        self._model = model if len(beginning) <= _REMEMBERED_BYTES_MAX else None
-        return self._read_run(data, at, model, nouns)
-
-    def _read_run(self, data: bytes, at: int, model: _Model, nouns: list[Command]) -> int:
-        """Read publishes of this model, and return where they end."""
-        beginning, fields, channel, kind, style = model
-        while at < len(data):
-            payloads, size, at = resp_run(data, at, beginning, fields, PUBLISH_RUN_MESSAGES_MAX, PUBLISH_RUN_BYTES_MAX)
-            if not payloads:
-                break
-            self._take_publish(_new(Publish, (channel, kind, payloads, style)), size, nouns)
+        between = b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in middle])
+        fields = encode_fields([*middle[1:], b""]) if run.kind == XADD else None
+        model = PublishModel(run, b"*%d\r\n$%d\r\n%b\r\n" % (len(args), len(name), name), between, fields, _Bounds())
+        self._model = model if len(between) <= _REMEMBERED_BYTES_MAX else None
+        at, self._run_bytes = model.read(data, at, nouns, self._run_bytes)
+        self._run = cast(Publish, nouns[-1])
         return at
 
 

@@ -3,31 +3,32 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
+from contextlib import suppress
 
-from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.chunks import (
-    CHUNK_BYTES,
-    CHUNK_FEW,
-    CHUNK_FEW_BYTES,
-    CHUNK_LARGE_BYTES,
-    LARGE_LENGTH,
-    summarize,
-)
+from hypothesis import given
+from hypothesis import strategies as st
+
+from riverbus.core.state.channels.channel import Channel, check_invariants
+from riverbus.core.state.channels.chunks import summarize
+from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.entries import Run
 from riverbus.core.state.rules import ChannelRule
-from riverbus.messages import MessageId
+from riverbus.messages import SEQ_MAX, MessageId
 
+# Nodes of two releases compare the memory that they count, so these never change.
+CHUNK_BYTES, CHUNK_FEW, CHUNK_FEW_BYTES, LARGE_LENGTH, CHUNK_LARGE_BYTES = 2048, 4, 16_384, 32_768, 8192
 WINDOW = Window(ChannelRule(), 0)
 
 
 def empty_channel() -> Channel:
-    return Channel(0, b"c", WINDOW, WINDOW, 0, 0, 0, 0, 0)
+    return Channel(0, b"c", WINDOW, WINDOW, 0, (0, 0))
 
 
 def append(channel: Channel, ms: int, payloads: list[bytes], kind: int = 0) -> int:
     run = Run.of(b"c", kind, payloads)
-    return channel.append(ms, 0, kind, run.count, run.body_bytes, run.lengths + run.body)
+    return channel.append((ms, 0), kind, run.count, run.body_bytes, run.lengths + run.body)
 
 
 def sealed(channel: Channel) -> list[bytes]:
@@ -48,7 +49,7 @@ def test_small_messages_are_gathered() -> None:
     for ms in range(1, 200):
         append(channel, ms, [b"x" * 100])
     assert all(CHUNK_BYTES <= len(chunk) < CHUNK_BYTES + 200 for chunk in sealed(channel))
-    channel.invariants()
+    check_invariants(channel)
 
 
 def test_messages_of_some_kilobytes_share_chunks_too() -> None:
@@ -64,7 +65,7 @@ def test_a_long_channel_has_larger_chunks() -> None:
     for ms in range(1, LARGE_LENGTH + 1000):
         append(channel, ms, [b"x"])
     assert len(sealed(channel)[-1]) >= CHUNK_LARGE_BYTES
-    channel.invariants()
+    check_invariants(channel)
 
 
 def test_memory_given_back_is_what_was_taken() -> None:
@@ -80,7 +81,7 @@ def test_memory_given_back_is_what_was_taken() -> None:
         if chance.random() < 0.1:
             held -= channel.drop_older(ms - chance.randint(0, 5), [], 100)
         assert held == channel.memory()
-        channel.invariants()
+        check_invariants(channel)
     assert held - channel.drop_all([]) == before
 
 
@@ -104,7 +105,7 @@ def test_dropped_chunks_are_handed_over_to_be_freed_later() -> None:
     assert len(garbage) == 280 // summarize(chunks[0]).count
     assert channel.chunks is not None
     assert len(channel.chunks) < len(chunks)
-    channel.invariants()
+    check_invariants(channel)
 
 
 def test_a_frozen_copy_does_not_change_with_its_channel() -> None:
@@ -117,5 +118,43 @@ def test_a_frozen_copy_does_not_change_with_its_channel() -> None:
     for ms in range(60, 120):
         append(channel, ms, [b"y" * 200])
         channel.drop_messages(1, [])
-    frozen.invariants()
+    check_invariants(frozen)
     assert (frozen.length, frozen.retained_bytes, frozen.dropped_id, frozen.last_id, frozen.memory()) == expected
+
+
+PARTS = st.integers(0, 9) | st.integers(SEQ_MAX - 9, SEQ_MAX)
+FIRSTS = st.sets(st.tuples(PARTS, st.sampled_from([1, 4, SEQ_MAX - 2])), max_size=20)
+
+
+@given(FIRSTS, st.integers(1, 3), st.sampled_from([0, 300, 20_000]), st.integers(0, 12), PARTS, PARTS)
+def test_a_read_finds_all_retained_messages_from_its_id_on(
+    firsts: set[tuple[int, int]], count: int, size: int, dropped: int, ms: int, seq: int
+) -> None:
+    channel, run = empty_channel(), Run.of(b"c", 0, [bytes(size)] * count)
+    for first in sorted(firsts):
+        channel.append(first, 0, count, run.body_bytes, run.data)
+    channel.drop_messages(dropped, [])
+    retained = [(first[0], first[1] + at) for first in sorted(firsts) for at in range(count)][dropped:]
+    found = [(each.ms, each.seq + at) for each in pieces_from(channel, ms, seq) for at in range(each.skip, each.count)]
+    assert found == [id_ for id_ in retained if id_ >= (ms, seq)]
+    assert channel.first_id == min(retained, default=(0, 0))
+
+
+@given(st.integers(0, 400), st.binary(max_size=30), st.booleans(), st.integers(0, 6), PARTS)
+def test_no_damage_makes_the_native_code_panic(at: int, junk: bytes, is_sealed: bool, count: int, ms: int) -> None:
+    channel = empty_channel()
+    for time_ms in range(1, 5):
+        append(channel, time_ms, [b"x" * 30] * 2)
+    channel.tail = channel.tail[:at] + junk + channel.tail[at + 4 :]
+    if is_sealed:
+        channel.chunks = [channel.tail]
+    acts: list[Callable[[Channel], object]] = [
+        lambda each: (each.seek(ms, 0), each.first_id, each.key()),
+        lambda each: each.drop_messages(count, []),
+        lambda each: each.drop_bytes(40 * count, []),
+        lambda each: each.drop_older(ms, [], 9),
+        lambda each: each.append((9, ms), 0, count, at, junk),
+    ]
+    for act in acts:
+        with suppress(ValueError):
+            act(channel.frozen())

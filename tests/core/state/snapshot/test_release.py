@@ -15,12 +15,19 @@ from riverbus.core.state.rules import Rules
 CHANNELS = 6_000
 
 
-def filled() -> StateMachine:
-    machine = StateMachine(Rules())
+def entry_for_all() -> bytes:
     builder = BatchBuilder(1)
     for number in range(CHANNELS):
         builder.add_run(b"channel %d" % number, 0, [b"x" * 500])
-    machine.apply(1, encode_entry(1_000, [builder.finish(1)]))
+    return encode_entry(1_000, [builder.finish(1)])
+
+
+ENTRY = entry_for_all()  # before anything is counted: Python keeps 2,000 of the builder's tuples for later
+
+
+def filled() -> StateMachine:
+    machine = StateMachine(Rules())
+    machine.apply(1, ENTRY)
     return machine
 
 

@@ -22,14 +22,7 @@ from riverbus.core.state.entries import LENGTH
 PIECE = Struct("<QQBII")
 PIECE_BYTES = PIECE.size
 TRAILER = Struct("<QQII")
-FIRST_ID = Struct("<QQ")
-# Small pieces are gathered to a chunk of CHUNK_BYTES: each append copies the chunk, so it must be small. Two kinds of
-# chunks may be larger: those with fewer than CHUNK_FEW messages, and those of channels with more than LARGE_LENGTH
-# messages, because a snapshot begins with some 50 ns for each chunk.
-CHUNK_BYTES = 2048
-CHUNK_FEW, CHUNK_FEW_BYTES = 4, 16 * 1024
-LARGE_LENGTH, CHUNK_LARGE_BYTES = 32_768, 8192
-CHUNK_COST = 64  # memory of a chunk's object header, its place in a list, and the allocator's rounding
+FIRST_ID: Struct = Struct("<QQ")
 
 
 class Summary(msgspec.Struct, gc=False):
@@ -102,5 +95,4 @@ def newest(data: bytes, lengths_at: int, count: int, body_bytes: int, keep: int)
 
 
 assert LENGTH.size == 4
-assert CHUNK_BYTES < CHUNK_LARGE_BYTES < CHUNK_FEW_BYTES
 assert PIECE_BYTES + LENGTH.size > TRAILER.size, "readers tell the end of the pieces by that"

@@ -11,10 +11,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 
+from riverbus._native import CHUNK_COST, CHUNK_LARGE_BYTES
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.chunks import (
-    CHUNK_COST,
-    CHUNK_LARGE_BYTES,
     FIRST_ID,
     PIECE,
     PIECE_BYTES,
@@ -25,19 +24,8 @@ from riverbus.core.state.channels.chunks import (
     walk,
 )
 from riverbus.core.state.channels.history import NOTHING, first_id_of
-from riverbus.messages import MessageId
 
 Id = tuple[int, int]
-_new = tuple.__new__  # makes a MessageId in half the time
-
-
-def first_id(channel: Channel) -> MessageId:
-    """The id of the oldest message; 0-0 if there is none."""
-    if not channel.length:
-        return MessageId(0, 0)
-    head = channel.head or NOTHING
-    ms, seq = FIRST_ID.unpack_from(channel.oldest_chunk(), head.offset)
-    return _new(MessageId, (ms, seq + head.skip))
 
 
 def delete_messages(channel: Channel, ids: Sequence[Id], garbage: list[bytes | None]) -> tuple[list[Id], int]:
@@ -47,7 +35,7 @@ def delete_messages(channel: Channel, ids: Sequence[Id], garbage: list[bytes | N
     at = 0
     while at < len(ids) and channel.length:
         id_ = ids[at]
-        if id_ == first_id(channel):
+        if id_ == channel.first_id:
             dropped = channel.dropped_ms, channel.dropped_seq
             freed += channel.drop_messages(1, garbage)
             channel.dropped_ms, channel.dropped_seq = dropped

@@ -12,9 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import NamedTuple, cast
 
-from riverbus._native import find_piece
 from riverbus.core.state.channels.channel import Channel, Head
-from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, TRAILER, Piece, lengths_of, summarize, walk
+from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, Piece, lengths_of, summarize, walk
 from riverbus.messages import SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a noun in half the time
@@ -70,26 +69,10 @@ class View(NamedTuple):
 
 def pieces_from(channel: Channel, ms: int, seq: int) -> Iterator[Piece]:
     """The retained pieces from ms-seq on. `skip` of the first piece counts its messages below that id."""
-    sealed: list[bytes | None] = channel.chunks or []
-    tail = channel.tail
-    target = (ms, seq)
-    if tail and (FIRST_ID.unpack_from(tail) <= target or not sealed):
-        index = len(sealed)
-    else:
-        index = max(bisect_right(sealed, target, channel.base, len(sealed), key=first_id_of) - 1, channel.base)
-    offset, skip = (channel.head.offset, channel.head.skip) if channel.head and index == channel.base else (0, 0)
-    is_found = False
-    while index <= len(sealed):
-        chunk = sealed[index] if index < len(sealed) else tail
-        assert chunk is not None
-        end = len(tail) if index == len(sealed) else len(chunk) - TRAILER.size  # each piece is larger than a trailer
-        if not is_found and (found := find_piece(chunk, offset, end, ms, seq)) < end:
-            is_found = True
-            first_ms, first_seq = FIRST_ID.unpack_from(chunk, found)
-            offset, skip = found, max(skip if found == offset else 0, seq - first_seq if first_ms == ms else 0)
-        if is_found:
-            yield from walk(chunk, offset, skip, end)
-        index, offset, skip = index + 1, 0, 0
+    while ms <= SEQ_MAX and (place := channel.seek(ms, seq)) is not None:
+        for piece in walk(*place):
+            yield piece
+        ms, seq = (piece.ms, piece.seq + piece.count) if piece.last_seq < SEQ_MAX else (piece.ms + 1, 0)
 
 
 def pieces_down_from(channel: Channel, ms: int, seq: int) -> Iterator[Piece]:

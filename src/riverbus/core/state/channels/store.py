@@ -17,9 +17,9 @@ from heapq import heappop, heappush
 from typing import Any, Protocol
 from zlib import crc32
 
+from riverbus._native import CHUNK_COST
 from riverbus.core.glob_index import GlobIndex
-from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
-from riverbus.core.state.channels.chunks import CHUNK_COST
+from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Cut, Window
@@ -158,10 +158,10 @@ class Store:
 
     def create(self, name: bytes, time_ms: int) -> Channel:
         packed = self.tombstones.pop(name)
-        ms, seq = self.floor if packed is None else unpack(packed)
+        last = self.floor if packed is None else unpack(packed)
         window = self.window_for(name)
         # All messages to come are of time_ms or later, so this key of the heap is not too high.
-        channel = Channel(time_ms, name, window, window, self.epoch, ms, seq, ms, seq)
+        channel = Channel(time_ms, name, window, window, self.epoch, last)
         self.partitions[crc32(name) % PARTITIONS][name] = channel
         self.channels += 1
         self.memory_bytes += CHANNEL_COST + len(name)
@@ -225,7 +225,7 @@ class Store:
         """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
         channel = self.get(name)
         if channel is not None:
-            return channel.last_id_without_key(time_ms) if self.is_hidden(channel) else channel.last_id
+            return last_id_without_key(channel, time_ms) if self.is_hidden(channel) else channel.last_id
         packed = self.tombstones.get(name)
         return self.floor if packed is None else unpack(packed)
 
@@ -244,6 +244,15 @@ class Store:
         self.dropped += messages
         self.bytes -= size
         self.memory_bytes -= memory
+
+    def count_growth(self, messages: int, size: int, memory: int, cut_by_count: int, cut_by_bytes: int) -> None:
+        """Counts what `append_runs` has done."""
+        self.messages += messages
+        self.bytes += size
+        self.memory_bytes += memory
+        self.dropped += cut_by_count + cut_by_bytes
+        self.cut.count += cut_by_count
+        self.cut.bytes += cut_by_bytes
 
     def trim(self, channel: Channel, window: Window, added: int, added_bytes: int) -> None:
         """Drops what exceeds the window's count or bytes."""
@@ -380,7 +389,7 @@ class Store:
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            channel.invariants()
+            check_invariants(channel)
         homes = {id(channel): channel.home for channel in channels}
         queued = [(window, channel) for window in (*self.retired, *self.windows) for channel in window.heap]
         assert len(queued) == sum(home is not None for home in homes.values())

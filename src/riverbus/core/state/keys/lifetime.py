@@ -7,7 +7,7 @@ makes for a name never go back, and nothing is taken out of the middle of a heap
 
 from __future__ import annotations
 
-from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.channel import Channel, last_id_without_key
 from riverbus.core.state.channels.store import Store
 from riverbus.messages import MessageId
 
@@ -33,7 +33,7 @@ def make_implicit(store: Store, channel: Channel, time_ms: int) -> None:
     store.messages -= channel.length
     store.bytes -= channel.retained_bytes
     store.memory_bytes -= channel.drop_all(store.garbage)
-    last = channel.last_id_without_key(time_ms)
+    last = last_id_without_key(channel, time_ms)
     channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = last
     channel.added = 0
     channel.is_explicit = False

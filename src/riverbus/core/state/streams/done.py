@@ -18,7 +18,6 @@ from riverbus.commands import BusAck
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.chunks import Piece, Summary
-from riverbus.core.state.channels.deletion import first_id
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -45,7 +44,7 @@ def bus_ack(space: Keyspace, noun: BusAck) -> Reply:
 
 
 def _has_left_behind(channel: Channel) -> bool:
-    return channel.length > 0 and first_id(channel) <= channel.dropped_id
+    return channel.length > 0 and channel.first_id <= channel.dropped_id
 
 
 def _look_behind(space: Keyspace, found: Found, ids: Sequence[MessageId]) -> None:
@@ -63,7 +62,7 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
     cut_ms = store.tears.cut_ms(space.time_ms, window.age_ms)
     behind = count_below(channel, channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:
-        oldest = _summary_of(_next_chunk(channel)) if behind else channel.oldest()
+        oldest = _summary_of(_next_chunk(channel)) if behind else _summary_of_oldest(channel)
         last = MessageId(oldest.last_ms, oldest.last_seq)
         reason = _reason_to_drop(store, window, cut_ms, channel, oldest, behind)
         if reason is None or any(last > group.last_id for group in key.groups.values()):
@@ -97,6 +96,11 @@ def _next_chunk(channel: Channel) -> list[Piece]:
 
 def _ids_of(piece: Piece) -> Iterator[MessageId]:
     return (MessageId(piece.ms, seq) for seq in range(piece.seq + piece.skip, piece.last_seq + 1))
+
+
+def _summary_of_oldest(channel: Channel) -> Summary:
+    last, count, size = channel.oldest()
+    return Summary(*last, count, size, end=0)
 
 
 def _summary_of(pieces: Sequence[Piece]) -> Summary:

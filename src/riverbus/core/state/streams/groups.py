@@ -18,7 +18,6 @@ from riverbus.commands import (
 )
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.deletion import first_id
 from riverbus.core.state.keys.key import CONSUMER_COST, GROUP_COST, UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
@@ -180,7 +179,7 @@ def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
         return UNKNOWN
     if id_ >= channel.last_id:
         return channel.added if id_ == channel.last_id else UNKNOWN
-    first = first_id(channel)
+    first = channel.first_id
     if key.max_deleted == ID_MIN or key.max_deleted < first:
         if id_ < first:
             return channel.added - channel.length
@@ -194,7 +193,7 @@ def _advance_one_by_one(place: Place, part: Part) -> None:
     key, channel, group = place
     piece, keep = part
     start = piece.seq + piece.skip
-    first = first_id(channel)
+    first = channel.first_id
     for at in range(keep):
         is_counted = group.entries_read != UNKNOWN and group.last_id >= first
         if is_counted and not has_tombstones(key, channel, group.last_id):
@@ -213,7 +212,7 @@ def advance(place: Place, parts: Sequence[Part]) -> None:
     It goes through them one by one until it is certain that the rest can simply be counted.
     """
     key, channel, group = place
-    first = first_id(channel)
+    first = channel.first_id
     for number, part in enumerate(parts):
         is_counted = group.entries_read != UNKNOWN and group.last_id >= first
         if is_counted and not has_tombstones(key, channel, group.last_id):

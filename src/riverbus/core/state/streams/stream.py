@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus._native import CHUNK_COST
 from riverbus.commands import XCfgSet, XSetId
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
-from riverbus.core.state.channels.chunks import CHUNK_COST, PIECE_BYTES, TRAILER
+from riverbus.core.state.channels.chunks import PIECE_BYTES, TRAILER
 from riverbus.core.state.channels.history import read_range_down
 from riverbus.core.state.entries import Run
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
@@ -103,7 +104,7 @@ def put(
         key.node_base = channel.added
         if key.floor > channel.dropped_id and first > key.floor:
             channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
-    taken = channel.append(*first, kind, count, body_bytes, packed)
+    taken = channel.append(first, kind, count, body_bytes, packed)
     store.memory_bytes += taken
     store.explicit_bytes += taken
     store.messages += count

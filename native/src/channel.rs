@@ -1,0 +1,346 @@
+//! The Python class `Channel`: a queue of messages. core/state/channels/channel.py has its invariants.
+//!
+//! It decides nothing: core/state/channels/store.py says what is dropped, and when. The running hash of a shard covers
+//! the memory that is counted here. So neither the sizes of chunks nor the costs may change without a new level.
+
+pub mod append;
+mod chunks;
+
+use std::io::Write;
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList};
+
+use crate::channel::chunks::{end_of_pieces, id_at, Id, Piece, Trailer, TRAILER_BYTES};
+use crate::nouns::message_id;
+use crate::payloads::damaged;
+
+/// Small pieces are gathered to a chunk of CHUNK_BYTES: each append copies the chunk, so it must be small. Two kinds of
+/// chunks may be larger: those with fewer than CHUNK_FEW messages, and those of channels with more than LARGE_LENGTH
+/// messages, because a snapshot begins with some 50 ns for each chunk.
+const CHUNK_BYTES: usize = 2048;
+const CHUNK_FEW: u32 = 4;
+const CHUNK_FEW_BYTES: usize = 16 << 10;
+const LARGE_LENGTH: u64 = 32_768;
+pub const CHUNK_LARGE_BYTES: usize = 8192;
+/// A chunk's object header, its place in a list, and the allocator's rounding.
+pub const CHUNK_COST: usize = 64;
+/// A channel's objects and its places in the store, as benchmarks/memory.py measures them.
+pub const CHANNEL_COST: usize = 320;
+/// So many freed places at the front of `chunks` are cut away, if they are half of it.
+const BASE_MAX: usize = 64;
+
+type Garbage<'py> = Bound<'py, PyList>;
+/// A chunk, the offset of a piece in it, how many of its messages to skip, and where the pieces end.
+type Place<'py> = (Bound<'py, PyBytes>, usize, u64, usize);
+
+#[pyclass(frozen, get_all, from_py_object, module = "riverbus._native")]
+#[derive(Clone, Copy, Default)]
+pub struct Head {
+    offset: u32,
+    skip: u32,
+    count: u32,
+    bytes: u32,
+}
+
+#[pymethods]
+impl Head {
+    #[new]
+    fn new(offset: u32, skip: u32, count: u32, bytes: u32) -> Head {
+        Head { offset, skip, count, bytes }
+    }
+}
+
+#[pyclass(get_all, set_all, module = "riverbus._native")]
+pub struct Channel {
+    queued: u64,
+    name: Py<PyBytes>,
+    rule: Py<PyAny>,
+    home: Py<PyAny>,
+    epoch: i64,
+    last_ms: u64,
+    last_seq: u64,
+    dropped_ms: u64,
+    dropped_seq: u64,
+    length: u64,
+    retained_bytes: u64,
+    added: u64,
+    tail: Py<PyBytes>,
+    tail_count: u32,
+    tail_bytes: u32,
+    chunks: Option<Py<PyList>>,
+    base: usize,
+    head: Option<Head>,
+    is_explicit: bool,
+    stream: Py<PyAny>,
+}
+
+#[pymethods]
+impl Channel {
+    #[new]
+    fn new(queued: u64, name: Bound<'_, PyBytes>, rule: Py<PyAny>, home: Py<PyAny>, epoch: i64, last: Id) -> Channel {
+        let py = name.py();
+        Channel {
+            queued,
+            name: name.unbind(),
+            rule,
+            home,
+            epoch,
+            last_ms: last.0,
+            last_seq: last.1,
+            dropped_ms: last.0,
+            dropped_seq: last.1,
+            length: 0,
+            retained_bytes: 0,
+            added: 0,
+            tail: PyBytes::new(py, b"").unbind(),
+            tail_count: 0,
+            tail_bytes: 0,
+            chunks: None,
+            base: 0,
+            head: None,
+            is_explicit: false,
+            stream: py.None(),
+        }
+    }
+
+    fn __lt__(&self, py: Python<'_>, other: &Channel) -> bool {
+        self.queued.cmp(&other.queued).then_with(|| self.name.as_bytes(py).cmp(other.name.as_bytes(py))).is_lt()
+    }
+
+    #[getter]
+    fn first_id<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        if self.length == 0 {
+            return message_id(py, (0, 0));
+        }
+        let head = self.head.unwrap_or_default();
+        message_id(py, Piece::at(self.chunk(py, self.base)?.as_bytes(), head.offset as usize)?.id(head.skip))
+    }
+
+    #[getter]
+    fn last_id<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        message_id(py, (self.last_ms, self.last_seq))
+    }
+
+    #[getter]
+    fn dropped_id<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        message_id(py, (self.dropped_ms, self.dropped_seq))
+    }
+
+    #[getter]
+    fn has_chunks(&self) -> bool {
+        self.chunks.is_some()
+    }
+
+    fn key(&self, py: Python<'_>) -> PyResult<u64> {
+        self.oldest(py).map(|((ms, _), ..)| ms)
+    }
+
+    fn oldest(&self, py: Python<'_>) -> PyResult<(Id, u64, u64)> {
+        if !self.has_chunks() {
+            return Ok(((self.last_ms, self.last_seq), self.length, self.retained_bytes));
+        }
+        let (whole, head) = (Trailer::of(self.chunk(py, self.base)?.as_bytes())?, self.head.unwrap_or_default());
+        Ok((whole.last, (whole.count - head.count).into(), (whole.bytes - head.bytes).into()))
+    }
+
+    fn memory(&self, py: Python<'_>) -> PyResult<usize> {
+        let own = CHANNEL_COST + self.name.as_bytes(py).len() + self.tail.as_bytes(py).len();
+        (self.base..self.sealed(py))
+            .try_fold(own, |sum, at| Ok(sum + self.chunk(py, at)?.as_bytes().len() + CHUNK_COST))
+    }
+
+    fn seek<'py>(&self, py: Python<'py>, ms: u64, seq: u64) -> PyResult<Option<Place<'py>>> {
+        let is_below = |id: Id| id < (ms, seq);
+        let end = self.sealed(py) + usize::from(!self.tail.as_bytes(py).is_empty());
+        let (mut low, mut high) = (self.base, end);
+        while low + 1 < high {
+            // Most readers are near the end, so the last chunk is tried first.
+            let middle = if high == end { end - 1 } else { low.midpoint(high) };
+            let is_later = id_at(self.chunk(py, middle)?.as_bytes(), 0)? > (ms, seq);
+            (low, high) = if is_later { (low, middle) } else { (middle, high) };
+        }
+        for index in low..end {
+            let (chunk, head) = (self.chunk(py, index)?, self.head.filter(|_| index == self.base).unwrap_or_default());
+            let (mut offset, mut skip, end) = (head.offset as usize, head.skip.into(), end_of_pieces(chunk.as_bytes()));
+            while offset < end {
+                let piece = Piece::at(chunk.as_bytes(), offset)?;
+                if !is_below(piece.last()) {
+                    let below = if is_below(piece.first) { seq - piece.first.1 } else { 0 };
+                    return Ok(Some((chunk, offset, below.max(skip), end)));
+                }
+                (offset, skip) = (offset + piece.size(), 0);
+            }
+        }
+        Ok(None)
+    }
+
+    fn append(&mut self, first: Id, kind: u8, count: u32, bytes: u32, packed: &Bound<'_, PyBytes>) -> PyResult<usize> {
+        self.push(packed.py(), &Piece::new(first, kind, count, bytes, packed.as_bytes())?)
+    }
+
+    fn drop_messages(&mut self, count: u64, garbage: &Garbage<'_>) -> PyResult<usize> {
+        let kept = self.length.saturating_sub(count);
+        let mut freed = 0;
+        while self.length > kept {
+            freed += match self.oldest(garbage.py())? {
+                (_, whole, _) if whole <= self.length - kept => self.drop_chunk(garbage)?,
+                _ => self.drop_in_chunk(garbage, |channel, _| channel.length > kept)?,
+            };
+        }
+        Ok(freed)
+    }
+
+    fn drop_bytes(&mut self, excess: u64, garbage: &Garbage<'_>) -> PyResult<usize> {
+        let before = self.retained_bytes;
+        let left = |channel: &Channel| excess.saturating_sub(before - channel.retained_bytes);
+        let mut freed = 0;
+        while self.length > 0 && left(self) > 0 {
+            freed += match self.oldest(garbage.py())? {
+                (_, _, whole) if whole < left(self) => self.drop_chunk(garbage)?,
+                _ => self.drop_in_chunk(garbage, |channel, _| left(channel) > 0)?,
+            };
+        }
+        Ok(freed)
+    }
+
+    fn drop_older(&mut self, cut_ms: i128, garbage: &Garbage<'_>, mut chunks_max: u64) -> PyResult<usize> {
+        let mut freed = 0;
+        while self.length > 0 {
+            if i128::from(self.key(garbage.py())?) > cut_ms {
+                return Ok(freed + self.drop_in_chunk(garbage, |_, ms| i128::from(ms) <= cut_ms)?);
+            }
+            if chunks_max == 0 {
+                break;
+            }
+            chunks_max -= 1;
+            freed += self.drop_chunk(garbage)?;
+        }
+        Ok(freed)
+    }
+
+    fn drop_chunk(&mut self, garbage: &Garbage<'_>) -> PyResult<usize> {
+        let py = garbage.py();
+        let (last, count, bytes) = self.oldest(py)?;
+        (self.dropped_ms, self.dropped_seq) = last;
+        self.length -= count;
+        self.retained_bytes -= bytes;
+        self.head = None;
+        let chunk = self.chunk(py, self.base)?;
+        let Some(chunks) = self.chunks.as_ref().map(|chunks| chunks.bind(py)) else {
+            (self.tail, self.tail_count, self.tail_bytes) = (PyBytes::new(py, b"").unbind(), 0, 0);
+            return Ok(chunk.as_bytes().len());
+        };
+        garbage.append(&chunk)?;
+        chunks.set_item(self.base, py.None())?;
+        self.base += 1;
+        if self.base == chunks.len() {
+            (self.chunks, self.base) = (None, 0);
+        } else if self.base >= BASE_MAX && self.base * 2 >= chunks.len() {
+            chunks.del_slice(0, std::mem::take(&mut self.base))?;
+        }
+        Ok(chunk.as_bytes().len() + CHUNK_COST)
+    }
+
+    fn drop_all(&mut self, garbage: &Garbage<'_>) -> PyResult<usize> {
+        let mut freed = 0;
+        if let Some(chunks) = self.chunks.take() {
+            for chunk in chunks.bind(garbage.py()).iter().skip(std::mem::take(&mut self.base)) {
+                freed += chunk.len()? + CHUNK_COST;
+                garbage.append(chunk)?;
+            }
+        }
+        Ok(freed + self.drop_chunk(garbage)?)
+    }
+
+    fn frozen(&self, py: Python<'_>) -> Channel {
+        Channel {
+            name: self.name.clone_ref(py),
+            rule: self.rule.clone_ref(py),
+            home: self.home.clone_ref(py),
+            tail: self.tail.clone_ref(py),
+            chunks: self.chunks.as_ref().map(|chunks| chunks.bind(py).get_slice(self.base, usize::MAX).unbind()),
+            base: 0,
+            stream: py.None(),
+            ..*self
+        }
+    }
+}
+
+impl Channel {
+    fn sealed(&self, py: Python<'_>) -> usize {
+        self.chunks.as_ref().map_or(0, |chunks| chunks.bind(py).len())
+    }
+
+    /// The tail comes after the sealed ones.
+    fn chunk<'py>(&self, py: Python<'py>, index: usize) -> PyResult<Bound<'py, PyBytes>> {
+        match &self.chunks {
+            Some(chunks) if index < self.sealed(py) => Ok(chunks.bind(py).get_item(index)?.cast_into()?),
+            _ => Ok(self.tail.bind(py).clone()),
+        }
+    }
+
+    /// Returns the memory taken.
+    fn push(&mut self, py: Python<'_>, piece: &Piece<'_>) -> PyResult<usize> {
+        let tail = self.tail.as_bytes(py);
+        let (size, length) = (tail.len() + piece.size(), self.length + u64::from(piece.count));
+        let (count, bytes) = (self.tail_count + piece.count, self.tail_bytes + piece.body_bytes);
+        let may_grow = size < CHUNK_BYTES
+            || (size < CHUNK_LARGE_BYTES && length > LARGE_LENGTH)
+            || (size < CHUNK_FEW_BYTES && count < CHUNK_FEW);
+        let trailer = (!may_grow && !tail.is_empty()).then_some(Trailer { last: piece.last(), count, bytes });
+        let taken = piece.size() + if trailer.is_some() { TRAILER_BYTES } else { 0 };
+        let chunk = PyBytes::new_with(py, tail.len() + taken, |mut out| {
+            out.write_all(tail)?;
+            piece.write(&mut out)?;
+            Ok(trailer.map_or(Ok(()), |trailer| trailer.write(&mut out))?)
+        })?;
+        (self.last_ms, self.last_seq) = piece.last();
+        self.length = length;
+        self.retained_bytes += u64::from(piece.body_bytes);
+        self.added += u64::from(piece.count);
+        if may_grow {
+            (self.tail, self.tail_count, self.tail_bytes) = (chunk.unbind(), count, bytes);
+            return Ok(taken);
+        }
+        (self.tail, self.tail_count, self.tail_bytes) = (PyBytes::new(py, b"").unbind(), 0, 0);
+        self.chunks.get_or_insert_with(|| PyList::empty(py).unbind()).bind(py).append(chunk)?;
+        Ok(taken + CHUNK_COST)
+    }
+
+    /// Drops messages of the oldest chunk while `must_go` says so, which is given the millisecond of the next one.
+    fn drop_in_chunk(&mut self, garbage: &Garbage<'_>, must_go: impl Fn(&Channel, u64) -> bool) -> PyResult<usize> {
+        let (py, before) = (garbage.py(), self.length);
+        let (chunk, mut head) = (self.chunk(py, self.base)?, self.head.unwrap_or_default());
+        while (head.offset as usize) < end_of_pieces(chunk.as_bytes()) {
+            let piece = Piece::at(chunk.as_bytes(), head.offset as usize)?;
+            for length in piece.lengths(head.skip) {
+                if !must_go(self, piece.first.0) {
+                    return Ok(if self.length == before { 0 } else { self.set_head(py, head, &piece) });
+                }
+                (self.dropped_ms, self.dropped_seq) = piece.id(head.skip);
+                self.length = self.length.checked_sub(1).ok_or_else(damaged)?;
+                self.retained_bytes -= u64::from(length);
+                head = Head { skip: head.skip + 1, count: head.count + 1, bytes: head.bytes + length, ..head };
+            }
+            (head.offset, head.skip) = (head.offset + piece.size() as u32, 0);
+        }
+        self.head = Some(head);
+        self.drop_chunk(garbage)
+    }
+
+    /// `piece` is the one at `head`. A lone tail is cut when half of it is dropped. Returns the memory given back.
+    fn set_head(&mut self, py: Python<'_>, head: Head, piece: &Piece<'_>) -> usize {
+        let (tail, offset) = (self.tail.as_bytes(py), head.offset as usize);
+        if self.has_chunks() || offset * 2 < tail.len() {
+            self.head = Some(head);
+            return 0;
+        }
+        let skipped_bytes: u32 = piece.lengths(0).take(head.skip as usize).sum();
+        self.tail = PyBytes::new(py, &tail[offset..]).unbind();
+        self.tail_count -= head.count - head.skip;
+        self.tail_bytes -= head.bytes - skipped_bytes;
+        self.head = (head.skip > 0).then_some(Head::new(0, head.skip, head.skip, skipped_bytes));
+        offset
+    }
+}
