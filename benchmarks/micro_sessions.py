@@ -65,6 +65,10 @@ class Waiting:
     def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
         raise AssertionError("there are no channels of durability none")
 
+    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
+        for channel, kind, payloads, _ in bundle:
+            (self.publish_in_memory if is_early else self.publish)(channel, kind, payloads, waiter)
+
     def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
         raise AssertionError("there are no channels of durability memory")
 

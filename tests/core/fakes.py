@@ -161,6 +161,10 @@ class FakeNode:
         else:
             self.queues[self.shard_of(channel)].append((channel, kind, payloads, waiter))
 
+    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
+        for channel, kind, payloads, _ in bundle:
+            (self.publish_in_memory if is_early else self.publish)(channel, kind, payloads, waiter)
+
     def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
         self.publish(channel, kind, payloads, waiter)
 

@@ -17,7 +17,7 @@ from itertools import count
 
 from riverbus import limits
 from riverbus._native import BadMessage, Log, Raft
-from riverbus.commands import Command, RosterSet
+from riverbus.commands import Command, Publish, RosterSet
 from riverbus.core.access.users import Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
@@ -91,7 +91,7 @@ class Engine:
         self.noticed: dict[str, str] = {}  # warnings by subject, which the world around the engine has found
         self.bad_messages = 0
         self.last_bad_message: str | None = None
-        self._map = ShardMap(settings.shards)
+        self.shard_of = ShardMap(settings.shards).shard_of
         self.timers = Timers()
         self.questions = Questions(links, self.timers)
         self.members = settings.members
@@ -432,16 +432,23 @@ class Engine:
     # --- sessions ask (Backend) -------------------------------------------------------------------------------------
 
     def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Published) -> None:
-        number = self._map.shard_of(channel)
+        number = self.shard_of(channel)
         route = self.shards[number].route
         if route.submit(channel, kind, payloads, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
             self._on_arrival(number)
 
     def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
-        number = self._map.shard_of(channel)
+        number = self.shard_of(channel)
         route = self.shards[number].route
         if route.submit_early(channel, kind, payloads, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
             self._on_arrival(number)
+
+    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
+        number = self.shard_of(bundle[0].channel)
+        if self.shards[number].route.submit_bundle(
+            bundle, waiter, self.timers.now + limits.COMMAND_DEADLINE_S, is_early
+        ):
+            self._on_arrival(number, len(bundle))
 
     def rule_of(self, channel: bytes) -> ChannelRule:
         return self.rules.rule_of(self.machine(channel), channel)
@@ -452,23 +459,23 @@ class Engine:
         self._touch()
 
     def write(self, key: bytes, noun: Command, waiter: Written) -> None:
-        self.write_shard(self._map.shard_of(key), noun, waiter)
+        self.write_shard(self.shard_of(key), noun, waiter)
 
     def write_shard(self, shard: int, noun: Command, waiter: Written) -> None:
         if self.shards[shard].submit_write(noun, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
             self._on_arrival(shard)
 
-    def _on_arrival(self, number: int) -> None:
+    def _on_arrival(self, number: int, count: int = 1) -> None:
         shard = self.shards[number]
         if shard.route.pending_bytes >= shard.route.room_bytes:  # `is_full`, for each publish
             self.full_shards.add(number)
         if shard.replica.is_leader:
-            self.turns.rounds.on_arrival()
+            self.turns.rounds.on_arrival(count)
         if number not in self.turns.dirty:
             self.mark(number)
 
     def fresh(self, channels: Sequence[bytes], done: Done) -> None:
-        self.fresh_shards(sorted({self._map.shard_of(channel) for channel in channels}), done)
+        self.fresh_shards(sorted({self.shard_of(channel) for channel in channels}), done)
 
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
         """See `Barriers`. `done` is told once: None when all the shards are fresh, or the first error."""
@@ -478,10 +485,7 @@ class Engine:
             self.mark(number)
 
     def machine(self, channel: bytes) -> StateMachine:
-        return self.shards[self._map.shard_of(channel)].replica.machine
-
-    def shard_of(self, channel: bytes) -> int:
-        return self._map.shard_of(channel)
+        return self.shards[self.shard_of(channel)].replica.machine
 
     def leads(self, shard: int) -> bool:
         return self.shards[shard].replica.is_leader

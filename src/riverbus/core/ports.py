@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from riverbus.commands import Command, Eval, ScriptLoad
+from riverbus.commands import Command, Eval, Publish, ScriptLoad
 from riverbus.messages import BusError, ErrorReply, MessageId, Reply
 from riverbus.peer_messages import PeerMessage
 
@@ -244,6 +244,13 @@ class Backend(Protocol):
         """Like `publish`, and in order with it, but for a channel of durability memory."""
         ...
 
+    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
+        """Like `publish` of each, or `publish_in_memory` if `is_early`. They are of one kind and one shard.
+
+        The waiter is told once for each of them, in their order.
+        """
+        ...
+
     @property
     def full_shards(self) -> Collection[int]:
         """Shards with as many writes of this node under way as they can commit in time: see core/sessions/admission.py.
@@ -283,7 +290,7 @@ class Backend(Protocol):
         """The local replica's state of the shard that the channel belongs to."""
         ...
 
-    def shard_of(self, channel: bytes) -> int: ...
+    def shard_of(self, channel: bytes, /) -> int: ...
 
     @property
     def machines(self) -> Sequence[StateMachine]:

@@ -40,3 +40,5 @@ class ShardMap:
     def __init__(self, shards: int) -> None:
         self.shards = shards
         self.shard_of: Callable[[bytes], int] = lru_cache(_CACHE_MAX)(lambda name: slot_of(name) * shards // SLOTS)
+        if shards == 1:
+            self.shard_of = lambda _: 0

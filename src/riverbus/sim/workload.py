@@ -155,8 +155,11 @@ class Publisher(Client):
             else:
                 burst = self.random.randint(1, self._burst)
                 channel = self._stream or self.random.choice(self._channels)
+                goes_round = self._stream is None and burst % 4 == 0  # such publishes may travel as a bundle
                 for _ in range(burst):
                     self._count += 1
+                    if goes_round:
+                        channel = self._channels[self._count % len(self._channels)]
                     data += self._command(channel, f"{self.name}:{self._count}")
             self.connection.send(data)
         # The rate is that of messages, whatever the bursts.

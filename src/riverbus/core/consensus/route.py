@@ -14,12 +14,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Any, final
 
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Command, PublishOnce, PublishRun, Receivers
+from riverbus.commands import Command, Publish, PublishOnce, PublishRun, Receivers
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
 from riverbus.core.journal.pages import SentBatch
@@ -43,6 +44,7 @@ class _Waiting(msgspec.Struct, eq=False):
     charge_bytes: int
     waiter: Published
     deadline: float
+    bundle: list[Publish] | None = None  # it stands for these: `channel` has all their names, `payloads` all of theirs
 
 
 class _WaitingForMajority(_Waiting, eq=False):
@@ -127,6 +129,7 @@ class Route:
         waiter: Published,
         deadline: float,
         waiting: type[_Waiting] = _Waiting,
+        bundle: list[Publish] | None = None,
     ) -> bool:
         """False if there is no room for it. Its waiter has been told then."""
         if self.pending_bytes >= self._pending_bytes_max:
@@ -135,7 +138,7 @@ class Route:
         body_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
         charge_bytes = body_bytes + limits.WRITE_BYTES * count + len(channel)
         self.pending_bytes += charge_bytes
-        self._queue.append(waiting(channel, kind, payloads, charge_bytes, waiter, deadline))
+        self._queue.append(waiting(channel, kind, payloads, charge_bytes, waiter, deadline, bundle))
         return True
 
     def submit_early(
@@ -143,6 +146,16 @@ class Route:
     ) -> bool:
         """As `submit`, for durability `memory`. The waiter hears first that a majority has it, then how it ended."""
         return self.submit(channel, kind, payloads, waiter, deadline, _WaitingForMajority)
+
+    def submit_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, deadline: float, is_early: bool) -> bool:
+        """As `submit` or `submit_early` for each of these publishes, which are of one kind."""
+        if self.pending_bytes >= self._pending_bytes_max:
+            for each in bundle:
+                self._refuse(waiter, each.channel, len(each.payloads))
+            return False
+        channels, kinds, runs, _ = zip(*bundle, strict=True)
+        payloads, waiting = list(chain.from_iterable(runs)), _WaitingForMajority if is_early else _Waiting
+        return self.submit(b"".join(channels), kinds[0], payloads, waiter, deadline, waiting, bundle)
 
     def submit_write(self, noun: Command, waiter: Written, deadline: float, stored_work: int = 0) -> bool:
         """As `submit`, for a write. It is decoded here once, as the log must have nothing that a replica can't read.
@@ -222,7 +235,8 @@ class Route:
             queue.popleft()
             if waiting.waiter.is_abandoned():
                 self.pending_bytes -= waiting.charge_bytes
-                waiting.waiter.failed(NotAccepted("the connection was closed before the command was proposed"))
+                for _ in getattr(waiting, "bundle", None) or (waiting,):
+                    waiting.waiter.failed(NotAccepted("the connection was closed before the command was proposed"))
                 continue
             batch.items.append(waiting)
             batch.charge_bytes += waiting.charge_bytes
@@ -230,6 +244,11 @@ class Route:
                 batch.more_work += waiting.work - 1
                 builder.add_encoded(waiting.code, waiting.fields)
                 batch.waiters.append(waiting.waiter)
+                continue
+            if waiting.bundle is not None:
+                count = len(waiting.payloads)
+                builder.add_runs(waiting.bundle, count, waiting.charge_bytes - limits.WRITE_BYTES * count)
+                batch.waiters += [[(waiting.waiter, 0)]] * len(waiting.bundle)
                 continue
             at, offset = builder.add_run(waiting.channel, waiting.kind, waiting.payloads)
             if at == len(batch.waiters):
@@ -269,7 +288,8 @@ class Route:
         for item in batch.items:
             if type(item) is _WaitingForMajority and not item.is_told:
                 item.is_told = True
-                item.waiter.held(self._receivers(item.channel, item.kind))
+                for each in item.bundle or (item,):
+                    item.waiter.held(self._receivers(each.channel, item.kind))
 
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
         """The leader did not propose the batch, so it is in no log."""
@@ -368,7 +388,8 @@ class Route:
 
     def _tell_failed(self, item: _Waiting | _WaitingWrite, error: BusError) -> None:
         if isinstance(item, _Waiting):
-            self._fail_one(item.waiter, error, item.channel, len(item.payloads))
+            for each in item.bundle or (item,):
+                self._fail_one(item.waiter, error, each.channel, len(each.payloads))
         else:
             self._fail_one(item.waiter, error, *_published_by(decode_noun(item.code, item.fields)))
 

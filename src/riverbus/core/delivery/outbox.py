@@ -82,6 +82,8 @@ class PendingPublish(PendingReply, eq=False):
     """The place of `count` pipelined publishes to one channel: one answer, said `count` times (`Published`)."""
 
     with_ids: bool = False
+    refused: int = 0  # of a bundle: the messages that are counted as errors already
+    refused_bytes: int = 0
 
     def published(self, run: MessageId, offset: int, receivers: int) -> None:
         count = self.count

@@ -44,6 +44,7 @@ from riverbus.core.sessions.transaction import (
     PendingExec,
     QueuedTransaction,
     exec_refused,
+    judged,
     names_of_exec,
 )
 from riverbus.core.steps import NOTHING
@@ -103,7 +104,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     session.pipeline.update_plain()
     if transaction.is_failed:
         return EXEC_ABORTED
-    queued = admitted(session, _in_databases(session, session.pipeline.judged(transaction.commands)))
+    queued = admitted(session, _in_databases(session, judged(session, transaction.commands)))
     if any(isinstance(command, SCRIPTS) for command in queued):
         return run_scripts(session, one_by_one(queued), watched, is_array=True)
     plan = atomic_plan(session, queued, watched)

@@ -228,18 +228,20 @@ class Journal:
 
 
 def _messages(items: Sequence[Any], results: Sequence[RunResult | WriteResult]) -> Iterator[int]:
-    """How many messages became of each part. Those of one channel may be one result."""
-    left = iter(items)
-    for result in results:
-        if isinstance(result, WriteResult):
-            next(left)
-            yield sum(each.run.count for each in result.runs if each.first is not None)
-            continue
-        count = result.run.count
-        while count:
-            messages = len(next(left).payloads)
-            count -= messages
-            yield 0 if result.first is None else messages
+    """How many messages became of each part. Those of one channel may be one result, and a bundle is several."""
+    left = iter(results)
+    unclaimed = 0  # messages of the present run that belong to later parts
+    for item in items:
+        accepted = 0
+        for part in getattr(item, "bundle", None) or (item,):
+            if not unclaimed:
+                result = next(left)
+            if isinstance(result, WriteResult):
+                accepted = sum(each.run.count for each in result.runs if each.first is not None)
+            else:
+                unclaimed = (unclaimed or result.run.count) - len(part.payloads)
+                accepted += 0 if result.first is None else len(part.payloads)
+        yield accepted
 
 
 def asker_of(waiter: object) -> int:

@@ -11,8 +11,9 @@ from typing import Protocol
 
 from riverbus.commands import Publish
 from riverbus.core.delivery.outbox import PendingPublish
-from riverbus.core.state.rules import MEMORY, ChannelRule
-from riverbus.messages import BusError, MessageId
+from riverbus.core.ports import Backend
+from riverbus.core.state.rules import MEMORY, NONE, ChannelRule
+from riverbus.messages import BusError, MessageId, Repeated, Reply
 
 
 def is_answered_early(rule: ChannelRule, command: Publish) -> bool:
@@ -20,14 +21,24 @@ def is_answered_early(rule: ChannelRule, command: Publish) -> bool:
     return rule.durability == MEMORY and command.style == "receivers"
 
 
+def is_early_by_rule(backend: Backend, command: Publish) -> bool | None:
+    """`is_answered_early` by the channel's rule. None if the publish does not go to the log."""
+    rule = backend.rule_of(command.channel)
+    if rule.durability == NONE or max(map(len, command.payloads)) > rule.payload:
+        return None
+    return is_answered_early(rule, command)
+
+
 class Publisher(Protocol):
     """The session of the publish."""
 
-    def answer_early(self, pending: PendingPublish, receivers: int) -> bool:
+    def answer_early(self, pending: PendingPublish, reply: Reply) -> bool:
         """False if its client has gone."""
         ...
 
-    def settle_early(self, pending: PendingPublish, is_committed: bool) -> None: ...
+    def settle_early(self, pending: PendingPublish, unconfirmed: int) -> None:
+        """`unconfirmed`: how many of its messages have failed after all."""
+        ...
 
 
 class PendingMemory(PendingPublish, eq=False, kw_only=True):
@@ -37,16 +48,18 @@ class PendingMemory(PendingPublish, eq=False, kw_only=True):
     is_answered: bool = False
 
     def held(self, receivers: int) -> None:
-        self.is_answered = self.session.answer_early(self, receivers)
+        self.is_answered = self.session.answer_early(
+            self, receivers if self.count == 1 else Repeated(receivers, self.count)
+        )
 
     def published(self, run: MessageId, offset: int, receivers: int) -> None:
         if self.is_answered:
-            self.session.settle_early(self, is_committed=True)
+            self.session.settle_early(self, 0)
         else:
             PendingPublish.published(self, run, offset, receivers)
 
     def failed(self, error: BusError) -> None:
         if self.is_answered:
-            self.session.settle_early(self, is_committed=False)
+            self.session.settle_early(self, self.count)
         else:
             PendingPublish.failed(self, error)

@@ -24,7 +24,6 @@ from riverbus.commands import (
     Answered,
     ClientReply,
     Command,
-    Eval,
     Exec,
     Facts,
     Order,
@@ -37,11 +36,11 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery.outbox import Owner, PendingPublish, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
+from riverbus.core.sessions.bundles import PendingBundle, gather
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
-from riverbus.core.sessions.pending import PendingMemory, is_answered_early
-from riverbus.core.sessions.transaction import Execution, exec_refused, names_of_exec
-from riverbus.core.state.rules import NONE
+from riverbus.core.sessions.pending import PendingMemory, is_early_by_rule
+from riverbus.core.sessions.transaction import Execution, exec_refused, may_write, names_of_exec
 from riverbus.core.steps import NOTHING, in_steps
 from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
@@ -99,6 +98,7 @@ class Pipeline:
         "_is_muted",
         "_is_plain",
         "_long_in",
+        "_may_bundle",
         "_name",
         "_outbox",
         "_page_bytes",
@@ -118,6 +118,7 @@ class Pipeline:
         self._session = session
         self.by = session.id
         self._backend = session.backend
+        self._may_bundle = len(session.backend.machines) == 1  # else few publishes in a row have the same shard
         self._admission = session.registry.admission
         self._outbox = session.outbox
         self._handlers = session.registry.handlers
@@ -183,23 +184,25 @@ class Pipeline:
 
     def handle(self, commands: Sequence[Command]) -> bool:
         """False if they were writes, whose replies are to come: there is nothing to write, or to look at, now."""
-        is_more = False
-        for command in commands:
+        is_more, backend, at, end = False, self._backend, 0, len(commands)
+        while at < end:
+            command = commands[at]
+            at += 1
             if (
                 type(command) is Publish
                 and self._is_plain
                 and not self._backlog
                 and not self.inflight.reads
-                and not self._backend.full_shards
+                and not backend.full_shards
                 and (self._rights is None or self._rights.publish_denial(command) is None)
+                and (is_early := backend.has_special_rules and is_early_by_rule(backend, command)) is not None
             ):
-                if not self._backend.has_special_rules:
-                    self._publish(command, is_early=False)
-                    continue
-                rule = self._backend.rule_of(command.channel)
-                if rule.durability != NONE and max(map(len, command.payloads)) <= rule.payload:
-                    self._publish(command, is_answered_early(rule, command))
-                    continue
+                if at < end and self._may_bundle and (bundle := gather(commands, at - 1, backend, self._rights)):
+                    self._publish_bundle(*bundle, is_early)
+                    at += len(bundle[0]) - 1
+                else:
+                    self._publish(command, is_early)
+                continue
             if self._backlog or not self._start(command):
                 self._defer(command)
             elif not self._outbox.unsent and FACTS[type(command)].order is _WRITE:
@@ -230,6 +233,18 @@ class Pipeline:
         self._outbox.reserve(pending)
         self._backend.publish(channel, kind, payloads, pending)
 
+    def _publish_bundle(self, bundle: list[Publish], count: int, size: int, is_early: bool) -> None:
+        first, session = bundle[0], self._session
+        name, names = PUBLISH_NAMES[first.kind, first.style], tuple([each[0] for each in bundle])
+        pending = PendingBundle(
+            self, _WRITE, count, size, name, first, session.active_at, names, with_ids=first.style == "id",
+            bundle=bundle, session=session, counters=session.counters, encode=self._outbox.encoder.encode,
+        )  # fmt: skip
+        self._commands[name] += count
+        self.inflight.add(pending)
+        self._outbox.reserve(pending)
+        self._backend.publish_bundle(bundle, pending, is_early)
+
     def _start(self, command: Command) -> bool:
         """Carry out a command, or return False: it must wait."""
         session, outbox, inflight = self._session, self._outbox, self.inflight
@@ -242,7 +257,7 @@ class Pipeline:
             return False
         facts, registry, asked = FACTS[type(command)], session.registry, command
         if self._rights is not None or not self._is_plain:
-            if registry.pause.is_on and registry.pause.holds(facts.order, self._may_write(command)):
+            if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, command)):
                 return False
             if (reply := self._reply_by_state(command, facts)) is not None:
                 self._answer_by_mode(reply)
@@ -279,13 +294,6 @@ class Pipeline:
     def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
         """A write that its shard has no room for yet."""
         return bool(self._backend.full_shards) and self._admission.holds_back(self._session, inflight, names)
-
-    def _may_write(self, command: Command) -> bool:
-        """A script, or the queued commands of an EXEC."""
-        queued = self._session.transaction
-        if type(command) is Exec and queued is not None:
-            return any(FACTS[type(one)].order is Order.WRITE or self._may_write(one) for one in queued.commands)
-        return isinstance(command, Eval) and not command.is_read_only
 
     def _run(self, facts: Facts, command: Command) -> None:
         """For the present owner."""
@@ -539,21 +547,6 @@ class Pipeline:
         if (denial := session.rights.denial(command)) is not None:
             session.on_denied(denial, "toplevel")
             session.blocked_read.unblock(denial.reply(session.user))
-
-    def judged(self, commands: list[Command]) -> list[Command]:
-        """The commands of a transaction, as the user's rights are at EXEC: what was revoked answers why."""
-        session = self._session
-        if session.rights is None:
-            return commands
-        kept: list[Command] = []
-        for command in commands:
-            denial = session.rights.denial(command)
-            if denial is None:
-                kept.append(command)
-                continue
-            session.on_denied(denial, "multi")
-            kept += [Answered(denial.reply_in_exec(), name_of(command))] * count_of(command)
-        return kept
 
     # --- EXEC -------------------------------------------------------------------------------------------------------
 

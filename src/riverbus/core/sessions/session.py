@@ -283,30 +283,30 @@ class Session(Subscriber):
             self.counters.count_error(one, pending.count)
             self.counters.failed[pending.name] += pending.count
         elif isinstance(pending, PendingPublish):
-            self.counters.published_messages += pending.count
-            self.published += pending.count
-            self.published_bytes += pending.charge_bytes
+            self.counters.published_messages += pending.count - pending.refused
+            self.published += pending.count - pending.refused
+            self.published_bytes += pending.charge_bytes - pending.refused_bytes
         elif type(pending) is PendingWrite:
             self.counters.published_messages += pending.messages
             if messages := pending.messages or pending.name in _ADDING_ONE:
                 self.published += messages
                 self.published_bytes += pending.charge_bytes
 
-    def answer_early(self, pending: PendingPublish, receivers: int) -> bool:
+    def answer_early(self, pending: PendingPublish, reply: Reply) -> bool:
         """Answers a publish of durability `memory` before its commit. False if the client has gone."""
         if self.is_closed:
             return False
         self.pipeline.inflight.answer_early(pending)
-        self.count_reply(pending, receivers)
+        self.count_reply(pending, reply)
         self.counters.early_answers += pending.count
-        self.outbox.fill(pending, b"" if pending.is_muted else self.outbox.encoder.encode(receivers) * pending.count)
+        self.outbox.fill(pending, b"" if pending.is_muted else self.outbox.encoder.encode(reply))
         self.mark_dirty()
         return True
 
-    def settle_early(self, pending: PendingPublish, is_committed: bool) -> None:
+    def settle_early(self, pending: PendingPublish, unconfirmed: int) -> None:
         """The outcome of such a publish is known: what waits behind it may go on."""
-        if not is_committed:
-            self.counters.dropped[MEMORY_UNCONFIRMED] += pending.count
+        if unconfirmed:
+            self.counters.dropped[MEMORY_UNCONFIRMED] += unconfirmed
         if not self.is_closed:
             if self.pipeline.has_backlog or self.is_closing or not self.wants_read:
                 self.want_resume()

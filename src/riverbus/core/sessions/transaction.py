@@ -17,7 +17,19 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.commands import FACTS, Answered, Command, Order, Publish, count_of, in_database, touched_by
+from riverbus.commands import (
+    FACTS,
+    Answered,
+    Command,
+    Eval,
+    Exec,
+    Order,
+    Publish,
+    count_of,
+    in_database,
+    name_of,
+    touched_by,
+)
 from riverbus.core.delivery.outbox import PendingReply, PendingWrite, error_reply
 from riverbus.core.refusals import (
     REPLY_TOO_LARGE,
@@ -273,3 +285,26 @@ def exec_refused(session: Session, refusal: str) -> ErrorReply:
     session.transaction, session.watched = None, {}
     session.pipeline.update_plain()
     return ErrorReply(f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}")
+
+
+def judged(session: Session, commands: list[Command]) -> list[Command]:
+    """The commands of a transaction, as the user's rights are at EXEC: what was revoked answers why."""
+    if session.rights is None:
+        return commands
+    kept: list[Command] = []
+    for command in commands:
+        denial = session.rights.denial(command)
+        if denial is None:
+            kept.append(command)
+            continue
+        session.on_denied(denial, "multi")
+        kept += [Answered(denial.reply_in_exec(), name_of(command))] * count_of(command)
+    return kept
+
+
+def may_write(session: Session, command: Command) -> bool:
+    """A script, or the queued commands of an EXEC."""
+    queued = session.transaction
+    if type(command) is Exec and queued is not None:
+        return any(FACTS[type(one)].order is Order.WRITE or may_write(session, one) for one in queued.commands)
+    return isinstance(command, Eval) and not command.is_read_only

@@ -1,0 +1,153 @@
+"""Publishes that travel as a bundle have the replies, deliveries and counts that they have one by one."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from riverbus.core.engine import Engine
+from riverbus.limits import BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN
+from riverbus.sim.clients import command
+from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.scenario import Story
+from tests.core.fakes import CATEGORIES
+
+SETUP = (
+    "cluster nodes=3",
+    "ann @2",
+    "bob @2",
+    "sue @2",
+    "sue: SUBSCRIBE a b quick1 gone",
+    "sue: PSUBSCRIBE [aq]*",
+    "ann: SET text value",
+    "ann: XADD spent 18446744073709551615-18446744073709551615 f v",
+)
+RULES = (
+    "ann: BUS.RULE SET quick* DURABILITY memory",
+    "ann: BUS.RULE SET gone DURABILITY none",
+    "ann: BUS.RULE SET tiny PAYLOAD 1",
+)
+RIGHTS = ("ann: ACL SETUSER default resetchannels &[abqgst]* &[aq]*",)
+PLAIN, QUICK, ODD = ["a", "b", "c"], ["quick1", "quick2"], ["text", "spent", "tiny", "quick1", "a"]
+FORMS = ["PUBLISH {} m{}", "PUBLISH {} m{}", "SPUBLISH {} m{}", "BUS.PUBLISH {} m{}", "XADD {} * f m{}"]
+
+
+def say(story: Story, text: str) -> list[str]:
+    """Like `Story.carry_out`, but a pipeline arrives in one piece."""
+    if " ; " not in text:
+        return story.carry_out(text)
+    name, pipeline = text.split(": ")
+    connection = story._actor(name).connection
+    assert connection is not None
+    connection.send(b"".join(command(*each.encode().split()) for each in pipeline.split(" ; ")))
+    story.carry_out("wait 1.5")
+    return story.carry_out(f"{name}?")
+
+
+def outcome_of(lines: Sequence[str]) -> list[object]:
+    """What the clients see, without times, and what their node counts and remembers."""
+    story = Story()
+    said = [line for text in (*SETUP, *lines, "wait 1", "sue?") for line in say(story, text)]
+    story.end()
+    assert not any("syntax" in line or "unknown" in line for line in said)
+    engine = story.world.nodes[1].engine
+    assert engine is not None
+    registry, counters = engine.registry, engine.registry.counters
+    registry.invariants()
+    engine.invariants()
+    assert not any(session.pipeline.inflight.names for session in registry.by_id.values())
+    assert not engine.shards[0].route.pending_bytes
+    askers = [
+        sent and sent[1]
+        for name in (*PLAIN, *QUICK)
+        for page in registry.journal.pages[0]
+        for run in page.runs_of(hash(name.encode()))
+        for sent in (page.sent_of(run, run.first.plus(at)) for at in range(run.length))
+    ]
+    return [
+        *(re.sub(r"\d+\.\d+-\d+", "id", line) for line in said if not line.startswith("(after")),
+        (counters.published_messages, counters.error_replies, counters.commands, counters.failed, counters.dropped),
+        [(session.published, session.published_bytes) for session in registry.by_id.values()],
+        sorted((each.by, each.names) for each in registry.journal.refusals),
+        askers,
+    ]
+
+
+def compare(*lines: str) -> list[object]:
+    with patch("riverbus.core.sessions.pipeline.gather", return_value=None):
+        expected = outcome_of(lines)
+    with patch.object(Engine, "publish_bundle", autospec=True, side_effect=Engine.publish_bundle) as bundled:
+        assert outcome_of(lines) == expected
+    assert 0 < max(len(call.args[1]) for call in bundled.mock_calls) <= BUNDLE_MESSAGES_MAX
+    return expected
+
+
+def in_turn(names: Sequence[str], count: int) -> str:
+    return " ; ".join(f"PUBLISH {names[at % len(names)]} m{at}" for at in range(count))
+
+
+@pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
+@pytest.mark.parametrize("seed", range(8))
+def test_any_pipeline(seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OpenAccess, "categories", lambda _: CATEGORIES)
+    dice, lines = Random(seed), []
+    for client in ("ann", "bob", "ann"):
+        commands = [in_turn(QUICK, 4)]
+        for _ in range(5):
+            form, names = dice.choice(FORMS), dice.choice([PLAIN, QUICK, PLAIN + ODD])
+            commands += [form.format(dice.choice(names), at) for at in range(dice.randint(1, 20))]
+            commands += dice.choice([[], [], ["PING"], ["INCR n"]])
+        lines.append(f"{client}: " + " ; ".join([*commands, "XLEN a", "XLEN quick2"]))
+    assert ("NOPERM" in str(compare(*setup, *lines))) == (setup is RIGHTS)
+
+
+def test_each_publish_gets_its_own_ids() -> None:
+    story = Story()
+    for line in SETUP:
+        say(story, line)
+    ids = say(story, "ann: " + " ; ".join(f"BUS.PUBLISH {name} m{at}" for at, name in enumerate("aabcabb")))
+    for at, (name, id_) in enumerate(zip("aabcabb", ids, strict=True)):
+        assert f"[{id_}, [message, m{at}]]" in say(story, f"ann: XRANGE {name} - +")[0]
+
+
+def test_a_publish_of_durability_none_is_in_no_bundle() -> None:
+    compare(*RULES, f"ann: {in_turn([*PLAIN, *PLAIN, 'gone'], 14)} ; XLEN gone")
+
+
+def test_a_pipeline_that_is_longer_than_the_shard_has_room_for() -> None:
+    compare(f"ann: {in_turn(['x', 'y', 'z'], NOUNS_PER_TURN + 500)} ; XLEN x")
+
+
+@pytest.mark.parametrize("names", [PLAIN, QUICK], ids=["quorum", "memory"])
+@pytest.mark.parametrize(
+    ("faults", "answer"),
+    [
+        (["crash 1"], "(integer) 2"),
+        (["crash 1 3", "wait 3"], "CLUSTERDOWN"),
+        (["disk 1 full"], "full"),
+        (["pause 1", "pause 3"], "UNKNOWN"),
+    ],
+)
+def test_a_fault_reaches_each_publish(names: list[str], faults: list[str], answer: str) -> None:
+    assert answer in str(compare(*RULES, *faults, f"ann: {in_turn(names, 9)}")[10:])
+
+
+def test_durability_memory_is_answered_while_all_disks_hang() -> None:
+    stuck = [f"disk {node} stuck" for node in (1, 2, 3)]
+    said = compare(*RULES, "ann: PUBLISH quick2 first", "wait 1", *stuck, f"ann: {in_turn(QUICK, 8)}")
+    assert "(error)" not in str(said)
+
+
+def test_a_node_without_room_refuses_each_publish(monkeypatch: pytest.MonkeyPatch) -> None:
+    story = Story()
+    for line in SETUP:
+        say(story, line)
+    engine = story.world.nodes[1].engine
+    assert engine is not None
+    monkeypatch.setattr(engine.shards[0].route, "_pending_bytes_max", 0)
+    assert ["too many writes" in line for line in say(story, f"ann: {in_turn(PLAIN, 6)}")] == [True] * 6
+    engine.registry.invariants()
