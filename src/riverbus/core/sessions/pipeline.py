@@ -229,7 +229,8 @@ class Pipeline:
             self._backend.publish_in_memory(channel, kind, payloads, early)
             return
         pending = _PlainPublish(self, _WRITE, count, charge_bytes, name, command, at, names)
-        pending.with_ids = style == "id"
+        if style == "id":
+            pending.with_ids = True
         self._outbox.reserve(pending)
         self._backend.publish(channel, kind, payloads, pending)
 

@@ -12,6 +12,7 @@ Nouns come in the order of their commands. After a `Malformed` there is nothing 
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple, cast
 
 from riverbus._native import PublishModel
@@ -247,13 +248,22 @@ class RedisProtocol:
         before, self._last_hash = self._last_hash, hash((name, *middle))
         if len(run.payloads) < 2 and before != self._last_hash:
             return at
-        between = b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in middle])
-        fields = encode_fields([*middle[1:], b""]) if run.kind == XADD else None
-        model = PublishModel(run, b"*%d\r\n$%d\r\n%b\r\n" % (len(args), len(name), name), between, fields, _Bounds())
-        self._model = model if len(between) <= _REMEMBERED_BYTES_MAX else None
+        model = (_model_of if middle else _shared_model_of)(name, run.kind, run.style, *middle)
+        self._model = model if sum(map(len, middle)) + 8 * len(middle) <= _REMEMBERED_BYTES_MAX else None
         at, self._run_bytes = model.read(data, at, nouns, self._run_bytes)
         self._run = cast(Publish, nouns[-1])
         return at
+
+
+def _model_of(name: bytes, kind: int, style: str, *middle: bytes) -> PublishModel:
+    """`middle` are the arguments of an XADD between its key and its last value."""
+    before = b"*%d\r\n$%d\r\n%b\r\n" % (3 + len(middle), len(name), name)
+    between = b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in middle])
+    fields = encode_fields([*middle[1:], b""]) if kind == XADD else None
+    return PublishModel(Publish(b"", kind, [], style), before, between, fields, _Bounds())
+
+
+_shared_model_of = lru_cache(16)(_model_of)  # all publishers use the same few
 
 
 def _too_large(reason: str) -> Command:
