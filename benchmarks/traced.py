@@ -1,8 +1,8 @@
-"""`python -m benchmarks.traced [DIRECTORY]`: where the time of publish_many.py goes, and what a trace costs.
+"""`python -m benchmarks.traced [DIRECTORY]`: where the time of publishes goes, and what a trace costs.
 
-50 publishers with one in flight each, first at the node that leads, then over all nodes and 50 channels. Of either it
-prints the rates with and without a trace, in turns on the same servers, and what `riverbus trace` says. The traces are
-left in the directory.
+50 publishers with one in flight each, first at the node that leads, then over all nodes and 50 channels. Then the
+steady 10,000 a second of latency.py. For each it prints the rates with and without a trace, in turns on the same
+servers, and what `riverbus trace` says. The traces are left in the directory.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from benchmarks.harness import Budget
+from benchmarks.harness import Budget, processor_time, steal_since
+from benchmarks.latency import USUAL
 from benchmarks.load import Option, generate
 from benchmarks.peers import CHANNEL, Cluster, riverbus_cluster
 from benchmarks.publish_many import PUBLISHERS
@@ -23,9 +24,9 @@ PAIRS = 4
 SLICE = Budget(pairs=1, seconds=3.0, warmup_seconds=0.5, is_quick=False)
 
 
-def measure(cluster: Cluster, file: Path, **options: Option) -> None:
+def measure(cluster: Cluster, file: Path, publishers: int = PUBLISHERS, /, **options: Option) -> None:
     def rate() -> float:
-        return generate(SLICE, protocol=cluster.protocol, connections=PUBLISHERS, bytes=100, **options).acked_rate
+        return generate(SLICE, protocol=cluster.protocol, connections=publishers, bytes=100, **options).acked_rate
 
     rate()
     plain, traced = [], []
@@ -37,9 +38,11 @@ def measure(cluster: Cluster, file: Path, **options: Option) -> None:
     ratio = statistics.median(there / here for here, there in zip(plain, traced, strict=True))
     print(f"{statistics.median(plain):.0f} publishes a second, while they are traced {ratio:.2f} of that", flush=True)
     command = [sys.executable, "-m", "riverbus.cli", "trace", "--data", str(cluster.data), "-o", str(file)]
-    with subprocess.Popen([*command, "--seconds", "2"]) as tracing:
+    before = processor_time()
+    with subprocess.Popen([*command, "--seconds", "4"]) as tracing:
         while tracing.poll() is None:
             rate()
+    print(f"steal: {steal_since(before):.1f} %", flush=True)
 
 
 def main() -> None:
@@ -51,6 +54,9 @@ def main() -> None:
         measure(
             cluster, directory / "spread.json", channel=f"{CHANNEL}.", channels=PUBLISHERS, publish_ports=cluster.all
         )
+        print("A steady stream, with a subscriber at another node:", end=" ", flush=True)
+        ports = {"publish_ports": [cluster.leader], "subscribe_ports": cluster.others[:1]}
+        measure(cluster, directory / "steady.json", 1, rate=USUAL, subscribers=1, **ports)
 
 
 if __name__ == "__main__":

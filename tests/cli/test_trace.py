@@ -7,9 +7,12 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import riverbus as client
 from riverbus.cli.trace_records import NodeTrace, align, trips
-from riverbus.runtime.tracing.records import PACKED, Step
+from riverbus.cli.trace_summary import tail
+from riverbus.runtime.tracing.records import PACKED, Record, Step
 from tests.cli.processes import free_ports, read_until, riverbus, started
 from tests.cli.trace_format import check
 
@@ -55,6 +58,7 @@ def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
     assert any({(leader, node) for node in (1, 2, 3)} <= ways for leader in (1, 2, 3)), ways
     assert "3 nodes, for ui.perfetto.dev" in said
     assert "the follower's log writes and flushes" in said
+    assert "meanwhile fsync took" in said
 
 
 def node_trace(peer: int, wall_ns: int, *records: tuple[int, int, int, int]) -> NodeTrace:
@@ -82,3 +86,23 @@ def test_a_link_that_was_made_anew_counts_from_the_start() -> None:
     one = node_trace(1, 0, (1, Step.SENT, 2, 900), (3, Step.SENT, 2, 10), (5, Step.SENT, 2, 30))
     two = node_trace(2, 0, (2, Step.MESSAGES, 1, 900), (4, Step.MESSAGES, 1, 10), (6, Step.MESSAGES, 1, 30))
     assert [(sent.start, came.start) for sent, came in trips(one, two)] == [(5, 6)]
+
+
+@pytest.mark.parametrize("ahead", [0, 3600 * SECOND])
+def test_the_slowest_round_is_explained_by_the_disks_of_a_majority(ahead: int) -> None:
+    """The leader's clock is `ahead`. Only its first round has a batch of its own clients, which has waited 2 ms."""
+    ms = SECOND // 1000
+    leader, quick, slow = traces = [node_trace(peer, 0) for peer in (1, 2, 3)]
+
+    def add(trace: NodeTrace, step: Step, at_ms: int, duration_ms: int = 0, a: int = 0, b: int = 0) -> None:
+        trace.by_step[step].append(Record(at_ms * ms + ahead * (trace is leader), duration_ms * ms, step, 0, 1, a, b))
+
+    add(leader, Step.BATCH, 99, b=ahead + 98 * ms)
+    add(leader, Step.TURN, 97, 4)
+    for index in range(1, 101):
+        add(leader, Step.PROPOSE, 100 * index, a=index)
+        add(leader, Step.APPLY, 100 * index + (10 if index == 1 else 1), a=index)
+    for trace, fsync_ms in ((leader, 7), (quick, 1), (slow, 50)):
+        add(trace, Step.FLUSH, 101, fsync_ms + 1, b=fsync_ms * ms)
+    leader.shift_by(-ahead)
+    assert tail(leader, traces) == pytest.approx((1, 0.012, 0.007, 0.003))

@@ -6,9 +6,12 @@ follower's answer, or the leader's own disk. The way over a follower is found ba
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from statistics import median
+from heapq import nlargest
+from math import ceil
+from statistics import fmean, median, median_high
 from typing import NamedTuple
 
 from riverbus.cli.trace_file import NAMES
@@ -100,13 +103,45 @@ class _Way:
         told = round_.applied.end if write is None else write.end
         begin = round_.proposed.start
         moments = [begin, sent.end, came.start, flush.start, flush.end, sent_back.end, answer.start]
-        return [self._since(round_), *moments, round_.applied.start, told]
+        return [_since(self._leader, round_), *moments, round_.applied.start, told]
 
-    def _since(self, round_: Round) -> int:
-        """When the oldest publish of the round had come."""
-        proposed = round_.proposed
-        batch = last_before(self._leader.by_step[Step.BATCH], proposed.start)
-        return batch.b if batch is not None and batch.shard == proposed.shard else proposed.start
+
+def _since(leader: NodeTrace, round_: Round) -> int:
+    """When the oldest publish of the round had come, of those of the leader's own clients."""
+    proposed = round_.proposed
+    batch = last_before(leader.by_step[Step.BATCH], proposed.start)
+    earlier = last_before(leader.by_step[Step.PROPOSE], proposed.start - 1)
+    if batch is None or batch.shard != proposed.shard or (earlier is not None and batch.start < earlier.start):
+        return proposed.start
+    return batch.b + leader.shift
+
+
+class Tail(NamedTuple):
+    """The slowest rounds of a leader, from their oldest publish to their commit. Times are means in seconds."""
+
+    rounds: int
+    whole: float
+    fsync: float  # meanwhile, at the slowest one of the quickest majority of disks
+    turns: float  # of the leader's event loop meanwhile
+
+
+def tail(leader: NodeTrace, traces: Sequence[NodeTrace]) -> Tail:
+    """The slowest hundredth of the rounds of a node that has led some."""
+    spans = [(_since(leader, each), each.applied.start) for each in rounds(leader)]
+    slowest = nlargest(ceil(len(spans) / 100), spans, key=lambda span: span[1] - span[0])
+    # A flush begins with its fsync, and ends when the event loop hears of it.
+    fsyncs = [[each._replace(duration=each.b) for each in trace.by_step[Step.FLUSH]] for trace in traces]
+    return Tail(
+        len(slowest),
+        fmean(end - begin for begin, end in slowest) / 1e9,
+        fmean(median_high(_time_within(of_node, *span) for of_node in fsyncs) for span in slowest) / 1e9,
+        fmean(_time_within(leader.by_step[Step.TURN], *span) for span in slowest) / 1e9,
+    )
+
+
+def _time_within(records: Sequence[Record], begin: int, end: int) -> int:
+    near = records[max(0, bisect_left(records, (begin,)) - 1) : bisect_left(records, (end,))]
+    return sum(max(0, min(end, each.end) - max(begin, each.start)) for each in near)
 
 
 def lines(traces: Sequence[NodeTrace]) -> Iterator[str]:
@@ -121,3 +156,8 @@ def lines(traces: Sequence[NodeTrace]) -> Iterator[str]:
                 f"{found.own_disk:.0%} of them until its own disk had them; the others:"
             )
             yield from (f"  {seconds * 1000:7.2f} ms  {leg}" for leg, seconds in found.legs.items())
+            worst = tail(trace, traces)
+            yield (
+                f"the slowest {worst.rounds} took {worst.whole * 1000:.2f} ms from their oldest publish; meanwhile "
+                f"fsync took {worst.fsync * 1000:.2f} ms, and the leader's turns {worst.turns * 1000:.2f} ms"
+            )
