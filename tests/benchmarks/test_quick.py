@@ -38,7 +38,7 @@ def few_cases(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_pauses_are_measured_and_put_on_paper(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    assert run.main(["--quick", "--out", str(tmp_path), "pause"]) == 0
+    assert run.main(["--quick", "--out", str(tmp_path), "pause"]) == (1 if missing(REDIS) else 0)
     shown = capsys.readouterr().out
     assert f"window of {QUICK.scaled(pause.RETAINED):,}" in shown
     assert {path.name for path in tmp_path.iterdir()} == {"results.json", "results.md", "results.png"}
