@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import os
 import statistics
 import subprocess
 import sys
@@ -155,6 +156,7 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error(f"no curve is called {', '.join(unknown)}; there are {', '.join(CURVES)}")
     if options.one is not None:
         measure = CURVES[options.names[0]].prepare(options.one)
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})  # the cores of a shared machine may differ in speed
         for _ in sys.stdin:
             print(measure(), flush=True)
         return 0
