@@ -25,7 +25,7 @@ const LARGE_LENGTH: u64 = 32_768;
 pub const CHUNK_LARGE_BYTES: usize = 8192;
 /// A chunk's object header, its place in a list, and the allocator's rounding.
 pub const CHUNK_COST: usize = 64;
-/// A channel's objects and its places in the store, as benchmarks/memory.py measures them.
+/// A channel's objects and its places in the store, about. benchmarks/memory.py measures them.
 pub const CHANNEL_COST: usize = 320;
 /// So many freed places at the front of `chunks` are cut away, if they are half of it.
 const BASE_MAX: usize = 64;
