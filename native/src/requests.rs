@@ -83,7 +83,7 @@ pub fn resp_commands<'py>(
     Ok((commands, at + window.len() - left.len()))
 }
 
-/// Which commands are the same publish but for their channels and payloads, and how they are joined to nouns.
+/// Reads publishes that differ only in their channels and payloads. Those in a row to one channel become one noun.
 #[pyclass(frozen, module = "riverbus._native")]
 pub struct PublishModel {
     before: Vec<u8>,

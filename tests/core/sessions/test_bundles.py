@@ -9,8 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
+from riverbus.commands import Publish
 from riverbus.core.engine import Engine
-from riverbus.limits import BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN
+from riverbus.limits import BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
+from riverbus.messages import PUBLISH
 from riverbus.sim.clients import command
 from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.scenario import Story
@@ -83,6 +85,8 @@ def compare(*lines: str) -> list[object]:
     with patch.object(Engine, "publish_bundle", autospec=True, side_effect=Engine.publish_bundle) as bundled:
         assert outcome_of(lines) == expected
     assert 0 < max(len(call.args[1]) for call in bundled.mock_calls) <= BUNDLE_MESSAGES_MAX
+    for call in bundled.mock_calls:
+        assert sum(len(payload) for each in call.args[1] for payload in each.payloads) <= PUBLISH_RUN_BYTES_MAX
     return expected
 
 
@@ -151,3 +155,30 @@ def test_a_node_without_room_refuses_each_publish(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(engine.shards[0].route, "_pending_bytes_max", 0)
     assert ["too many writes" in line for line in say(story, f"ann: {in_turn(PLAIN, 6)}")] == [True] * 6
     engine.registry.invariants()
+
+
+def test_large_payloads_end_a_bundle() -> None:
+    sizes = [1, 9000, 16_000, 300] * 5 + [PUBLISH_RUN_BYTES_MAX + 1] + [5] * 6
+    compare(
+        "ann: " + " ; ".join(f"PUBLISH {'xyz'[at % 3]} {'m' * size}" for at, size in enumerate(sizes)) + " ; XLEN x"
+    )
+
+
+@pytest.mark.parametrize("names", [PLAIN[:2], QUICK], ids=["quorum", "memory"])
+@pytest.mark.parametrize("is_sent", [False, True], ids=["queued", "sent"])
+def test_a_client_that_leaves_while_its_bundle_waits_leaves_nothing_behind(names: list[str], is_sent: bool) -> None:
+    story = Story()
+    for line in (*SETUP, *RULES):
+        say(story, line)
+    engine, clock = story.world.nodes[1].engine, story.world.clock
+    assert engine is not None
+    session, route = next(iter(engine.registry.by_id.values())), engine.shards[0].route
+    session.handle([Publish(name.encode(), PUBLISH, [b"m"]) for name in names * 3])
+    assert session.pipeline.inflight.writes == 1
+    if is_sent:
+        assert clock.run_until(clock.now + 1, lambda: route.flying_bytes > 0)
+    session.on_closed()
+    say(story, "wait 1")
+    assert not route.pending_bytes
+    assert [engine.machines[0].length(name.encode()) for name in names] == [3 if is_sent else 0] * 2
+    story.end()

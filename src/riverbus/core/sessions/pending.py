@@ -22,7 +22,7 @@ def is_answered_early(rule: ChannelRule, command: Publish) -> bool:
 
 
 def is_early_by_rule(backend: Backend, command: Publish) -> bool | None:
-    """`is_answered_early` by the channel's rule. None if the publish does not go to the log."""
+    """`is_answered_early` by the channel's rule. None for durability `none`, or if a payload is too large."""
     rule = backend.rule_of(command.channel)
     if rule.durability == NONE or max(map(len, command.payloads)) > rule.payload:
         return None
