@@ -6,12 +6,13 @@
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
 //!
-//! 1. On any input call `ready()` until it is None (`tick` and `step` say whether there is one; without `has_more`, and
-//!    with nothing applied, it was the last): send `send_now`; install `snapshot`; apply `committed` in order
+//! 1. On any input call `ready()` until it is None: send `send_now`; install `snapshot`; apply `committed` in order
 //!    (conf changes through `apply_conf`, even with empty data); answer `read_states`; then `applied(index)`.
 //! 2. At the end of the turn `Log.flush()`, once for all groups: one write and one fdatasync by the writer thread.
 //! 3. When `fileno()` is readable: `completed()`, then `persisted(completed)` of each `Raft`, send what it returns,
 //!    and go to 1. Nothing that a follower or candidate says leaves before this.
+//!
+//! A node does so through `Groups` (raft/groups.rs), which takes each of these steps for all its groups at once.
 //!
 //! What holds:
 //! - A batch is durable as a whole or not at all, in order; numbers go up over restarts. A change of the commit index
@@ -61,6 +62,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<log::Log>()?;
     module.add_class::<raft::Raft>()?;
+    module.add_class::<raft::groups::Groups>()?;
     module.add_class::<raft::ready::Ready>()?;
     module.add_class::<channel::Channel>()?;
     module.add_class::<channel::Head>()?;

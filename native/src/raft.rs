@@ -1,5 +1,6 @@
 //! The Python class `Raft`: each call guarded, so that a panic poisons this object and nothing else.
 
+pub mod groups;
 pub mod node;
 pub mod ready;
 pub mod self_commit;
@@ -130,7 +131,7 @@ impl Raft {
 
     #[staticmethod]
     fn peek_snapshot<'py>(py: Python<'py>, raft_message: &[u8]) -> PyResult<Option<Bound<'py, PyTuple>>> {
-        let message: Message = caught(|| decode(raft_message)).map_err(Error::BadMessage)??;
+        let message: Message = decode(raft_message)?;
         if message.msg_type != MessageType::MsgSnapshot {
             return Ok(None);
         }
@@ -146,7 +147,7 @@ impl Raft {
 
     fn step(&self, raft_message: &[u8], sender: u64) -> PyResult<bool> {
         Ok(self.call(|node| {
-            node.step(raft_message, sender)?;
+            node.step(decode(raft_message)?, sender)?;
             Ok(node.has_ready())
         })?)
     }
@@ -194,10 +195,6 @@ impl Raft {
     fn persisted<'py>(&self, py: Python<'py>, batch: u64) -> PyResult<Bound<'py, PyList>> {
         let messages = self.call(|node| node.persisted(batch))?;
         encode_all(py, &messages)
-    }
-
-    fn persisted_index(&self) -> PyResult<u64> {
-        Ok(self.call(|node| Ok(node.raw.raft.raft_log.persisted))?)
     }
 
     fn applied(&self, index: u64) -> PyResult<()> {

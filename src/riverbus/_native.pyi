@@ -1,6 +1,6 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, final
 
@@ -9,6 +9,7 @@ from riverbus.core.state.channels.channel import ChannelKey
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.messages import MessageId
+from riverbus.peer_messages import PeerMessage, RaftMessage
 
 class RaftError(Exception): ...
 
@@ -76,7 +77,6 @@ class Ready:
     role: int
     term: int
     must_sync: bool
-    has_more: bool
 
 @final
 class Raft:
@@ -126,7 +126,6 @@ class Raft:
         """Does nothing on a node without a vote, or while its disk is behind in a way that forbids an election."""
     def ready(self) -> Ready | None: ...
     def persisted(self, batch: int) -> list[tuple[int, bytes]]: ...
-    def persisted_index(self) -> int: ...
     def applied(self, index: int) -> None: ...
     def offer_snapshot(self, index: int, term: int, conf_state: bytes, data: bytes) -> None: ...
     def snapshot_wanted(self) -> int | None: ...
@@ -140,6 +139,33 @@ class Raft:
         has_committed_in_term, has_pending_conf, has_pending_snapshot, voters, learners, voters_outgoing, learners_next,
         and progress: on the leader {node: {matched, next, state, paused, recent_active, pending_snapshot}}, else empty.
         """
+
+@final
+class Groups:
+    """All groups of a node, numbered from 0. Nobody else may call their `ready` and `persisted`."""
+
+    def __new__(cls, rafts: Sequence[Raft]) -> Groups: ...
+    def step(self, peer: int, messages: Iterator[PeerMessage]) -> PeerMessage | None:
+        """Give a peer's messages to their groups, up to the first one that the caller has to look at, which it returns.
+
+        That is a snapshot, a call for an election, or a message that is not Raft's. None: there are no more.
+        Raises BadMessage; the next call goes on behind that message.
+        """
+    def tick(self, resting: set[int]) -> None:
+        """For the groups that are `resting`, no time passes."""
+    def persisted(self, batch: int) -> list[tuple[int, int]]:
+        """Batches up to this one are durable. Returns the groups that waited, each with its last entry on disk."""
+    def touch(self, group: int) -> None:
+        """The group's `Raft` was given an input of its own, such as a proposal."""
+    def take(self) -> tuple[list[tuple[int, RaftMessage]], list[tuple[int, Ready]]] | None:
+        """Queue for the log what the inputs have left. Returns (peer, message) to send now, and (group, news).
+
+        None if there is neither. After acting on news, call it again.
+        """
+    def awaited_batch(self, group: int) -> int:
+        """The log's last batch with anything of the group."""
+    def in_batch(self, batch: int) -> list[tuple[int, bool]]:
+        """The groups that have something in the log's next batch, and whether an answer to a heartbeat waits for it."""
 
 def send_each(sockets: list[int], data: list[bytes]) -> list[tuple[int, int]]:
     """Write `data[i]` to the descriptor `sockets[i]`. Returns those that did not take all of it.

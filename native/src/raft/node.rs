@@ -23,7 +23,7 @@ use crate::log::logcore::{lock, SharedCore};
 use crate::raft::ready::Parts;
 use crate::raft::self_commit::{is_acceptance, is_old_news, SelfCommit};
 use crate::raft::storage::{NodeStorage, Offer};
-use crate::raft::validate::{decode, validate, Own, MESSAGE_BYTES_MAX};
+use crate::raft::validate::{validate, Own, MESSAGE_BYTES_MAX};
 use crate::random::Random;
 
 /// On their way to a peer that is far behind. The leader reads them in one turn, and serves nobody meanwhile.
@@ -175,8 +175,7 @@ impl Node {
         Ok(())
     }
 
-    pub fn step(&mut self, bytes: &[u8], sender: u64) -> Result<()> {
-        let message = decode(bytes)?;
+    pub fn step(&mut self, message: Message, sender: u64) -> Result<()> {
         let raft = &self.raw.raft;
         let own =
             Own { node: raft.id, term: raft.term, last_index: raft.raft_log.last_index(), is_leader: self.is_leader() };
@@ -415,8 +414,7 @@ impl Node {
             leader: self.raw.raft.leader_id,
             role: self.raw.raft.state,
             term: self.raw.raft.term,
-            must_sync,
-            has_more: false,
+            batch: None,
         };
         self.self_commit.pass_reads(&self.raw.raft, &mut parts.read_states, &mut parts.send_now);
         let next_batch = self.queue(&ready, &parts.snapshot)?;
@@ -424,6 +422,7 @@ impl Node {
         self.handed = self.handed.max(parts.snapshot.get_metadata().index);
         parts.committed = self.take_committed()?;
         if must_sync {
+            parts.batch = Some(next_batch);
             self.under_way.push_back(UnderWay { batch: next_batch, number, messages: waiting });
         } else if let Some(last) = self.under_way.back_mut() {
             last.number = number;
@@ -432,7 +431,6 @@ impl Node {
             self.raw.on_persist_ready(number);
             parts.send_now.extend(waiting);
         }
-        parts.has_more = self.has_ready();
         Ok(Some(parts))
     }
 
@@ -450,6 +448,16 @@ impl Node {
             core.set_hard_state(self.group, hard_state.clone(), ready.must_sync())?;
         }
         Ok(core.next_number())
+    }
+
+    pub fn is_synced(&self) -> bool {
+        self.under_way.is_empty()
+    }
+
+    /// Does an answer to a heartbeat wait for this batch, which is the last one?
+    pub fn owes_heartbeat(&self, batch: u64) -> bool {
+        let states = self.under_way.iter().rev().take_while(|state| state.batch == batch);
+        states.flat_map(|state| &state.messages).any(|message| message.msg_type == MessageType::MsgHeartbeatResponse)
     }
 
     /// Batches up to `batch` are durable: what waited for them may be sent.

@@ -27,8 +27,6 @@ pub struct Ready {
     role: u8,
     term: u64,
     must_sync: bool,
-    /// There is another already; applying what is committed may bring one, too.
-    has_more: bool,
 }
 
 pub struct Parts {
@@ -39,8 +37,8 @@ pub struct Parts {
     pub leader: u64,
     pub role: StateRole,
     pub term: u64,
-    pub must_sync: bool,
-    pub has_more: bool,
+    /// The log's batch that will have what must be durable, if anything must.
+    pub batch: Option<u64>,
 }
 
 impl Ready {
@@ -62,8 +60,7 @@ impl Ready {
             leader: parts.leader,
             role: role_number(parts.role),
             term: parts.term,
-            must_sync: parts.must_sync,
-            has_more: parts.has_more,
+            must_sync: parts.batch.is_some(),
         })
     }
 }
@@ -88,7 +85,7 @@ pub fn encode_all<'py>(py: Python<'py>, messages: &[Message]) -> PyResult<Bound<
 }
 
 /// Straight into the bytes object: a payload is copied once.
-fn encode<'py>(py: Python<'py>, message: &Message) -> PyResult<Bound<'py, PyBytes>> {
+pub fn encode<'py>(py: Python<'py>, message: &Message) -> PyResult<Bound<'py, PyBytes>> {
     let size = message.compute_size() as usize;
     PyBytes::new_with(py, size, |buffer| {
         let mut output = CodedOutputStream::bytes(buffer);

@@ -7,7 +7,7 @@
 use protobuf::wire_format::WireType;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 
-use crate::errors::{Error, Result};
+use crate::errors::{caught, Error, Result};
 use crate::raft::storage::conf_state_fault;
 
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -30,17 +30,19 @@ pub fn decode(bytes: &[u8]) -> Result<Message> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(bad(format!("{} bytes", bytes.len())));
     }
-    head(bytes)?; // rust-protobuf takes an entry that the end cuts off for an empty one
-    let bytes = bytes::Bytes::copy_from_slice(bytes);
-    let message: Message = protobuf::Message::parse_from_carllerche_bytes(&bytes)
-        .map_err(|error| bad(format!("does not decode: {error}")))?;
-    Ok(message)
+    let parse = || {
+        head(bytes)?; // rust-protobuf takes an entry that the end cuts off for an empty one
+        protobuf::Message::parse_from_carllerche_bytes(&bytes::Bytes::copy_from_slice(bytes))
+            .map_err(|error| bad(format!("does not decode: {error}")))
+    };
+    caught(parse).map_err(bad)?
 }
 
 /// Type, sender, target and term; of the rest, that it is all there. A message may be long, and `step` decodes it anyway.
 pub fn head(bytes: &[u8]) -> Result<(i32, u64, u64, u64)> {
     let broken = |error: protobuf::ProtobufError| bad(format!("does not decode: {error}"));
-    let mut input = protobuf::CodedInputStream::from_bytes(bytes);
+    let mut rest = bytes;
+    let mut input = protobuf::CodedInputStream::from_bytes(rest);
     let (mut kind, mut to, mut from, mut term) = (0, 0, 0, 0);
     while !input.eof().map_err(broken)? {
         match input.read_tag_unpack().map_err(broken)? {
@@ -49,6 +51,13 @@ pub fn head(bytes: &[u8]) -> Result<(i32, u64, u64, u64)> {
             (3, WireType::WireTypeVarint) => from = input.read_uint64().map_err(broken)?,
             (4, WireType::WireTypeVarint) => term = input.read_uint64().map_err(broken)?,
             (1..=4, _) => return Err(bad("does not decode: a field of another type")),
+            (_, WireType::WireTypeLengthDelimited) => {
+                // `skip_field` would copy the entries.
+                let size = input.read_raw_varint32().map_err(broken)? as usize;
+                rest =
+                    rest[input.pos() as usize..].get(size..).ok_or_else(|| bad("does not decode: it ends too soon"))?;
+                input = protobuf::CodedInputStream::from_bytes(rest);
+            }
             (_, other) => input.skip_field(other).map_err(broken)?,
         }
     }

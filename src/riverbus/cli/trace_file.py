@@ -122,7 +122,7 @@ def _slices(trace: NodeTrace) -> Iterator[Event]:
 def _arguments(record: Record) -> Event:
     """A record's further values. Durations are in microseconds; places and points in time are left out."""
     found: Event = {}
-    if record.step in (Step.BATCH, Step.PROPOSE, Step.RAFT, Step.APPLY, Step.SNAPSHOT):
+    if record.step in (Step.BATCH, Step.PROPOSE, Step.APPLY, Step.SNAPSHOT):
         found["shard"] = record.shard
     for name, value in zip(FIELDS.get(record.step, ()), record[4:], strict=False):
         if name == "waits_since_ns":

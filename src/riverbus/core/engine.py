@@ -24,7 +24,7 @@ from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
-from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.rounds import ShardTurns
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.rule_book import RuleBook
@@ -67,7 +67,7 @@ from riverbus.peer_messages import (
     SnapshotStatus,
 )
 
-_MSG_SNAPSHOT, _MSG_HEARTBEAT = 7, 8  # eraftpb.MessageType
+_MSG_SNAPSHOT = 7  # eraftpb.MessageType
 
 
 class Engine:
@@ -105,12 +105,12 @@ class Engine:
         self.flushed_batch = log.flush()
         log.sync()
         self.completed_batch = log.completed()
-        self.unsynced: set[int] = set()
         next_seq = count(1).__next__
         self.shards: list[Shard] = [
             open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout.receivers, self._journal)
             for number in range(settings.shards)
         ]
+        self.replicas = Replicas([shard.replica for shard in self.shards], links)
         self.fleeting = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `fleeting` has something to send
         self.rules = RuleBook()
@@ -119,8 +119,10 @@ class Engine:
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
         self._flush_delay = FlushDelay([shard.early for shard in self.shards], self.timers, touch)
         self.clocks = Clocks(settings, self.shards, links, self.timers)
-        self.turns = ShardTurns(self.shards, self.members, links, self.clocks, self.timers, self.disk, touch)
-        self.mark = self.turns.mark
+        self.turns = ShardTurns(
+            self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
+        )
+        self.mark: Callable[[int], None] = self.turns.mark
         self.upkeep = Upkeep(settings, self.shards, links, self.timers, self.clocks, self._ask, self.mark, self.unready)
         is_seated = not settings.is_joining
         self.regrouping = Regrouping(self.members, self.shards, self.upkeep.successors, self.fresh_shards, is_seated)
@@ -164,44 +166,23 @@ class Engine:
         if completed == self.completed_batch:
             return
         self.completed_batch = completed
-        replicas = [self.shards[number].replica for number in sorted(self.unsynced)]
-        for replica in replicas:
-            if replica.awaits_batch <= completed:  # else some of its log is still on the way
-                self.unsynced.remove(replica.shard)
-            replica.persisted(completed)
-            self._journal.on_disk(replica.shard, replica.raft.persisted_index())
-        if self.members.peers:
-            self.links.flush()  # before anything is applied: the other nodes wait to hear of this disk
-        for replica in replicas:
-            replica.advance()
+        for number, index in self.replicas.groups.persisted(completed):
+            self._journal.on_disk(number, index)
+        self.replicas.advance(True)
         self._touch()
 
     def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
         """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
-        touched: set[int] = set()
-        for message in messages:
+        rest, step = iter(messages), self.replicas.groups.step
+        for _ in messages:  # each step takes at least one
             try:
-                if type(message) is RaftMessage:
-                    number, data = message
-                    shard = self._shard(number)
-                    kind = Raft.peek(data)[0]
-                    if kind == _MSG_HEARTBEAT:
-                        shard.early.hurry()
-                    if kind == _MSG_SNAPSHOT:
-                        shard.install.on_raft_snapshot(peer, data)
-                        self.mark(number)
-                        touched.add(number)
-                    elif shard.recovery.is_under_way and not shard.recovery.admits(kind):
-                        continue
-                    elif shard.replica.raft.step(data, peer):
-                        touched.add(number)
-                else:
-                    self._on_message(peer, message)
+                if (message := step(peer, rest)) is None:
+                    break
+                self._on_message(peer, message)
             except (BadMessage, DamagedEntry) as error:
                 self.bad_messages += 1
                 self.last_bad_message = f"node {name_of(peer)}: {error}"
-        for number in sorted(touched):
-            self.shards[number].replica.advance()
+        self.replicas.advance()
         self._touch()
 
     def _on_message(self, peer: int, message: PeerMessage) -> None:
@@ -225,9 +206,8 @@ class Engine:
             case Answer():
                 self.questions.on_answer(peer, message)
             case SnapshotStatus(number, is_ok):
-                shard = self._shard(number)
-                shard.replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
-                shard.replica.advance()
+                self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
+                self.replicas.groups.touch(number)
             case Received(number, term, index):
                 self._shard(number).memory_acks.on_received(peer, term, index)
             case Held(number, term, index):
@@ -240,6 +220,18 @@ class Engine:
                 self.fleeting.on_relay(message)
             case Health():
                 self.upkeep.on_health(peer, message)
+            case RaftMessage(number, data):
+                self._on_rare_raft(peer, self.shards[number], data)
+
+    def _on_rare_raft(self, peer: int, shard: Shard, data: bytes) -> None:
+        """A snapshot, or a call for an election."""
+        kind = Raft.peek(data)[0]
+        if kind == _MSG_SNAPSHOT:
+            shard.install.on_raft_snapshot(peer, data)
+            self.mark(shard.number)
+        elif shard.recovery.admits(kind):
+            shard.replica.raft.step(data, peer)
+        self.replicas.groups.touch(shard.number)
 
     def _on_forward(self, peer: int, forward: Forward) -> None:
         replica = self._shard(forward.shard).replica
@@ -296,7 +288,7 @@ class Engine:
             self._in_memory = [shard for shard in self._in_memory if shard.end_turn_in_memory()]
         if self.members.peers:
             self.links.flush()  # before the log: a round waits for the other nodes' disks
-        if not (self._in_memory and self._flush_delay.holds(self.unsynced, self.flushed_batch)):
+        if not (self._in_memory and self._flush_delay.holds(self.replicas.groups.in_batch(self.flushed_batch + 1))):
             self.flushed_batch = self.log.flush()
         if self._has_relayed:
             self._send_relayed()
@@ -315,7 +307,7 @@ class Engine:
         self._apply_room = limits.APPLIED_PER_TURN
         waiting, self._unapplied = self._unapplied, {}
         for number in waiting:
-            self.shards[number].replica.advance()
+            self.shards[number].replica.apply_rest()
 
     # --- replicas tell (Host) ---------------------------------------------------------------------------------------
 

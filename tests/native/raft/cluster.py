@@ -64,9 +64,8 @@ class Node:
         out: list[tuple[int, bytes]] = []
         while True:
             before = len(out)
-            moved = is_last = False
+            moved = False
             while (ready := self.raft.ready()) is not None:
-                assert not is_last, "`has_more` said that there is none"
                 moved = True
                 out += ready.send_now
                 self.reads += ready.read_states
@@ -82,7 +81,6 @@ class Node:
                     self.entries.append((index, term, data))
                 if ready.committed:
                     self.raft.applied(self.applied)
-                is_last = not (ready.has_more or ready.committed or ready.snapshot)
             out += self.raft.persisted(self.flush())
             if not moved and len(out) == before:
                 return out

@@ -46,7 +46,7 @@ def test_a_membership_change_is_applied_once_it_is_on_this_disk_too() -> None:
     answers_of_all_others(cluster, leader)
     while (ready := leader.raft.ready()) is not None:
         assert ready.committed == []
-        assert not ready.has_more
+        assert leader.raft.ready() is None
     leader.raft.persisted(leader.flush())
     ready = leader.raft.ready()
     assert ready is not None

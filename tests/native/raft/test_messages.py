@@ -206,6 +206,6 @@ def test_a_message_says_whether_it_made_something_ready() -> None:
     assert follower.raft.step(next(data for to, data in ready.send_now if to == 2), 1)
     answer = follower.raft.ready()
     assert answer is not None
-    assert not answer.has_more
+    assert follower.raft.ready() is None
     assert not leader.raft.step(answer.send_now[0][1], 2)  # the leader has nothing to say to it
     assert leader.raft.ready() is None

@@ -83,10 +83,9 @@ class FlushDelay:
         self._touch = touch
         self._timer: Timer | None = None  # ends the present delay
 
-    def holds(self, unsynced: Iterable[int], flushed_batch: int) -> bool:
-        """At the end of a turn: is the flush left out? The shards `unsynced` have something that is not on disk."""
-        appliers = [self._appliers[shard] for shard in unsynced]
-        may_wait = [each.may_flush_wait for each in appliers if each.replica.awaits_batch > flushed_batch]
+    def holds(self, waiting: Iterable[tuple[int, bool]]) -> bool:
+        """At the end of a turn: is the flush left out? `waiting` is what `Groups.in_batch` tells of the next batch."""
+        may_wait = [self._appliers[shard].may_flush_wait and not owes_heartbeat for shard, owes_heartbeat in waiting]
         if may_wait and all(may_wait):
             if self._timer is None:
                 self._timer = self._timers.schedule(self._timers.now + MEMORY_FLUSH_S, self._touch)

@@ -1,11 +1,11 @@
-"""One replica of one shard: it drives the native Raft, and applies what Raft commits to the shard's state machine.
+"""A node's replicas. `Replicas` drives their Raft groups together; each `Replica` applies what its group commits.
 
 1. After each input (a tick, a message, a proposal, a read barrier, a batch on disk), `advance` takes what Raft has
    ready. It queues entries and hard state for the log, sends what a leader may say before its own disk has the entries
    (Raft thesis, section 10.2.1), and applies committed entries. A turn applies what it has room for.
 2. At the end of the turn the engine flushes the log, once for all shards.
-3. When the log has a batch on disk, `persisted` sends what had to wait for it: all messages of a follower. It also
-   counts this replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
+3. When the log has a batch on disk, `Groups.persisted` lets go what had to wait for it: all messages of a follower. It
+   also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
    durability `memory` are applied before that (early.py).
 
 A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows.
@@ -14,21 +14,19 @@ A leader is given batches of writes by `submit`. Those of one turn become as few
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol, cast
 
 from riverbus import limits
-from riverbus._native import ENTRY_CONF_CHANGE, LEADER, NotLeader, ProposalDropped, Raft
+from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.ports import Links
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import AppliedEntry, StateMachine
 from riverbus.messages import NotAccepted, Overloaded
-from riverbus.peer_messages import Proposed, RaftMessage, Rejected
+from riverbus.peer_messages import Proposed, Rejected
 
 _ENTRY_FRAMING_BYTES = 32  # what an entry costs in the log besides its data, about
-_MESSAGES_MANY = 8  # more wait only for a slow disk
-_MSG_HEARTBEAT_RESPONSE = 9  # eraftpb.MessageType
 _new = tuple.__new__  # makes a noun in half the time
 
 
@@ -50,10 +48,11 @@ class Batches(Protocol):
 class Host(Batches, Protocol):
     """What a replica needs of the engine that holds it."""
 
-    unsynced: set[int]  # shards whose replicas have something on its way to the disk
+    replicas: Replicas
+    mark: Callable[[int], None]  # see `ShardTurns.mark`
 
     def may_apply(self, shard: int) -> bool:
-        """Is there room for an entry in this turn? If not, `advance` is called in the next one."""
+        """Is there room for an entry in this turn? If not, `apply_rest` is called in the next one."""
         ...
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
@@ -75,6 +74,35 @@ class Host(Batches, Protocol):
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None: ...
 
 
+class Replicas:
+    """Those of all shards, in order. Inputs go to `groups`, and `advance` follows them."""
+
+    def __init__(self, replicas: Sequence[Replica], links: Links) -> None:
+        self.groups = Groups([replica.raft for replica in replicas])
+        self._replicas = replicas
+        self._links = links
+        self._is_acting = False
+
+    def advance(self, is_awaited: bool = False) -> None:
+        """`is_awaited`: the other nodes wait for the messages, so these leave before anything is applied."""
+        if self._is_acting:
+            return  # older news come first; the loop below goes on behind them
+        links, replicas = self._links, self._replicas
+        while (work := self.groups.take()) is not None:
+            outgoing, news = work
+            for peer, message in outgoing:
+                links.send(peer, message)
+            # Followers apply at the same time as their leader. Several shards share a later write instead.
+            if outgoing and (is_awaited or (news and len(replicas) == 1)):
+                links.flush()
+            if not news:
+                return
+            self._is_acting = True
+            for shard, ready in news:
+                replicas[shard].act_on(ready)
+            self._is_acting = False
+
+
 class Replica:
     def __init__(
         self,
@@ -86,11 +114,9 @@ class Replica:
         host: Host,
         take_restored: Callable[[int], StateMachine],
         state_at: Callable[[int], StateMachine],
-        is_only_shard: bool = False,
     ) -> None:
         """`state_at` builds the state after a committed entry from the disk."""
         self.state_at = state_at
-        self._is_only_shard = is_only_shard
         self.shard = shard
         self.node = node
         self.raft = raft
@@ -108,7 +134,6 @@ class Replica:
         self.has_committed_in_term = False
         self.proposed_index = 0  # the last entry that this replica proposed
         self.proposed_for: dict[int, int] = {}  # by peer, as leader: the last entry with a batch that it forwarded
-        self.awaits_batch = 0  # the log's last batch with anything of this replica
         self._links = links
         self._host = host
         self._take_restored = take_restored
@@ -122,6 +147,11 @@ class Replica:
         self.is_transferring = False  # another node is taking over: until then Raft takes no proposals
         self._campaigns_in = 0  # ticks; 0: not before its election timeout
         self._campaigns_every = 0
+
+    @property
+    def awaits_batch(self) -> int:
+        """The log's last batch with anything of this replica."""
+        return self._host.replicas.groups.awaited_batch(self.shard)
 
     @property
     def relied_on(self) -> set[int]:
@@ -150,7 +180,11 @@ class Replica:
         return not self.is_transferring and (bool(self._submitted) or self._wants_clock_entry)
 
     def propose(self, time_ms: int) -> None:
-        """Make entries of about ENTRY_BYTES_TARGET from the submitted batches, in order of arrival."""
+        """Make entries of about ENTRY_BYTES_TARGET from the submitted batches, in order of arrival.
+
+        `Replicas.advance` has to follow.
+        """
+        self._host.replicas.groups.touch(self.shard)
         submitted, self._submitted = self._submitted, []
         if not submitted and self._wants_clock_entry:
             self._wants_clock_entry = False
@@ -186,6 +220,7 @@ class Replica:
         """Hand leadership to a peer, as soon as it has the whole log. Batches wait meanwhile."""
         self.raft.transfer(peer)
         self.is_transferring = True
+        self._host.mark(self.shard)
         self.advance()
 
     def on_peer_down(self, peer: int) -> None:
@@ -205,7 +240,11 @@ class Replica:
         self.raft.report(peer, "snapshot_failed")
         self.advance()
 
-    def on_tick(self) -> None:
+    @property
+    def needs_ticks(self) -> bool:
+        return self.is_transferring or bool(self._campaigns_in)
+
+    def before_tick(self) -> None:
         if self._campaigns_in and self.leader:
             self._campaigns_in = 0
         elif self._campaigns_in:
@@ -213,8 +252,8 @@ class Replica:
             if not self._campaigns_in:
                 self._campaigns_in = self._campaigns_every
                 self.raft.campaign()
-        if self.raft.tick():
-            self.advance()
+
+    def after_tick(self) -> None:
         # Raft gives up a transfer after an election timeout, and doesn't say so. Then this replica leads on.
         if self.is_transferring and self.raft.status()["transferee"] is None:
             self.is_transferring = False
@@ -226,39 +265,26 @@ class Replica:
             else:
                 self._links.send(peer, Rejected(self.shard, seq, code, reason))
 
-    def persisted(self, batch: int) -> None:
-        messages = self.raft.persisted(batch)
-        if len(messages) > _MESSAGES_MANY:
-            messages = _without_old_heartbeats(messages)
-        for to, data in messages:
-            self._links.send(to, _new(RaftMessage, (self.shard, data)))
-
-    # --- the loop ---------------------------------------------------------------------------------------------------
-
     def advance(self) -> None:
-        """Take every Ready that Raft has."""
-        raft, links, shard = self.raft, self._links, self.shard
-        if self._committed:
-            self._apply([])
-        while (ready := raft.ready()) is not None:
-            if ready.must_sync:
-                self.awaits_batch = self._host.flushed_batch + 1
-                self._host.unsynced.add(shard)
-            if (snapshot := ready.snapshot) is not None:
-                self._install(snapshot[0])
-            for to, data in ready.send_now:
-                links.send(to, _new(RaftMessage, (shard, data)))
-            changed = ready.leader != self.leader or ready.role != self.role or ready.term != self.term
-            if changed:
-                self._become(ready.role, ready.term, ready.leader)
-            if committed := ready.committed:
-                if self._is_only_shard and self.is_leader and ready.send_now:
-                    links.flush()  # followers apply at the same time. Several shards share a later write instead
-                self._apply(committed)
-            for index, context in ready.read_states:
-                self._host.on_read_ready(shard, context, index)
-            if not (committed or snapshot or ready.has_more):
-                return  # no other Ready follows, so the last call is saved
+        """Call it after an input that went to `raft` itself."""
+        self._host.replicas.groups.touch(self.shard)
+        self._host.replicas.advance()
+
+    def apply_rest(self) -> None:
+        self._apply([])
+        self.advance()
+
+    # --- what Raft has ready ------------------------------------------------------------------------------------------
+
+    def act_on(self, ready: Ready) -> None:
+        if (snapshot := ready.snapshot) is not None:
+            self._install(snapshot[0])
+        if ready.leader != self.leader or ready.role != self.role or ready.term != self.term:
+            self._become(ready.role, ready.term, ready.leader)
+        if committed := ready.committed:
+            self._apply(committed)
+        for index, context in ready.read_states:
+            self._host.on_read_ready(self.shard, context, index)
 
     def _become(self, role: int, term: int, leader: int) -> None:
         is_new = term != self.term
@@ -356,19 +382,3 @@ class Replica:
         assert self.machine.applied_index == self.applied_index + len(self.early)
         assert self.is_leader or not self._submitted
         assert self.is_leader == (self.leader == self.node)
-
-
-def _without_old_heartbeats(messages: list[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
-    """Keep only the last answer to a heartbeat for each peer.
-
-    A leader that does not know yet what this node has sends entries again with every such answer. After a disk has hung
-    for half a minute, that was a hundred times what was missing.
-    """
-    kept, answered = list[tuple[int, bytes]](), set[int]()
-    for to, data in reversed(messages):
-        if Raft.peek(data)[0] == _MSG_HEARTBEAT_RESPONSE:
-            if to in answered:
-                continue
-            answered.add(to)
-        kept.append((to, data))
-    return kept[::-1]

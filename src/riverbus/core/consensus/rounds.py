@@ -19,6 +19,7 @@ from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import leader_fault
+from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
@@ -124,6 +125,7 @@ class ShardTurns:
     def __init__(
         self,
         shards: Sequence[Shard],
+        replicas: Replicas,
         members: Members,
         links: Links,
         clocks: Clocks,
@@ -138,6 +140,7 @@ class ShardTurns:
         self._ticks = 0
         self._holds_forwards = False  # writes for other leaders wait for the next turn
         self._shards = shards
+        self._replicas = replicas
         self._members = members
         self._links = links
         self._clocks = clocks
@@ -159,14 +162,15 @@ class ShardTurns:
     def on_tick(self, flushed_batch: int, completed_batch: int) -> None:
         """The log's last batch, and its last one on disk."""
         now = self._timers.now
-        # One snapshot at a time: many shards are due together, and a slice of each would make every turn long.
-        may_begin = all(shard.keeper.writer is None for shard in self._shards)
         self._ticks += 1
         busy, self._busy = self._busy, set()
-        for shard in self._shards:
-            shard.tick_raft()
-            if shard.number not in busy and (shard.number + self._ticks) % _IDLE_TICKS:
-                continue
+        busy.update(range(-self._ticks % _IDLE_TICKS, len(self._shards), _IDLE_TICKS))
+        shards = [self._shards[number] for number in sorted(busy)]
+        self._replicas.groups.tick({shard.number for shard in shards if shard.before_tick()})
+        self._replicas.advance()
+        # One snapshot at a time: many shards are due together, and a slice of each would make every turn long.
+        may_begin = all(shard.keeper.writer is None for shard in shards)
+        for shard in shards:
             fault = leader_fault(shard.replica, self._members, self._links)
             shard.on_tick(now, fault, flushed_batch, completed_batch, may_begin)
             may_begin = may_begin and shard.keeper.writer is None
@@ -199,6 +203,7 @@ class ShardTurns:
             if not (holds_own if shard.replica.is_leader else self._holds_forwards):
                 self.dirty.remove(number)
                 self._end_one(shard)
+        self._replicas.advance()
 
     def _end_one(self, shard: Shard) -> None:
         replica = shard.replica
@@ -210,8 +215,7 @@ class ShardTurns:
             replica.advance()
         if replica.has_submitted and (time_ms := self._clocks.stamp(shard.number)) is not None:
             self.rounds.on_begun(self._timers.now, shard.memory_acks.is_on)
-            replica.propose(time_ms)
-            replica.advance()  # while another node takes over, proposals wait for the next tick
+            replica.propose(time_ms)  # while another node takes over, proposals wait for the next tick
         if shard.install.has_work or (shard.keeper.writer is not None and shard.keeper.is_busy):
             shard.keeper.on_turn()
             shard.install.on_turn()

@@ -103,15 +103,17 @@ class Shard:
         stored_work = copied // limits.COPIED_BYTES_OF_WRITE + fields // limits.FIELDS_OF_WRITE + searched
         return self.route.submit_write(noun, waiter, deadline, stored_work)
 
-    def tick_raft(self) -> None:
+    def before_tick(self) -> bool:
+        """True if its Raft group rests: a node that recovers begins no election."""
         if self.recovery.is_under_way:
             self.recovery.on_tick()
-            self.replica.advance()
-        else:
-            self.replica.on_tick()
+            return True
+        self.replica.before_tick()
+        return False
 
     def on_tick(self, now: float, fault: BusError | None, flushed: int, completed: int, may_begin: bool) -> None:
         """See `Route.on_tick` for `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
+        self.replica.after_tick()
         self.route.on_tick(now, fault)
         self.barriers.on_tick(now, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)
@@ -126,8 +128,9 @@ class Shard:
     @property
     def is_awaited(self) -> bool:
         """The next tick has something to do here."""
-        has_snapshot = self.keeper.is_wanted or self.install.is_under_way
-        return has_snapshot or bool(self.route.pending_bytes) or self.barriers.is_waiting
+        has_snapshot = self.keeper.is_wanted or self.keeper.writer is not None or self.install.is_under_way
+        counts_ticks = self.replica.needs_ticks or self.recovery.is_under_way
+        return has_snapshot or counts_ticks or bool(self.route.pending_bytes) or self.barriers.is_waiting
 
     def end_turn_in_memory(self) -> bool:
         """Ends a turn for durability `memory`, before the log is flushed. True if the next turn has work, too."""
@@ -215,7 +218,6 @@ def open_shard(
         host,
         lambda index: install.take_restored(index),
         partial(_state_at, number, log, snapshots),
-        settings.shards == 1,
     )
     install = SnapshotInstall(replica, snapshots, Rules(), links.send)
     keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s)

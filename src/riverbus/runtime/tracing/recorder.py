@@ -72,6 +72,7 @@ class Recorder:
         self._replace(turn, "_begin", self._beginning)
         self._replace(turn, "_end", self._ending)
         self._time(engine, "on_tick", Step.TICK)
+        self._time(engine.replicas, "advance", Step.RAFT)
         self._replace(engine, "on_log", self._storing)
         self._time(engine.registry, "end_turn", Step.SESSIONS)
         self._replace(links, "on_frames", self._hearing)
@@ -280,13 +281,12 @@ class Recorder:
 
         self._time(replica, "_apply", Step.APPLY, number, of_applied)
         self._time(replica, "apply_early", Step.APPLY, number, of_applied)
-        self._time(replica, "advance", Step.RAFT, number)
         self._time(replica, "propose", Step.PROPOSE, number, lambda _: (0, replica.proposed_index, 0))
         self._time(shard.keeper, "on_turn", Step.SNAPSHOT, number)
         self._time(shard.install, "on_turn", Step.SNAPSHOT, number)
         self._replace(replica, "submit", partial(self._taking, number))
         self._replace(shard.route, "next_batch", partial(self._batching, number))
-        for name in ("submit", "submit_write"):
+        for name in ("submit", "submit_bundle", "submit_write"):
             self._replace(shard.route, name, partial(self._arriving, number))
 
     def _arriving(self, shard: int, submit: Function) -> Function:
