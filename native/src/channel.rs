@@ -5,14 +5,16 @@
 
 pub mod append;
 mod chunks;
+mod tail;
 
 use std::io::Write;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
-use crate::channel::chunks::{end_of_pieces, id_at, Id, Piece, Trailer, TRAILER_BYTES};
-use crate::nouns::message_id;
+use crate::channel::chunks::{end_of_pieces, id_at, Piece, Trailer, TRAILER_BYTES};
+use crate::channel::tail::Tail;
+use crate::nouns::{message_id, Id};
 use crate::payloads::damaged;
 
 /// Small pieces are gathered to a chunk of CHUNK_BYTES: each append copies the chunk, so it must be small. Two kinds of
@@ -27,6 +29,8 @@ pub const CHUNK_LARGE_BYTES: usize = 8192;
 pub const CHUNK_COST: usize = 64;
 /// A channel's objects and its places in the store, about. benchmarks/memory.py measures them.
 pub const CHANNEL_COST: usize = 320;
+/// The buffer of a tail is not counted as memory. It is at most this part of what its channel retains.
+const ROOM_PART: u64 = 32;
 /// So many freed places at the front of `chunks` are cut away, if they are half of it.
 const BASE_MAX: usize = 64;
 
@@ -65,7 +69,7 @@ pub struct Channel {
     length: u64,
     retained_bytes: u64,
     added: u64,
-    tail: Py<PyBytes>,
+    tail: Tail,
     tail_count: u32,
     tail_bytes: u32,
     chunks: Option<Py<PyList>>,
@@ -93,7 +97,7 @@ impl Channel {
             length: 0,
             retained_bytes: 0,
             added: 0,
-            tail: PyBytes::new(py, b"").unbind(),
+            tail: Tail::of(py, b""),
             tail_count: 0,
             tail_bytes: 0,
             chunks: None,
@@ -228,9 +232,10 @@ impl Channel {
         self.head = None;
         let chunk = self.chunk(py, self.base)?;
         let Some(chunks) = self.chunks.as_ref().map(|chunks| chunks.bind(py)) else {
-            (self.tail, self.tail_count, self.tail_bytes) = (PyBytes::new(py, b"").unbind(), 0, 0);
+            (self.tail, self.tail_count, self.tail_bytes) = (Tail::of(py, b""), 0, 0);
             return Ok(chunk.as_bytes().len());
         };
+        self.tail.narrow(py, (self.retained_bytes / ROOM_PART) as usize);
         garbage.append(&chunk)?;
         chunks.set_item(self.base, py.None())?;
         self.base += 1;
@@ -258,7 +263,7 @@ impl Channel {
             name: self.name.clone_ref(py),
             rule: self.rule.clone_ref(py),
             home: self.home.clone_ref(py),
-            tail: self.tail.clone_ref(py),
+            tail: Tail::Exact(self.tail.object(py).unbind()),
             chunks: self.chunks.as_ref().map(|chunks| chunks.bind(py).get_slice(self.base, usize::MAX).unbind()),
             base: 0,
             stream: py.None(),
@@ -276,7 +281,7 @@ impl Channel {
     fn chunk<'py>(&self, py: Python<'py>, index: usize) -> PyResult<Bound<'py, PyBytes>> {
         match &self.chunks {
             Some(chunks) if index < self.sealed(py) => Ok(chunks.bind(py).get_item(index)?.cast_into()?),
-            _ => Ok(self.tail.bind(py).clone()),
+            _ => Ok(self.tail.object(py)),
         }
     }
 
@@ -285,27 +290,31 @@ impl Channel {
         let tail = self.tail.as_bytes(py);
         let (size, length) = (tail.len() + piece.size(), self.length + u64::from(piece.count));
         let (count, bytes) = (self.tail_count + piece.count, self.tail_bytes + piece.body_bytes);
-        let may_grow = size < CHUNK_BYTES
-            || (size < CHUNK_LARGE_BYTES && length > LARGE_LENGTH)
-            || (size < CHUNK_FEW_BYTES && count < CHUNK_FEW);
+        let room = if length > LARGE_LENGTH { CHUNK_LARGE_BYTES } else { CHUNK_BYTES };
+        let may_grow = size < room || (size < CHUNK_FEW_BYTES && count < CHUNK_FEW);
         let trailer = (!may_grow && !tail.is_empty()).then_some(Trailer { last: piece.last(), count, bytes });
         let taken = piece.size() + if trailer.is_some() { TRAILER_BYTES } else { 0 };
-        let chunk = PyBytes::new_with(py, tail.len() + taken, |mut out| {
-            out.write_all(tail)?;
-            piece.write(&mut out)?;
-            Ok(trailer.map_or(Ok(()), |trailer| trailer.write(&mut out))?)
-        })?;
+        if size < room && room as u64 <= self.retained_bytes / ROOM_PART {
+            piece.write(self.tail.widen(py, room))?;
+        } else {
+            let chunk = PyBytes::new_with(py, tail.len() + taken, |mut out| {
+                out.write_all(tail)?;
+                piece.write(&mut out)?;
+                Ok(trailer.map_or(Ok(()), |trailer| trailer.write(&mut out))?)
+            })?;
+            if may_grow {
+                self.tail = Tail::Exact(chunk.unbind());
+            } else {
+                self.tail.clear(py);
+                self.chunks.get_or_insert_with(|| PyList::empty(py).unbind()).bind(py).append(chunk)?;
+            }
+        }
         (self.last_ms, self.last_seq) = piece.last();
         self.length = length;
         self.retained_bytes += u64::from(piece.body_bytes);
         self.added += u64::from(piece.count);
-        if may_grow {
-            (self.tail, self.tail_count, self.tail_bytes) = (chunk.unbind(), count, bytes);
-            return Ok(taken);
-        }
-        (self.tail, self.tail_count, self.tail_bytes) = (PyBytes::new(py, b"").unbind(), 0, 0);
-        self.chunks.get_or_insert_with(|| PyList::empty(py).unbind()).bind(py).append(chunk)?;
-        Ok(taken + CHUNK_COST)
+        (self.tail_count, self.tail_bytes) = if may_grow { (count, bytes) } else { (0, 0) };
+        Ok(if may_grow { taken } else { taken + CHUNK_COST })
     }
 
     /// Drops messages of the oldest chunk while `must_go` says so, which is given the millisecond of the next one.
@@ -337,7 +346,7 @@ impl Channel {
             return 0;
         }
         let skipped_bytes: u32 = piece.lengths(0).take(head.skip as usize).sum();
-        self.tail = PyBytes::new(py, &tail[offset..]).unbind();
+        self.tail = Tail::of(py, &tail[offset..]);
         self.tail_count -= head.count - head.skip;
         self.tail_bytes -= head.bytes - skipped_bytes;
         self.head = (head.skip > 0).then_some(Head::new(0, head.skip, head.skip, skipped_bytes));

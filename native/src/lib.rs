@@ -53,6 +53,7 @@ mod removal;
 mod requests;
 mod runs;
 mod sockets;
+mod tally;
 
 use pyo3::prelude::*;
 
@@ -66,13 +67,13 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<raft::ready::Ready>()?;
     module.add_class::<channel::Channel>()?;
     module.add_class::<channel::Head>()?;
+    module.add_class::<runs::Runs>()?;
+    module.add_class::<tally::Tally>()?;
     module.add_class::<requests::PublishModel>()?;
     module.add_function(wrap_pyfunction!(channel::append::append_runs, module)?)?;
     module.add_function(wrap_pyfunction!(runs::encode_runs, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
-    module.add_function(wrap_pyfunction!(runs::decode_runs, module)?)?;
-    module.add_function(wrap_pyfunction!(runs::pack_runs, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_ids, module)?)?;

@@ -4,6 +4,9 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyTuple, PyType};
 
+/// ms, seq
+pub type Id = (u64, u64);
+
 pub fn noun<'py>(class: &Bound<'py, PyType>, fields: impl IntoPyObject<'py>) -> PyResult<Bound<'py, PyAny>> {
     static NEW: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let py = class.py();
@@ -11,7 +14,7 @@ pub fn noun<'py>(class: &Bound<'py, PyType>, fields: impl IntoPyObject<'py>) -> 
     new.bind(py).call1((class, fields))
 }
 
-pub fn message_id(py: Python<'_>, id: (u64, u64)) -> PyResult<Bound<'_, PyAny>> {
+pub fn message_id(py: Python<'_>, id: Id) -> PyResult<Bound<'_, PyAny>> {
     static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
     noun(CLASS.import(py, "riverbus.messages", "MessageId")?, id)
 }

@@ -1,6 +1,6 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, final
 
@@ -8,7 +8,8 @@ from riverbus.commands import Command, Publish
 from riverbus.core.state.channels.channel import ChannelKey
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
-from riverbus.messages import MessageId
+from riverbus.core.state.entries import Run, RunResult
+from riverbus.messages import BusError, MessageId
 from riverbus.peer_messages import PeerMessage, RaftMessage
 
 class RaftError(Exception): ...
@@ -254,36 +255,53 @@ class Channel:
     def frozen(self) -> Channel:
         """A copy for a snapshot, without `stream`. It shares the chunks, which never change."""
 
-def append_runs(
-    store: Store, ops: list[Any], at: int, time_ms: int, make: type, results: list[Any], outcomes: list[int]
-) -> tuple[int, tuple[int, int, int, int, int]]:
-    """Appends the runs from `ops[at]` on, which is one, and trims their channels. It stops before an unusual one.
-
-    `results` gets `make(run, first id, None)` for each, and `outcomes` the two numbers of that id. Returns where it
-    has stopped, and the arguments of `Store.count_growth`.
-    """
-
-def encode_runs(runs: Sequence[tuple[bytes, int, list[bytes]] | Publish], size: int) -> bytes:
-    """A list of (channel, kind, payloads) as operations of a batch. It fails unless they take exactly `size` bytes."""
-
-def decode_runs(
-    into: list[Any],
-    make: Callable[[bytes, int, int, int, bytes, int], object],
-    data: bytes,
-    at: int,
-    end: int,
-    kind_max: int,
-) -> int:
-    """Appends the runs at the start of `data[at:end]`, as `make` makes them of the fields of `Run`. Returns their end.
+@final
+class Runs:
+    """The runs at the start of `data[at:end]`. Once they are applied, it is the sequence of their results.
 
     Raises ValueError for a damaged run, and LookupError for one of a higher kind.
     """
 
-def pack_runs(entry: bytes, ids: bytes) -> bytes | None:
-    """The journal's records (`RUN` in core/journal/pages.py) of an entry. `ids` has u64 ms, u64 seq for each run.
+    end: int  # in `data`
+    messages: int
+    def __new__(
+        cls, data: bytes, at: int, end: int, kind_max: int, classes: tuple[type[Run], type[RunResult]]
+    ) -> Runs: ...
+    def __len__(self) -> int: ...
+    def __getitem__(self, at: int, /) -> RunResult: ...
+    def __iter__(self) -> Iterator[RunResult]: ...
+    def run(self, at: int) -> Run: ...
+    def payloads(self, at: int) -> list[bytes]: ...
+    def named_in(self, tables: Sequence[dict[bytes, Any]] | None) -> list[tuple[int, bytes, int, int]]:
+        """Place, channel, kind and count of each run whose channel is in one of the tables. With None, of all runs."""
+    def next_unapplied(self) -> Run | None: ...
+    def settle(self, outcome: MessageId | BusError) -> None:
+        """That run was appended with this first id, or refused."""
+    def effects(self) -> bytes:
+        """For the running hash, as u64: ms and seq of each run's first id, or one 0 for a refused run."""
+    def firsts(self) -> list[MessageId]:
+        """The first ids of the runs that were appended."""
+    def records(self) -> bytes:
+        """The journal's records of these (`RUN` in core/journal/pages.py)."""
 
-    None if the entry has anything but runs, or if there is not exactly one id for each.
+def append_runs(store: Store, runs: Runs, time_ms: int) -> tuple[int, int, int, int, int] | None:
+    """Appends the runs that are not applied yet, and trims their channels. It stops before an unusual one.
+
+    Returns the arguments of `Store.count_growth`, or None if there is nothing to count.
     """
+
+@final
+class Tally:
+    """Sums (messages, bytes) by channel. When it has `channels_max` channels, the lighter half makes room."""
+
+    total: tuple[int, int]  # also of those
+    def __new__(cls, channels_max: int) -> Tally: ...
+    def add(self, channel: bytes, messages: int, size: int, /) -> None: ...
+    def add_runs(self, runs: Runs) -> None: ...
+    def heaviest(self, count: int) -> list[tuple[bytes, tuple[int, int]]]: ...
+
+def encode_runs(runs: Sequence[tuple[bytes, int, list[bytes]] | Publish], size: int) -> bytes:
+    """A list of (channel, kind, payloads) as operations of a batch. It fails unless they take exactly `size` bytes."""
 
 def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | None = None, /) -> list[bytes]:
     """`keep` messages, or all, after the first `skip` ones of `u32 lengths[count], bodies` at `lengths_at`.

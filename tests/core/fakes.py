@@ -13,6 +13,7 @@ from typing import Any
 
 import hiredis
 
+from riverbus._native import Runs
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
@@ -20,9 +21,9 @@ from riverbus.core.consensus.route import said
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.ports import Done, NodeAddress, Published, PublishedInMemory, Topology, Written
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import BatchBuilder, RunResult, encode_entry
 from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.machine import RunResult, StateMachine, WriteResult
+from riverbus.core.state.machine import StateMachine, WriteResult
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
@@ -267,6 +268,9 @@ class FakeNode:
                 waiter.failed(result.error)
             else:
                 waiter.published(result.first, offset, self._receivers(result))
+        if isinstance(results, Runs):
+            sessions.fanout.on_runs(results)
+            results = []
         for result in results:
             if isinstance(result, WriteResult):
                 sessions.applied.on_write(result)

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import decode_runs, resp_entries, split
+from riverbus._native import Runs, resp_entries, split
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.entries import Run
+from riverbus.core.state.entries import Run, RunResult
 from riverbus.messages import PUBLISH
 
 PAYLOADS = st.lists(st.binary(max_size=20), min_size=1, max_size=12)
@@ -41,4 +41,4 @@ def test_no_bytes_and_no_numbers_make_them_panic(data: bytes, at: int, count: in
     with suppress(ValueError):
         resp_entries((at, count), True, [data])
     with suppress(ValueError, LookupError):
-        assert at <= decode_runs([], Run, b"\1" + data, at, count, 2) <= count
+        assert at <= Runs(b"\1" + data, at, count, 2, (Run, RunResult)).end <= count

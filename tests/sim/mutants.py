@@ -22,7 +22,7 @@ from riverbus.core.consensus.route import Route, Target
 from riverbus.core.engine import Engine
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.channels.history import ReadResult, View
-from riverbus.core.state.machine import RunResult, StateMachine
+from riverbus.core.state.machine import Results, StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.limits import GATHER_S
 from riverbus.messages import Message, MessageId, NotAccepted
@@ -264,7 +264,7 @@ def receivers_counted_as_outcome() -> Iterator[None]:
     """A publish that the state machine refused, or that nobody here receives, is answered as if it never was."""
     on_applied = Route.on_applied
 
-    def wrong(route: Route, seq: int, results: list[RunResult]) -> None:
+    def wrong(route: Route, seq: int, results: Results) -> None:
         if seq % 50 == 0 and seq in route._flying:
             route._fail(seq, NotAccepted("lost"))
             return

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.state.entries import Run
-from riverbus.core.state.machine import RunResult
+from riverbus.core.state.entries import Run, RunResult
 from riverbus.messages import PUBLISH, MessageId
 from riverbus.sim.checkers import Event, check
 from riverbus.sim.excuses import EarlyEntry, count_unread, without_excused, without_lost

@@ -5,12 +5,12 @@
 
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyType};
+use pyo3::types::{PyBytes, PyDict, PyList};
 
-use crate::channel::chunks::{Id, Piece};
+use crate::channel::chunks::Piece;
 use crate::channel::Channel;
-use crate::nouns::message_id;
-use crate::payloads::damaged;
+use crate::nouns::Id;
+use crate::runs::{Run, Runs};
 
 const KIND_XADD: u8 = 2;
 
@@ -30,6 +30,8 @@ struct Store<'py> {
     garbage: Bound<'py, PyList>,
     epoch: i64,
     growth: Growth,
+    /// That of the last run, with its count and bytes. Most channels have the same.
+    window: Option<(Bound<'py, PyAny>, (u64, u64))>,
 }
 
 impl<'py> Store<'py> {
@@ -38,24 +40,32 @@ impl<'py> Store<'py> {
         partition.cast::<PyDict>()?.get_item(name)
     }
 
+    /// None if the window is of old rules.
+    fn bounds(&mut self, window: &Bound<'py, PyAny>) -> PyResult<Option<(u64, u64)>> {
+        if !self.window.as_ref().is_some_and(|(last, _)| last.is(window)) {
+            let (is_retired, bounds): (bool, _) =
+                (field!(window.is_retired), (field!(window.count), field!(window.bytes)));
+            self.window = (!is_retired).then(|| (window.clone(), bounds));
+        }
+        Ok(self.window.as_ref().map(|(_, bounds)| *bounds))
+    }
+
     /// The id of the run's first message. None if it is not the usual case: then nothing has changed.
-    fn append(&mut self, run: &Bound<'py, PyAny>, time_ms: u64) -> PyResult<Option<Id>> {
-        let Some(channel) = self.get(&field!(run.channel))? else { return Ok(None) };
+    fn append(&mut self, run: &Run, data: &[u8], time_ms: u64) -> PyResult<Option<Id>> {
+        let (py, &Run { kind, count, .. }) = (self.garbage.py(), run);
+        let Some(channel) = self.get(run.channel.bind(py))? else { return Ok(None) };
         let mut channel = channel.cast::<Channel>()?.try_borrow_mut()?;
-        let (window, kind, count): (_, u8, u32) = (channel.rule.bind(run.py()), field!(run.kind), field!(run.count));
-        if kind == KIND_XADD || channel.is_explicit || channel.epoch != self.epoch || field!(window.is_retired) {
+        if kind == KIND_XADD || channel.is_explicit || channel.epoch != self.epoch {
             return Ok(None);
         }
-        let (count_max, bytes_max): (u64, u64) = (field!(window.count), field!(window.bytes));
+        let Some((count_max, bytes_max)) = self.bounds(channel.rule.bind(py))? else { return Ok(None) };
         let (length, bytes) = (channel.length, channel.retained_bytes);
         let has_ids = channel.last_seq.checked_add(count.into()).is_some();
         if !has_ids || length.max(count.into()) > count_max || bytes > bytes_max {
             return Ok(None);
         }
         let first = (time_ms, 0).max((channel.last_ms, channel.last_seq + 1));
-        let (data, lengths_at): (Bound<'py, PyBytes>, usize) = (field!(run.data), field!(run.lengths_at));
-        let packed = data.as_bytes().get(lengths_at..).ok_or_else(damaged)?;
-        let taken = channel.push(run.py(), &Piece::new(first, kind, count, field!(run.body_bytes), packed)?)?;
+        let taken = channel.push(py, &Piece::new(first, kind, count, run.body_bytes, &data[run.lengths_at..])?)?;
 
         let too_many = channel.length.saturating_sub(count_max);
         let mut freed = channel.drop_messages(too_many, &self.garbage)?;
@@ -73,26 +83,16 @@ impl<'py> Store<'py> {
 }
 
 #[pyfunction]
-pub fn append_runs<'py>(
-    store: &Bound<'py, PyAny>,
-    ops: &Bound<'py, PyList>,
-    mut at: usize,
-    time_ms: u64,
-    make: &Bound<'py, PyType>,
-    results: &Bound<'py, PyList>,
-    outcomes: &Bound<'py, PyList>,
-) -> PyResult<(usize, Growth)> {
-    let (py, run_class) = (store.py(), ops.get_item(at)?.get_type());
-    let (partitions, garbage) = (field!(store.partitions), field!(store.garbage));
-    let mut store = Store { partitions, garbage, epoch: field!(store.epoch), growth: Growth::default() };
-    let mut last: Option<(Id, Bound<'py, PyAny>)> = None; // most runs of an entry begin with the same id
-    for run in ops.iter().skip(at).take_while(|op| op.is_exact_instance(&run_class)) {
-        let Some(first) = store.append(&run, time_ms)? else { break };
-        let id = last.filter(|(id, _)| *id == first).map_or_else(|| message_id(py, first), |(_, id)| Ok(id))?;
-        results.append(make.call1((run, &id, py.None()))?)?;
-        outcomes.append(first.0)?;
-        outcomes.append(first.1)?;
-        (last, at) = (Some((first, id)), at + 1);
+pub fn append_runs(store: &Bound<'_, PyAny>, runs: &mut Runs, time_ms: u64) -> PyResult<Option<Growth>> {
+    let left = &runs.runs[runs.outcomes.len()..];
+    if left.first().is_none_or(|run| run.kind == KIND_XADD) {
+        return Ok(None);
     }
-    Ok((at, store.growth))
+    let (data, partitions, garbage) = (runs.data.as_bytes(store.py()), field!(store.partitions), field!(store.garbage));
+    let mut store = Store { partitions, garbage, epoch: field!(store.epoch), growth: Growth::default(), window: None };
+    for run in left {
+        let Some(first) = store.append(run, data, time_ms)? else { break };
+        runs.outcomes.push(Ok(first));
+    }
+    Ok(Some(store.growth))
 }

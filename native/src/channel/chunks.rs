@@ -2,13 +2,11 @@
 
 use pyo3::prelude::*;
 
+use crate::nouns::Id;
 use crate::payloads::{damaged, length_of, LENGTH_BYTES};
 
 pub const HEADER_BYTES: usize = 25;
 pub const TRAILER_BYTES: usize = 24;
-
-/// ms, seq
-pub type Id = (u64, u64);
 
 fn bytes_at<const N: usize>(chunk: &[u8], offset: usize) -> PyResult<[u8; N]> {
     chunk.get(offset..).and_then(<[u8]>::first_chunk).copied().ok_or_else(damaged)

@@ -16,7 +16,7 @@ from dataclasses import replace
 from itertools import count
 
 from riverbus import limits
-from riverbus._native import BadMessage, Log, Raft
+from riverbus._native import BadMessage, Log, Raft, Runs
 from riverbus.commands import Command, Publish, RosterSet
 from riverbus.core.access.users import Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
@@ -37,13 +37,13 @@ from riverbus.core.explain.explain import Explain
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.leaving import Leaving
 from riverbus.core.places import Places
-from riverbus.core.ports import Done, Links, Published, PublishedInMemory, Snapshots, Topology, Written
+from riverbus.core.ports import Done, Links, Published, PublishedBundle, PublishedInMemory, Snapshots, Topology, Written
 from riverbus.core.regrouping import Regrouping
 from riverbus.core.rows import Rows
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.slots import ShardMap
-from riverbus.core.state.entries import DamagedEntry
-from riverbus.core.state.machine import AppliedEntry, RunResult, StateMachine, WriteResult
+from riverbus.core.state.entries import DamagedEntry, RunResult
+from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
 from riverbus.core.state.roster import Roster, name_of
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.status import node_status, snapshot_warnings, unready_reasons
@@ -107,7 +107,7 @@ class Engine:
         self.completed_batch = log.completed()
         next_seq = count(1).__next__
         self.shards: list[Shard] = [
-            open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout.receivers, self._journal)
+            open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout, self._journal)
             for number in range(settings.shards)
         ]
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
@@ -321,7 +321,6 @@ class Engine:
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         shard = self.shards[replica.shard]
         origin = self.settings.origin
-        on_run = self.fanout.on_run
         self.applied_entries += 1
         is_early = index > replica.applied_index
         if self._journal.is_on:
@@ -332,6 +331,9 @@ class Engine:
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch.seq, batch.results)
+            if isinstance(batch.results, Runs):
+                self.fanout.on_runs(batch.results)
+                continue
             for result in batch.results:
                 if type(result) is WriteResult:
                     self._apply_room -= len(result.events)
@@ -339,7 +341,7 @@ class Engine:
                     if type(result.op.noun) is RosterSet:
                         self._look_who_belongs()
                 elif type(result) is RunResult and result.first is not None:
-                    on_run(result.run.channel, result.run, result.first)
+                    self.fanout.on_run(result.run.channel, result.run, result.first)
         self._apply_room -= self.fanout.take_pattern_work()
         if applied.events:
             self.registry.applied.on_events(applied.events)
@@ -435,7 +437,7 @@ class Engine:
         if route.submit_early(channel, kind, payloads, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
             self._on_arrival(number)
 
-    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
+    def publish_bundle(self, bundle: list[Publish], waiter: PublishedBundle, is_early: bool) -> None:
         number = self.shard_of(bundle[0].channel)
         if self.shards[number].route.submit_bundle(
             bundle, waiter, self.timers.now + limits.COMMAND_DEADLINE_S, is_early

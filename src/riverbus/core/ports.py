@@ -95,6 +95,12 @@ class PublishedInMemory(Published, Protocol):
         ...
 
 
+class PublishedBundle(PublishedInMemory, Protocol):
+    """Waiting publishes, each a run of its own. It is told for each of them in turn, or once for all."""
+
+    def all_published(self, firsts: list[MessageId], receivers: list[int]) -> None: ...
+
+
 class Written(Protocol):
     """A waiting write of the keyspace: told once how it ended."""
 
@@ -244,7 +250,7 @@ class Backend(Protocol):
         """Like `publish`, and in order with it, but for a channel of durability memory."""
         ...
 
-    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
+    def publish_bundle(self, bundle: list[Publish], waiter: PublishedBundle, is_early: bool) -> None:
         """Like `publish` of each, or `publish_in_memory` if `is_early`. They are of one kind and one shard.
 
         The waiter is told once for each of them, in their order.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from riverbus.core.state.machine import RunResult
+from riverbus.core.state.entries import RunResult
 from riverbus.sim.checkers import Event, Violation
 
 FLUSHED_S = 1.0  # after an early acknowledgement, on the slowest of the disks that such a world has

@@ -26,8 +26,9 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.ports import Links, Snapshots
+from riverbus.core.state.entries import RunResult
 from riverbus.core.state.levels import ROSTER
-from riverbus.core.state.machine import AppliedEntry, RunResult, StateMachine, WriteResult
+from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import Violation
 from riverbus.sim.excuses import EarlyEntry

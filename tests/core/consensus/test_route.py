@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -59,7 +60,8 @@ class Log:
 
 def new_route(pending_bytes_max: int = MIB) -> Route:
     seqs = count(1)
-    return Route(ORIGIN, lambda: next(seqs), lambda *_: 3, pending_bytes_max, 256 * KIB, Journal())
+    audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
+    return Route(ORIGIN, lambda: next(seqs), audience, pending_bytes_max, 256 * KIB, Journal())
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), deadline: float = 1.0) -> Waiter:

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from riverbus._native import Runs
 from riverbus.core.counters import Counters
 from riverbus.core.delivery import fanout as fanout_module
 from riverbus.core.delivery.fanout import Fanout
@@ -18,7 +19,7 @@ from riverbus.core.delivery.outbox import Outbox
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.sessions.session import Session
-from riverbus.core.state.entries import Run
+from riverbus.core.state.entries import BatchBuilder, Run, decode_batch
 from riverbus.messages import Kind, MessageId, Reply
 
 
@@ -62,7 +63,8 @@ class Hall:
     def __init__(self) -> None:
         self.counters = Counters()
         self.dirty: deque[Subscriber] = deque()
-        self.fanout = Fanout(self.counters, self.dirty, BlockedReads())
+        self.blocked = BlockedReads()
+        self.fanout = Fanout(self.counters, self.dirty, self.blocked)
         self.encoder = CountingEncoder("one")
         self.ms = 1
 
@@ -243,3 +245,38 @@ def test_what_patterns_hold_is_counted(hall: Hall, part: str) -> None:
     held = tracemalloc.get_traced_memory()[0] - before
     tracemalloc.stop()
     assert held / 2 < hall.fanout.held_bytes
+
+
+NAMES = st.sampled_from([b"a", b"b", b"c", b"d"])
+SUBSCRIPTIONS = st.tuples(st.sampled_from(["channel"] * 6 + ["shard", "bus", "pattern"]), NAMES)
+RUNS = st.tuples(NAMES, st.sampled_from([Kind.PUBLISH] * 4 + [*Kind]), st.integers(1, 3))
+
+
+@settings(max_examples=300, deadline=None)
+@given(st.lists(st.sets(SUBSCRIPTIONS), max_size=3), st.lists(st.lists(RUNS, min_size=1), max_size=3))
+def test_the_runs_of_a_batch_are_delivered_as_if_each_came_alone(
+    subscribed: list[set[tuple[str, bytes]]], batches: list[list[tuple[bytes, Kind, int]]]
+) -> None:
+    alone, together = Hall(), Hall()
+    members = [(alone.member(*sorted(each)), together.member(*sorted(each))) for each in subscribed]
+    alone.blocked.waiting[b"a"] = together.blocked.waiting[b"a"] = {}
+    for ms, batch in enumerate(batches, 1):
+        builder, alone.ms, receivers = BatchBuilder(1), ms, []
+        for at, (channel, kind, count) in enumerate(batch):
+            builder.add_run(channel, kind, [b"%d" % (at % 10)] * count)
+        [runs] = decode_batch(builder.finish(1)).parts
+        assert isinstance(runs, Runs)
+        for at, run in enumerate(iter(runs.next_unapplied, None)):
+            runs.settle(MessageId(ms, 1000 * at))
+            receivers.append(alone.run(run.channel, *run.payloads(), kind=run.kind, seq=1000 * at))
+        assert together.fanout.receivers_of(runs) == receivers
+        together.fanout.on_runs(runs)
+
+    def outcome(hall: Hall, side: int) -> object:
+        hall.fanout.spill()
+        lines = [line.split() for pair in members for line in [*pair[side].lines(), "end of one member 0"]]
+        got = [(words[:3], payload) for words in lines for payload in words[4]]
+        sums = hall.counters.delivered_messages, hall.fanout.traffic.busiest(1.0, 9)
+        return got, [words for words in lines if words[0] == "bus"], sums, hall.blocked.woken, hall.fanout.first_out
+
+    assert outcome(together, 1) == outcome(alone, 0)

@@ -8,14 +8,14 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import pack_runs
+from riverbus._native import Runs
 from riverbus.commands import PublishOnce, SetString
 from riverbus.commands.fields import encode_fields
 from riverbus.core.journal.journal import FOR_ROOM, Journal, ms_of
 from riverbus.core.journal.notes import Party, WasSubscribed
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.state.entries import BatchBuilder, Run, WriteOp, encode_entry
-from riverbus.core.state.machine import AppliedEntry, BatchResult, RunResult, StateMachine, WriteResult
+from riverbus.core.state.entries import BatchBuilder, Run, RunResult, WriteOp, encode_entry
+from riverbus.core.state.machine import AppliedEntry, BatchResult, StateMachine, WriteResult
 from riverbus.core.state.rules import Rules
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, KIB
 from riverbus.messages import Kind, MessageId, NotAccepted
@@ -127,12 +127,12 @@ def test_the_records_from_the_bytes_of_an_entry_are_those_from_its_results(
                     builder.add_run(channel, kind, [encode_fields([b"f", each]) for each in payloads])
             encoded.append(builder.finish(seq))
         applied = machine.apply(index, encode_entry(time_ms + index // 2, encoded))
-        results = [result for batch in applied.results for result in batch.results]
-        is_plain = all(isinstance(each, RunResult) and each.first is not None for each in results)
-        assert (pack_runs(applied.data, applied.outcomes) is not None) == is_plain
-        assert pack_runs(applied.data[:-1], applied.outcomes) is None
+        for batch in applied.results:
+            are_plain = [isinstance(each, RunResult) and each.first is not None for each in batch.results]
+            assert isinstance(batch.results, Runs) == (set(are_plain) == {True})
+        one_by_one = [BatchResult(batch.origin, batch.seq, list(batch.results)) for batch in applied.results]
         by_bytes.add(0, index, 1, applied, ORIGIN)
-        by_results.add(0, index, 1, AppliedEntry(applied.time_ms, applied.results), ORIGIN)
+        by_results.add(0, index, 1, AppliedEntry(applied.time_ms, one_by_one), ORIGIN)
         ours, theirs = by_bytes.pages[0][-1], by_results.pages[0][-1]
         assert (ours.runs, ours.entries, by_bytes._own_runs) == (theirs.runs, theirs.entries, by_results._own_runs)
 

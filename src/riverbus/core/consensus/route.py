@@ -13,26 +13,35 @@ is unknown. This is one file because each of its parts moves the same batches be
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import chain
-from typing import Any, final
+from typing import Any, Protocol, final
 
 import msgspec
 
 from riverbus import limits
+from riverbus._native import Runs
 from riverbus.commands import Command, Publish, PublishOnce, PublishRun, Receivers
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.ports import Published, PublishedInMemory, Written
-from riverbus.core.state.entries import IN_MEMORY, BatchBuilder, Run, UnknownEntry, decode_batch
-from riverbus.core.state.machine import RunResult, WriteResult
+from riverbus.core.ports import Published, PublishedBundle, PublishedInMemory, Written
+from riverbus.core.state.entries import IN_MEMORY, BatchBuilder, UnknownEntry, decode_batch
+from riverbus.core.state.machine import Results, WriteResult
 from riverbus.core.state.operations import decode_noun, encode_noun
 from riverbus.core.state.work import work_of
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Reply
 
 _TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
 _ERRORS: dict[str, type[BusError]] = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}
+
+
+class Audience(Protocol):
+    """Counts this node's subscribers."""
+
+    def receivers(self, channel: bytes, kind: int) -> int: ...
+
+    def receivers_of(self, runs: Runs) -> list[int]: ...
 
 
 class _Waiting(msgspec.Struct, eq=False):
@@ -86,6 +95,7 @@ class _Batch(msgspec.Struct, eq=False):
     more_work: int = 0  # than so many small writes would be
     items: list[_Waiting | _WaitingWrite] = []
     waiters: list[Any] = []  # list[tuple[Published, int]] | Written
+    bundles: dict[int, int] = {}  # by the place of its first result: how many each has
 
 
 class Route:
@@ -95,7 +105,7 @@ class Route:
         self,
         origin: int,
         next_seq: Callable[[], int],
-        receivers: Callable[[bytes, int], int],
+        audience: Audience,
         pending_bytes_max: int,
         under_way_bytes_min: int,
         journal: Journal,
@@ -104,7 +114,7 @@ class Route:
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
         self._origin = origin
         self._next_seq = next_seq
-        self._receivers = receivers
+        self._receivers, self._receivers_of = audience.receivers, audience.receivers_of
         self._pending_bytes_max = pending_bytes_max
         self._queue: deque[_Waiting | _WaitingWrite] = deque()
         self._returned: deque[_Waiting | _WaitingWrite] = deque()  # lost with a leader. These go before the queue
@@ -147,7 +157,7 @@ class Route:
         """As `submit`, for durability `memory`. The waiter hears first that a majority has it, then how it ended."""
         return self.submit(channel, kind, payloads, waiter, deadline, _WaitingForMajority)
 
-    def submit_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, deadline: float, is_early: bool) -> bool:
+    def submit_bundle(self, bundle: list[Publish], waiter: PublishedBundle, deadline: float, is_early: bool) -> bool:
         """As `submit` or `submit_early` for each of these publishes, which are of one kind."""
         if self.pending_bytes >= self._pending_bytes_max:
             for each in bundle:
@@ -248,6 +258,7 @@ class Route:
             if waiting.bundle is not None:
                 count = len(waiting.payloads)
                 builder.add_runs(waiting.bundle, count, waiting.charge_bytes - limits.WRITE_BYTES * count)
+                batch.bundles[len(batch.waiters)] = len(waiting.bundle)
                 batch.waiters += [[(waiting.waiter, 0)]] * len(waiting.bundle)
                 continue
             at, offset = builder.add_run(waiting.channel, waiting.kind, waiting.payloads)
@@ -276,7 +287,7 @@ class Route:
             if batch is not None and batch.sent.term == term and not batch.is_held:
                 self._answer_early(batch)
 
-    def on_applied_early(self, seq: int, results: Sequence[RunResult | WriteResult]) -> None:
+    def on_applied_early(self, seq: int, results: Results) -> None:
         """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
         if (batch := self._flying.get(seq)) is not None:
             self._answer_early(batch)
@@ -301,7 +312,7 @@ class Route:
         else:
             self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
-    def on_applied(self, seq: int, results: Sequence[RunResult | WriteResult]) -> None:
+    def on_applied(self, seq: int, results: Results) -> None:
         """The batch is in the state machine: tell each waiter."""
         batch = self._flying.pop(seq, None)
         if batch is None:
@@ -312,10 +323,11 @@ class Route:
         self._pace.done_bytes += batch.charge_bytes
         if self._journal.is_on:
             self._journal.add_sent(seq, batch.sent, batch.items, results)
+        if isinstance(results, Runs):
+            self._tell_published(batch, results)
+            return
         for result, waiters in zip(results, batch.waiters, strict=True):
-            # The hot path of single messages: `type` is half of `isinstance`.
-            if type(result) is not RunResult:
-                assert isinstance(result, WriteResult)
+            if isinstance(result, WriteResult):
                 waiters.written(said(result, self._receivers))
                 continue
             if result.first is None:
@@ -327,6 +339,19 @@ class Route:
             first = result.first
             for waiter, offset in waiters:
                 waiter.published(first, offset, count)
+
+    def _tell_published(self, batch: _Batch, runs: Runs) -> None:
+        firsts, counts, at = runs.firsts(), self._receivers_of(runs), 0
+        while at < len(firsts):
+            if at in batch.bundles:
+                end = at + batch.bundles[at]
+                for waiter, _ in batch.waiters[at]:
+                    waiter.all_published(firsts[at:end], counts[at:end])
+                at = end
+            else:
+                for waiter, offset in batch.waiters[at]:
+                    waiter.published(firsts[at], offset, counts[at])
+                at += 1
 
     def on_entry(self, index: int, term: int) -> bool:
         """Entry `index` is applied, and its batches' waiters know. True if others wait to be sent."""
@@ -412,7 +437,7 @@ def _published_by(noun: object) -> tuple[bytes, int]:
 def writes_in(batch: bytes) -> int | BusError:
     """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
     try:
-        return sum([op.count if type(op) is Run else 1 for op in decode_batch(batch).ops])
+        return sum([part.messages if type(part) is Runs else 1 for part in decode_batch(batch).parts])
     except UnknownEntry as unknown:
         return BusError(f"the shard's leader is of an older version: {unknown}")
 

@@ -20,7 +20,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
-from riverbus.core.consensus.route import Route
+from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
 from riverbus.core.journal.journal import Journal
@@ -191,10 +191,10 @@ def open_shard(
     snapshots: Snapshots,
     host: Host,
     next_seq: Callable[[], int],
-    receivers: Callable[[bytes, int], int],
+    audience: Audience,
     journal: Journal,
 ) -> Shard:
-    """`next_seq` numbers the batches of all routes. `receivers` counts this node's subscribers."""
+    """`next_seq` numbers the batches of all routes."""
     machine = _restored(number, log, snapshots)
     raft = Raft(
         log,
@@ -223,7 +223,7 @@ def open_shard(
     keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
-    route = Route(settings.origin, next_seq, receivers, *shares, journal)
+    route = Route(settings.origin, next_seq, audience, *shares, journal)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)

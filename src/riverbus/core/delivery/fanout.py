@@ -9,13 +9,14 @@ A run that nobody here receives costs some dictionary lookups. Which patterns ma
 bounded number of channels, until a pattern comes or goes.
 
 XADD's entries are for readers of history: no subscriber receives them. BUS.SUBSCRIBE receives what PUBLISH and SPUBLISH
-appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB.
+appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. It is one file: all of it reads the same tables.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from riverbus.core.counters import FLEETING_UNREAD
@@ -28,6 +29,7 @@ from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX
 from riverbus.messages import ID_MIN, PUBLISH, SPUBLISH, MessageId
 
 if TYPE_CHECKING:
+    from riverbus._native import Runs
     from riverbus.core.counters import Counters
     from riverbus.core.delivery.outbox import Outbox
     from riverbus.core.delivery.subscriber import Subscriber
@@ -94,6 +96,7 @@ class Fanout:
         self._shards: Table = {}
         self._bus: Table = {}
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
+        self._by_name = (self._channels, self._shards, self._bus)
         self.pattern_room = PATTERN_BYTES_PER_TURN  # the bytes that this turn may still make for patterns
         self._globs = GlobIndex()  # the index of `_patterns`
         self._matched = 0  # how many patterns runs have matched since `take_pattern_work`
@@ -178,14 +181,48 @@ class Fanout:
             count += with_ids.count
         return count
 
+    def receivers_of(self, runs: Runs) -> list[int]:
+        """`receivers` of each."""
+        counts = [0] * len(runs)
+        if self.held_bytes:
+            for at, channel, kind, _ in runs.named_in(None if self._patterns else self._by_name):
+                counts[at] = self.receivers(channel, kind)
+        return counts
+
     def on_run(self, channel: bytes, run: Run, first: MessageId) -> None:
         """Messages of one channel were applied; `first` is the id of the first, the others follow it."""
-        kind = run.kind
-        self.traffic.add(channel, run.count, run.body_bytes)
+        self.traffic.tally.add(channel, run.count, run.body_bytes)
         if self._blocked.waiting:
             self._blocked.on_run(channel, run.count)
-        if not self.held_bytes:  # nobody subscribes here
+        if self.held_bytes:  # somebody subscribes here
+            self._join(channel, run, first)
+
+    def on_runs(self, runs: Runs) -> None:
+        """`on_run` of each. Those that nobody here receives or waits for are passed over natively."""
+        self.traffic.tally.add_runs(runs)
+        if self._blocked.waiting:
+            for _, channel, _, count in runs.named_in((self._blocked.waiting,)):
+                self._blocked.on_run(channel, count)
+        if not self.held_bytes or not (heard := runs.named_in(None if self._patterns else self._by_name)):
             return
+        firsts, before = runs.firsts(), self._channel if self.runs else None
+        for (at, channel, kind, count), behind in pairwise([*heard, heard[-1]]):
+            is_alone = before != channel != behind[1]  # the last one may be joined by a run of the next batch
+            before = channel
+            if not is_alone or kind != PUBLISH or self._patterns or channel in self._bus:
+                self._join(channel, runs.run(at), firsts[at])
+            elif (exact := self._channels.get(channel)) is not None:  # as `_join` and `spill`, in half the time
+                if self.runs:
+                    self.spill()
+                first, payloads = firsts[at], runs.payloads(at)
+                self.first_out = self.first_out or (channel, first)
+                for encoder, members in exact.groups:
+                    self._hand_out(members, encoder.deliver("channel", channel, None, first, payloads), count)
+                if self.hits:
+                    self._settle(("channel", channel, None), [(first, payloads)], count)
+
+    def _join(self, channel: bytes, run: Run, first: MessageId) -> None:
+        kind = run.kind
         if channel == self._channel and kind == self._kind and self.runs:
             self.runs.append((first, run.payloads()))
             return

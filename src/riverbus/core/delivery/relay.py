@@ -37,7 +37,7 @@ class Relayer:
 
     def publish(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
         """Delivers to the subscribers here at once, and to the other nodes at the end of the turn."""
-        self._fanout.traffic.add(channel, len(payloads), sum(map(len, payloads)))
+        self._fanout.traffic.tally.add(channel, len(payloads), sum(map(len, payloads)))
         self._fanout.deliver_now(channel, kind, payloads)
         if self._members.peers:
             self._gathered.add_run(channel, kind, payloads)
@@ -68,5 +68,5 @@ class Relayer:
                 raise DamagedEntry("a relay holds messages and nothing else")
         for run in runs:
             assert isinstance(run, Run)
-            self._fanout.traffic.add(run.channel, run.count, run.body_bytes)
+            self._fanout.traffic.tally.add(run.channel, run.count, run.body_bytes)
             self._fanout.deliver_now(run.channel, run.kind, run.payloads())

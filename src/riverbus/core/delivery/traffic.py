@@ -6,16 +6,14 @@ lighter half of its channels makes room. So a channel with a noticeable part of 
 
 from __future__ import annotations
 
-from heapq import nlargest
-from operator import itemgetter
 from typing import NamedTuple
 
 import msgspec
 
+from riverbus._native import Tally
+
 CHANNELS_MAX = 1024  # the size of the table
 PERIOD_S = 5.0  # the rates are those of the last whole period
-_MESSAGE_BYTES = 100  # a weight is the bytes, and so many more for each message
-_sums_of = itemgetter(1)
 
 
 class ChannelTraffic(msgspec.Struct, gc=False):
@@ -25,41 +23,19 @@ class ChannelTraffic(msgspec.Struct, gc=False):
     bytes: float = 0
 
 
-Sums = list[int]  # weight, messages. Python changes and sorts lists faster than objects with fields
-
-
 class _Period(NamedTuple):
     seconds: float
-    channels: dict[bytes, Sums]
-    others: Sums  # of the channels that were dropped from the table
+    tally: Tally
 
-    def per_second(self, sums: Sums) -> ChannelTraffic:
-        weight, messages = sums
-        size = weight - _MESSAGE_BYTES * messages
+    def per_second(self, messages: int, size: int) -> ChannelTraffic:
         return ChannelTraffic(round(messages / self.seconds, 1), round(size / self.seconds))
 
 
 class Traffic:
     def __init__(self) -> None:
-        self._channels: dict[bytes, Sums] = {}
-        self._others = [0, 0]
+        self.tally = Tally(CHANNELS_MAX)  # of the present period
         self._since: float | None = None
         self._last: _Period | None = None
-
-    def add(self, channel: bytes, messages: int, size: int) -> None:
-        """Called for each run: a hot path."""
-        sums = self._channels.get(channel)
-        if sums is None:
-            if len(self._channels) >= CHANNELS_MAX:
-                self._make_room()
-            sums = self._channels[channel] = [0, 0]
-        sums[0] += size + _MESSAGE_BYTES * messages
-        sums[1] += messages
-
-    def _make_room(self) -> None:
-        ranked = sorted(self._channels.items(), key=_sums_of, reverse=True)
-        self._channels = dict(ranked[: CHANNELS_MAX // 2])
-        self._others = _total(self._others, *map(_sums_of, ranked[CHANNELS_MAX // 2 :]))
 
     def look(self, now: float) -> None:
         """Call it once a second."""
@@ -67,18 +43,13 @@ class Traffic:
             self._since = now
         elif now - self._since >= PERIOD_S:
             self._last = self._present(now)
-            self._channels, self._others, self._since = {}, [0, 0], now
+            self.tally, self._since = Tally(CHANNELS_MAX), now
 
     def _present(self, now: float) -> _Period:
-        return _Period(max(1.0, now - (self._since or now)), self._channels, self._others)
+        return _Period(max(1.0, now - (self._since or now)), self.tally)
 
     def busiest(self, now: float, count: int) -> tuple[ChannelTraffic, list[tuple[bytes, ChannelTraffic]]]:
         """The traffic per second of all channels together, and of the busiest ones."""
         period = self._last or self._present(now)
-        whole = _total(period.others, *period.channels.values())
-        first = nlargest(count, period.channels.items(), key=_sums_of)
-        return period.per_second(whole), [(name, period.per_second(sums)) for name, sums in first]
-
-
-def _total(*sums: Sums) -> Sums:
-    return [sum(column) for column in zip(*sums, strict=True)]
+        first = period.tally.heaviest(max(0, min(count, CHANNELS_MAX)))
+        return period.per_second(*period.tally.total), [(name, period.per_second(*sums)) for name, sums in first]

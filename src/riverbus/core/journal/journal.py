@@ -18,10 +18,10 @@ from typing import Any
 
 import msgspec
 
-from riverbus._native import pack_runs
+from riverbus._native import Runs
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
 from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
-from riverbus.core.state.machine import AppliedEntry, RunResult, WriteResult
+from riverbus.core.state.machine import AppliedEntry, Results, WriteResult
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
 _MS = 1 << 20  # moments in a millisecond
@@ -107,13 +107,12 @@ class Journal:
         self._own_runs.clear()
         runs, count = page.runs, page.run_count
         page.entries.frombytes(_pack_entry(moment, -term if is_early else term, applied.time_ms, count))
-        if (packed := pack_runs(applied.data, applied.outcomes)) is not None:
-            runs += packed
         for batch in applied.results:
             first = count
-            if packed is not None:
+            if isinstance(batch.results, Runs):
+                runs += batch.results.records()
                 count += len(batch.results)
-            else:  # the entry has commands, or runs that were refused
+            else:  # the batch has commands, or runs that were refused
                 for result in batch.results:
                     for each in result.runs if isinstance(result, WriteResult) else (result,):
                         if (id_ := each.first) is not None:
@@ -124,9 +123,7 @@ class Journal:
                 self._own_runs[batch.seq] = first, count
         page.run_count = count
 
-    def add_sent(
-        self, seq: int, sent: SentBatch, items: Sequence[Any], results: Sequence[RunResult | WriteResult]
-    ) -> None:
+    def add_sent(self, seq: int, sent: SentBatch, items: Sequence[Any], results: Results) -> None:
         """This node has sent a batch of the present entry. `items` are its parts: see route.py."""
         first, end = self._own_runs.pop(seq, (0, 0))  # none if another entry was applied in between
         if first == end:
@@ -138,7 +135,7 @@ class Journal:
         try:
             # For publishes that were accepted, which is the quick way.
             asked = [item.waiter.owner.by for item in items]
-            are_single = len(results) == 1 and type(only := results[0]) is RunResult and only.run.count == len(items)
+            are_single = type(results) is Runs and results.messages == len(items)
             counts = [] if are_single else [len(item.payloads) for item in items]
             is_plain = end - first == len(results)
         except AttributeError:
@@ -227,7 +224,7 @@ class Journal:
             self.refusals.append(WasRefused(by, command, tuple(names), error, count, now, now))
 
 
-def _messages(items: Sequence[Any], results: Sequence[RunResult | WriteResult]) -> Iterator[int]:
+def _messages(items: Sequence[Any], results: Results) -> Iterator[int]:
     """How many messages became of each part. Those of one channel may be one result, and a bundle is several."""
     left = iter(results)
     unclaimed = 0  # messages of the present run that belong to later parts

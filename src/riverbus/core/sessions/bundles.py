@@ -53,7 +53,7 @@ def gather(
 
 
 class PendingBundle(PendingPublish, eq=False, kw_only=True):
-    """A `PublishedInMemory` that is told once for each publish. The client gets the replies when all are known."""
+    """A `PublishedBundle`. The client gets the replies when all are known."""
 
     bundle: list[Publish]
     session: Publisher
@@ -78,6 +78,14 @@ class PendingBundle(PendingPublish, eq=False, kw_only=True):
         self.ended += 1
         if self.ended == len(self.bundle):
             self._end()
+
+    def all_published(self, firsts: list[MessageId], receivers: list[int]) -> None:
+        if self.with_ids or self.is_answered or self.count > len(self.bundle):
+            for first, count in zip(firsts, receivers, strict=True):
+                self.published(first, 0, count)
+            return
+        encoded = {count: self.encode(count) for count in set(receivers)}
+        self.resolve(Encoded(b"".join(map(encoded.__getitem__, receivers))))
 
     def failed(self, error: BusError) -> None:
         payloads, reply = self.bundle[self.ended].payloads, error_reply(error)

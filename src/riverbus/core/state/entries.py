@@ -8,7 +8,7 @@
 
 A run is all messages of one channel and kind that arrived together. They get consecutive ids. An entry is checked as a
 whole before anything of it is returned. One that a newer version wrote raises UnknownEntry: a node that can't read a
-committed entry must stop, and never skip it. Python works once for each run, not for each message.
+committed entry must stop, and never skip it. Runs in a row stay together, as the native `Runs`.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from typing import TypeAlias
 
 import msgspec
 
-from riverbus._native import decode_runs, encode_runs, split
+from riverbus._native import Runs, encode_runs, split
 from riverbus.commands import Publish
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state.operations import DamagedNoun, Noun, UnknownNoun, decode_noun, encode_noun
 from riverbus.core.state.rules import Rules, rules_from_bytes
 from riverbus.limits import CHANNEL_BYTES_MAX, STORED_PREFIX_BYTES
-from riverbus.messages import XADD, Kind
+from riverbus.messages import XADD, BusError, Kind, MessageId
 
 assert sys.byteorder == "little", "lengths are read and written in place, as little-endian machine words"
 
@@ -86,6 +86,14 @@ class Run(msgspec.Struct, gc=False):
         return split(self.data, self.lengths_at, self.count)
 
 
+class RunResult(msgspec.Struct, gc=False):
+    """`first` is the id of the run's first message; the ids of the others follow it. With an error it is None."""
+
+    run: Run
+    first: MessageId | None
+    error: BusError | None
+
+
 class RulesOp(msgspec.Struct, gc=False):
     """Replaces the configured rules of a shard."""
 
@@ -99,12 +107,22 @@ class WriteOp(msgspec.Struct, gc=False):
 
 
 Op: TypeAlias = Run | RulesOp | WriteOp
+Part: TypeAlias = Runs | RulesOp | WriteOp
+_OF_RUNS = (Run, RunResult)
 
 
 class Batch(msgspec.Struct):
     origin: int
     seq: int
-    ops: list[Op]
+    parts: list[Part]
+
+    @property
+    def ops(self) -> list[Op]:
+        """Each run by itself."""
+        ops: list[Op] = []
+        for part in self.parts:
+            ops += map(part.run, range(len(part))) if isinstance(part, Runs) else (part,)
+        return ops
 
 
 class Entry(msgspec.Struct):
@@ -242,21 +260,25 @@ def _decode_batch(data: bytes, at: int) -> tuple[Batch, int]:
     end = at + ops_bytes
     if end > len(data):
         raise DamagedEntry(f"batch of {ops_bytes} bytes at {at} in {len(data)}")
-    ops: list[Op] = []
+    parts: list[Part] = []
+    count = 0
     while at < end:
         if data[at] == OPCODE_RUN:
             try:
-                at = decode_runs(ops, Run, data, at, end, _KIND_MAX)
+                runs = Runs(data, at, end, _KIND_MAX, _OF_RUNS)
             except LookupError as error:
                 raise UnknownEntry(str(error)) from None
             except ValueError as error:
                 raise DamagedEntry(str(error)) from None
+            parts.append(runs)
+            at, count = runs.end, count + len(runs)
         else:
             op, at = _decode_write(data, at, end) if data[at] == OPCODE_WRITE else _decode_rules(data, at, end)
-            ops.append(op)
-    if at != end or len(ops) != op_count:
-        raise DamagedEntry(f"batch announces {op_count} operations and holds {len(ops)}")
-    return Batch(origin, seq, ops), at
+            parts.append(op)
+            count += 1
+    if at != end or count != op_count:
+        raise DamagedEntry(f"batch announces {op_count} operations and holds {count}")
+    return Batch(origin, seq, parts), at
 
 
 def _decode_rules(data: bytes, at: int, end: int) -> tuple[RulesOp, int]:

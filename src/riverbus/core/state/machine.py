@@ -14,11 +14,12 @@ from __future__ import annotations
 from array import array
 from collections.abc import Collection, Iterator, Mapping
 from struct import Struct
+from typing import TypeAlias
 
 import msgspec
 from xxhash import xxh3_128_digest
 
-from riverbus._native import append_runs
+from riverbus._native import Runs, append_runs
 from riverbus.commands import XReadGroup
 from riverbus.core.access.replicated import AclState
 from riverbus.core.state.attendance import Attendance
@@ -30,7 +31,7 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.channels.windows import Cut
 from riverbus.core.state.cursors import Cursors
-from riverbus.core.state.entries import Op, RulesOp, Run, WriteOp, decode_entry
+from riverbus.core.state.entries import Part, RulesOp, Run, RunResult, WriteOp, decode_entry
 from riverbus.core.state.execute import execute, query, query_in_steps
 from riverbus.core.state.hook_queue import HookQueue
 from riverbus.core.state.keys.key import Key, StreamKey
@@ -53,14 +54,6 @@ from riverbus.messages import ID_MIN, XADD, BusError, Message, MessageId, Reply
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
-class RunResult(msgspec.Struct, gc=False):
-    """`first` is the id of the run's first message; the ids of the others follow it. With an error it is None."""
-
-    run: Run
-    first: MessageId | None
-    error: BusError | None
-
-
 class WriteResult(msgspec.Struct, gc=False):
     """The result of a command: its runs, which subscribers must get, and the keyspace events up to now."""
 
@@ -75,12 +68,15 @@ class WriteResult(msgspec.Struct, gc=False):
         return self.outcome.render() if isinstance(self.outcome, Deferred) else self.outcome
 
 
+Results: TypeAlias = list[RunResult | WriteResult] | Runs  # `Runs` only if all of them were appended
+
+
 class BatchResult(msgspec.Struct):
     """The results of runs and of commands, in the order of the batch."""
 
     origin: int
     seq: int
-    results: list[RunResult | WriteResult]
+    results: Results
 
     @property
     def runs(self) -> list[RunResult]:
@@ -94,8 +90,6 @@ class AppliedEntry(msgspec.Struct):
     results: list[BatchResult]
     events: list[Event] = []
     has_new_rules: bool = False  # other channel rules hold from now on
-    data: bytes = b""  # the entry
-    outcomes: bytes = b""  # as u64: ms and seq of a run's first id, one 0 for a refused run, the effects of commands
 
 
 class StateMachine:
@@ -125,63 +119,59 @@ class StateMachine:
         keyspace.index, generation = index, store.generation
         events: list[Event] = []
         keyspace.events = events
-        outcomes: list[int] = []
+        outcomes = array("Q")
         results = []
         for batch in entry.batches:
-            results.append(BatchResult(batch.origin, batch.seq, self._apply_ops(batch.ops, time_ms, outcomes)))
+            results.append(BatchResult(batch.origin, batch.seq, self._apply_parts(batch.parts, outcomes)))
         store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
         keyspace.expire_due()
         if keyspace.has_flushed:
             keyspace.discard_some()
         store.make_room(time_ms)
-        packed = array("Q", outcomes).tobytes()
         stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
         keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
-        self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, packed, stored, keys)))
+        self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, outcomes, stored, keys)))
         self.applied_index = index
-        return AppliedEntry(time_ms, results, events, store.generation != generation, data, packed)
+        return AppliedEntry(time_ms, results, events, store.generation != generation)
 
-    def _apply_ops(self, ops: list[Op], time_ms: int, outcomes: list[int]) -> list[RunResult | WriteResult]:
-        """A run may be a single message. So a native loop does for the usual ones what `_append` does for any."""
-        store = self._store
+    def _apply_parts(self, parts: list[Part], outcomes: array[int]) -> Results:
         results: list[RunResult | WriteResult] = []
-        at = 0
-        while at < len(ops):
-            op, end = ops[at], at
-            if isinstance(op, WriteOp):
-                results.append(self._execute(op, outcomes))
-            elif isinstance(op, RulesOp):
-                store.change_rules(op.rules.with_commands_of(store.latest_rules), time_ms)
+        for part in parts:
+            if isinstance(part, WriteOp):
+                results.append(self._execute(part, outcomes))
+            elif isinstance(part, RulesOp):
+                self._store.change_rules(part.rules.with_commands_of(self._store.latest_rules), self.time_ms)
             else:
-                if op.kind != XADD:
-                    end, growth = append_runs(store, ops, at, time_ms, RunResult, results, outcomes)
-                if end > at:
-                    store.count_growth(*growth)
-                    at = end
-                    continue
-                results.append(self._apply_run(op, outcomes))
-            at += 1
+                is_whole = self._append_all(part)
+                outcomes.frombytes(part.effects())
+                if is_whole and len(parts) == 1:
+                    return part
+                results += part
         return results
 
-    def _apply_run(self, run: Run, outcomes: list[int]) -> RunResult:
-        outcome = self._append(run)
-        if isinstance(outcome, BusError):
-            outcomes.append(0)
-            return RunResult(run, None, outcome)
-        outcomes += outcome
-        return RunResult(run, outcome, None)
+    def _append_all(self, runs: Runs) -> bool:
+        """A native loop does for the usual runs what `_append` does for any. False if one was refused."""
+        is_whole = True
+        for _ in range(len(runs)):
+            if growth := append_runs(self._store, runs, self.time_ms):
+                self._store.count_growth(*growth)
+            if (run := runs.next_unapplied()) is None:
+                break
+            runs.settle(outcome := self._append(run))
+            is_whole = is_whole and not isinstance(outcome, BusError)
+        return is_whole
 
-    def _execute(self, op: WriteOp, outcomes: list[int]) -> WriteResult:
+    def _execute(self, op: WriteOp, outcomes: array[int]) -> WriteResult:
         before = self._keyspace.events
         outcome, appended, events = execute(self._keyspace, op.noun, self._append)
         if events and before:  # plain XADDs in this entry caused the events `before`
             events = [*before, *events]
             before.clear()
-        outcomes += effect_of(outcome)
+        outcomes.extend(effect_of(outcome))
         runs = []
         for run, first in appended:
             runs.append(RunResult(run, first, None))
-            outcomes += first
+            outcomes.extend(first)
         return WriteResult(op, outcome, runs, events)
 
     def _append(self, run: Run) -> MessageId | BusError:

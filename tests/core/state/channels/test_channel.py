@@ -158,3 +158,23 @@ def test_no_damage_makes_the_native_code_panic(at: int, junk: bytes, is_sealed: 
     for act in acts:
         with suppress(ValueError):
             act(channel.frozen())
+
+
+def test_a_tail_that_grows_in_place_has_the_same_bytes_and_its_readers_keep_theirs() -> None:
+    """Only a channel that retains much appends in place. This one swells and shrinks."""
+    dice, channel, payloads = random.Random(5), empty_channel(), []
+    copies: list[tuple[Channel, list[bytes]]] = []
+    held = channel.memory()
+    for ms in range(1, 6000):
+        payloads.append(dice.randbytes(dice.choice([0, 1, 100, 100, 100, 700, 2500])))
+        before, length = channel.tail, len(channel.tail)
+        held += append(channel, ms, payloads[-1:])
+        assert (channel.tail or sealed(channel)[-1]).startswith(before)
+        assert len(before) == length
+        if not ms % 600:
+            copies.append((channel.frozen(), payloads[-channel.length :]))
+            held -= channel.drop_messages(channel.length - dice.choice([0, 1, 30, 400]), [])
+    assert held == channel.memory()
+    for copy, expected in copies:
+        check_invariants(copy)
+        assert [each for piece in pieces_from(copy, 0, 0) for each in piece.payloads()] == expected
