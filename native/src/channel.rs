@@ -5,6 +5,7 @@
 
 pub mod append;
 mod chunks;
+pub mod excerpt;
 mod tail;
 
 use std::io::Write;

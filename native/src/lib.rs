@@ -1,7 +1,7 @@
 //! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
 //! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
 //! entry (runs.rs), the messages of a run (payloads.rs) and the arguments of a request (requests.rs). The retained
-//! messages of a channel are in channel.rs.
+//! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -44,9 +44,11 @@
 
 mod channel;
 mod errors;
+mod ids;
 mod log;
 mod nouns;
 mod payloads;
+mod pending;
 mod raft;
 mod random;
 mod removal;
@@ -67,6 +69,10 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<raft::ready::Ready>()?;
     module.add_class::<channel::Channel>()?;
     module.add_class::<channel::Head>()?;
+    module.add_class::<channel::excerpt::Excerpt>()?;
+    module.add_class::<ids::Ids>()?;
+    module.add_class::<pending::Pending>()?;
+    module.add_class::<pending::PendingEntry>()?;
     module.add_class::<runs::Runs>()?;
     module.add_class::<tally::Tally>()?;
     module.add_class::<requests::PublishModel>()?;
@@ -80,7 +86,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(payloads::resp_messages, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_bulks, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_commands, module)?)?;
-    module.add_function(wrap_pyfunction!(requests::pack_ids, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
     module.add("ProposalDropped", py.get_type::<errors::ProposalDropped>())?;

@@ -8,12 +8,9 @@ use crate::nouns::noun;
 use crate::payloads::with_last_value;
 
 const CRLF: &[u8] = b"\r\n";
-const MSGPACK_PAIR: u8 = 0x92;
-const MSGPACK_U64: u8 = 0xcf;
-const MSGPACK_ARRAY: u8 = 0xdd;
 
 /// The number at the start of `data`, and what follows it. It has no sign and no leading zero.
-fn number(data: &[u8]) -> Option<(u64, &[u8])> {
+pub fn number(data: &[u8]) -> Option<(u64, &[u8])> {
     let (digits, rest) = data.split_at(data.iter().take(21).take_while(|byte| byte.is_ascii_digit()).count());
     if let [] | [b'0', _, ..] = digits {
         return None;
@@ -164,21 +161,4 @@ impl PublishModel {
         }
         Ok((at + data.len() - left.len(), size))
     }
-}
-
-#[pyfunction]
-pub fn pack_ids<'py>(py: Python<'py>, ids: &Bound<'py, PyList>) -> Option<Bound<'py, PyBytes>> {
-    let mut packed = Vec::with_capacity(5 + 19 * ids.len());
-    packed.push(MSGPACK_ARRAY);
-    packed.extend(u32::try_from(ids.len()).ok()?.to_be_bytes());
-    for id in ids {
-        let (ms, rest) = number(id.extract::<&[u8]>().ok()?)?;
-        let (seq, []) = number(rest.strip_prefix(b"-")?)? else { return None };
-        packed.push(MSGPACK_PAIR);
-        for part in [ms, seq] {
-            packed.push(MSGPACK_U64);
-            packed.extend(part.to_be_bytes());
-        }
-    }
-    Some(PyBytes::new(py, &packed))
 }

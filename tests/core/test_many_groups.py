@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -21,7 +21,7 @@ from riverbus.commands import (
     XRange,
     XTrim,
 )
-from riverbus.core.state.keys.pending import Block, Pending
+from riverbus.core.state.keys.pending import Pending
 from riverbus.limits import GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.churn import Client, Node
@@ -132,6 +132,7 @@ def test_acknowledgements_that_may_ask_many_groups_share_an_entry_with_few() -> 
 def test_an_acknowledgement_does_not_list_the_pending_entries_of_every_group() -> None:
     reads = [(f"XGROUP CREATE s g{at} 0", f"XREADGROUP GROUP g{at} c STREAMS s >") for at in range(32)]
     node, client = node_with(requests("BUS.RULE SET s COUNT 1"), ADD * 256, *[requests(*both) for both in reads])
-    with patch.object(Block, "entry", autospec=True, side_effect=Block.entry) as listed:
+    entries, listed = Pending.entries, Mock(side_effect=lambda entry: entry)
+    with patch.object(Pending, "entries", lambda *asked: map(listed, entries(*asked))):
         send(node, client, requests("BUS.ACK s g0"))
     assert 0 < listed.call_count < 4 * 256

@@ -7,7 +7,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import pack_ids, resp_bulks, resp_commands
+from riverbus._native import Ids, resp_bulks, resp_commands
 from tests.wire.redis.slow_reader import encode
 
 ARGS = st.lists(st.binary(max_size=12) | st.sampled_from([b"\r\n", b"$1\r\n", b"*1\r\n"]), min_size=1, max_size=5)
@@ -46,6 +46,6 @@ def test_no_bytes_and_no_numbers_make_them_panic(data: bytes, at: int, first: in
 
 
 @given(st.from_regex(rb"[0-9]{0,22}-?[0-9]{0,22}[ x]?", fullmatch=True) | st.just(b"%d-%d" % (2**64 - 1, 2**64 - 1)))
-def test_only_whole_ids_of_64_bits_are_packed(id_: bytes) -> None:
+def test_only_whole_ids_of_64_bits_are_parsed(id_: bytes) -> None:
     parts = re.fullmatch(rb"(0|[1-9][0-9]*)-(0|[1-9][0-9]*)", id_)
-    assert (pack_ids([b"1-1", id_]) is not None) == (parts is not None and max(map(int, parts.groups())) < 2**64)
+    assert (Ids.parse([b"1-1", id_]) is not None) == (parts is not None and max(map(int, parts.groups())) < 2**64)

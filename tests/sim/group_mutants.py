@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
+from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
 from riverbus.core.consensus.route import Route, _WaitingWrite
 from riverbus.core.state import execute
@@ -18,7 +19,7 @@ from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import decode_noun
-from riverbus.core.state.replies import Outcome, Part
+from riverbus.core.state.replies import Outcome
 from riverbus.core.state.streams import deliveries
 from riverbus.core.state.streams.groups import Place, advance
 from riverbus.core.state.streams.trimming import acknowledge
@@ -77,9 +78,9 @@ def acknowledgement_not_carried_out() -> Iterator[None]:
 def entry_handed_out_twice() -> Iterator[None]:
     """A group does not always move on with what it handed out."""
 
-    def lazy(place: Place, parts: Sequence[Part]) -> None:
+    def lazy(place: Place, new: Excerpt) -> None:
         before = place.group.last_id
-        advance(place, parts)
+        advance(place, new)
         if place.group.last_id.ms % 20 == 0:
             place.group.last_id = before
 
@@ -91,8 +92,8 @@ def entry_handed_out_twice() -> Iterator[None]:
 def entry_skipped() -> Iterator[None]:
     """A group moves on past an entry that nobody was given."""
 
-    def eager(place: Place, parts: Sequence[Part]) -> None:
-        advance(place, parts)
+    def eager(place: Place, new: Excerpt) -> None:
+        advance(place, new)
         if place.group.last_id.ms % 20 == 0:
             place.group.last_id = place.channel.last_id
 

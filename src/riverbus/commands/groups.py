@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.facts import READ, WRITE, Order, ShardOf, command
@@ -77,7 +78,7 @@ class XReadGroup(NamedTuple):
 class XAck(NamedTuple):
     key: bytes
     group: bytes
-    ids: tuple[MessageId, ...]
+    ids: Sequence[MessageId]  # a tuple, or the native `Ids`
 
 
 @command("bus.ack", Order.WRITE, keys=WRITE, log=131)
@@ -86,7 +87,7 @@ class BusAck(NamedTuple):
 
     key: bytes
     group: bytes
-    ids: tuple[MessageId, ...] = ()
+    ids: Sequence[MessageId] = ()
 
 
 @command("xackdel", Order.WRITE, keys=WRITE, log=5)

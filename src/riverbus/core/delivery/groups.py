@@ -15,7 +15,7 @@ import msgspec
 from riverbus.commands import XInfoGroups, split_name
 from riverbus.core.delivery.topics import Given, limit_of, text_of
 from riverbus.core.state.channels.history import pieces_from
-from riverbus.core.state.keys.key import Group, StreamKey
+from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import PARTITIONS
 from riverbus.limits import CHANNELS_PER_STEP
 
@@ -93,7 +93,7 @@ class Groups:
             if head[b"lag"] != 0 and group.last_id < channel.last_id:
                 waiting = next(pieces_from(channel, *group.last_id.next()), None)
             seen_ms = max((consumer.seen_ms for consumer in group.consumers.values()), default=None)
-            oldest = _oldest(group)
+            oldest = group.pending.longest_held()
             yield GroupTold(
                 stream=text_of(shown),
                 group=text_of(group.name),
@@ -110,14 +110,3 @@ class Groups:
 
 def _seconds(ms: int) -> float:
     return max(0, ms) / 1000
-
-
-def _oldest(group: Group) -> tuple[int, int] | None:
-    """The earliest delivery time of a pending entry, and its consumer. An entry that was given back has no consumer."""
-    found: tuple[int, int] | None = None
-    for block in sorted(group.pending.blocks, key=lambda block: block.oldest):
-        if found is not None and block.oldest >= found[0]:  # all of its entries are younger
-            break
-        held = [(time, consumer) for time, consumer in zip(block.time, block.consumer, strict=True) if time >= 0]
-        found = min([*held, *([] if found is None else [found])], default=None)
-    return found

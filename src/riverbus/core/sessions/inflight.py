@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from riverbus._native import Ids
 from riverbus.commands import Command, Order, touched_by
 from riverbus.limits import SESSION_READS_PENDING_MAX
 
@@ -102,4 +103,6 @@ def command_bytes(command: Command) -> int:
             size += len(field)
         elif isinstance(field, tuple | list):
             size += sum(len(item) + 32 if isinstance(item, bytes) else 32 for item in field)
+        elif isinstance(field, Ids):
+            size += 32 * len(field)
     return size

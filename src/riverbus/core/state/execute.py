@@ -32,7 +32,6 @@ from riverbus.messages import NULL_ARRAY, PUBLISH, BusError, ErrorReply, Message
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
 _PLACES = (*_STREAMS, cluster, key_commands, strings, rule_changes, Keyspace)
-_new = tuple.__new__  # makes a noun in half the time
 
 Append = Callable[[Run], MessageId | BusError]  # how the state machine appends a run
 Write = Callable[[Keyspace, Any], Outcome]
@@ -63,22 +62,14 @@ class Appended(NamedTuple):
     first: MessageId
 
 
-class Done(NamedTuple):
-    """The result of a command. Subscribers must get its `runs`."""
-
-    outcome: Outcome
-    runs: list[Appended]
-    events: list[Event]
-
-
-def execute(space: Keyspace, noun: Noun, append_run: Append) -> Done:
-    """Carries out a command of the entry that `space.time_ms` and `space.index` belong to."""
+def execute(space: Keyspace, noun: Noun, append_run: Append) -> tuple[Outcome, list[Appended], list[Event]]:
+    """Carries out a command of the entry that `space.time_ms` and `space.index` belong to. Subscribers get its runs."""
     outer, space.events = space.events, []
     runs: list[Appended] = []
     write = _WRITES.get(type(noun))
     outcome = _carry_out(space, noun, append_run, runs) if write is None else write(space, noun)
     events, space.events = space.events, outer
-    return _new(Done, (outcome, runs, events))
+    return outcome, runs, events
 
 
 def query(space: Keyspace, noun: Noun, now_ms: int) -> Reply:

@@ -11,11 +11,24 @@ annotations (`Annotated[str, words]`). So what `execute.py` carries out can be r
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NamedTuple, get_type_hints
 
 import msgspec
 
-from riverbus.commands import FACTS, Attendee, DurableCursor, DurablePlace, DurableTarget, Hook, Transaction, Trim
+from riverbus._native import Ids
+from riverbus.commands import (
+    FACTS,
+    Attendee,
+    BusAck,
+    DurableCursor,
+    DurablePlace,
+    DurableTarget,
+    Hook,
+    Transaction,
+    Trim,
+    XAck,
+)
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state import levels, roster
 from riverbus.core.state.rules import commanded_from_bytes
@@ -54,11 +67,23 @@ class _TransactionParts(NamedTuple):
     commands: tuple[tuple[int, msgspec.Raw], ...]
 
 
-_encode = msgspec.msgpack.Encoder().encode
+def _decode_ack(noun: type[Noun], decode: Callable[[bytes], Noun], fields: bytes) -> Noun:
+    """The same as `decode`, but with native `Ids`. `decode` gets what has another form, and says what is wrong."""
+    try:
+        key, group, packed = _decode_ack_parts(fields)
+    except ValueError:
+        return decode(fields)
+    ids = Ids.unpack(bytes(packed))
+    return decode(fields) if ids is None else tuple.__new__(noun, (key, group, ids))
+
+
+_encode = msgspec.msgpack.Encoder(enc_hook=lambda ids: msgspec.Raw(Ids.packed(ids))).encode
+_decode_ack_parts = msgspec.msgpack.Decoder(tuple[bytes, bytes, msgspec.Raw]).decode
 _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 _decoders: dict[int, Callable[[bytes], Noun]] = {
     code: msgspec.msgpack.Decoder(noun).decode for code, noun in TYPES.items() if code != _TRANSACTION
 }
+_decoders |= {CODES[noun]: partial(_decode_ack, noun, _decoders[CODES[noun]]) for noun in (XAck, BusAck)}
 
 
 def refusal_at(level: int, noun: Noun) -> NotAccepted | None:

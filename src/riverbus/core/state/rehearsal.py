@@ -69,7 +69,7 @@ class Rehearsal:
 
     def write(self, command: Any) -> Reply:
         """Carries out a write on the copies, and returns its reply."""
-        outcome = execute(self._space, command, _refuse).outcome
+        outcome = execute(self._space, command, _refuse)[0]
         return outcome.render() if isinstance(outcome, Deferred) else outcome
 
     def read(self, command: Any) -> Reply:

@@ -14,9 +14,8 @@ from zlib import crc32
 import msgspec
 
 from riverbus.commands import plain_name
-from riverbus.core.state.channels.chunks import Piece
 from riverbus.core.state.entries import message_fields
-from riverbus.messages import NULL_ARRAY, Entries, EntryRun, ErrorReply, Message, MessageId, Reply
+from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply
 
 WRONG_TYPE = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
 SHARD_IS_FULL = "command not allowed when used memory > 'limits.retained'."  # an OutOfMemory says this
@@ -53,7 +52,6 @@ FORGOTTEN = ErrorReply(
     "UNKNOWN the sequence is older than the idempotency window: the message may be in the channel already"
 )
 ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its fields
-_new = tuple.__new__  # makes a noun in half the time
 
 
 class Deferred(NamedTuple):
@@ -112,31 +110,3 @@ def invalid_expire(command: str) -> ErrorReply:
 
 def entry(message: Message) -> Reply:
     return [message.id.to_bytes(), message_fields(message.kind, message.body)]
-
-
-class Part(NamedTuple):
-    """`keep` messages of a piece, from its `skip` on."""
-
-    piece: Piece
-    keep: int
-
-    def entries(self) -> list[list[Reply]]:
-        piece = self.piece
-        kind, ms, seq = piece.kind, piece.ms, piece.seq + piece.skip
-        return [
-            [b"%d-%d" % (ms, at), message_fields(kind, body)] for at, body in enumerate(piece.payloads(self.keep), seq)
-        ]
-
-
-def joined(parts: list[Part]) -> Entries:
-    """Joins parts with consecutive ids, since a run costs its reader more than an entry does."""
-    runs: list[EntryRun] = []
-    end = (-1, 0, 0)  # the kind of the last run, and the id behind it
-    for piece, keep in parts:
-        seq, bodies = piece.seq + piece.skip, piece.payloads(keep)
-        if (piece.kind, piece.ms, seq) == end:
-            runs[-1].bodies.extend(bodies)
-        else:
-            runs.append(_new(EntryRun, (_new(MessageId, (piece.ms, seq)), piece.kind, bodies)))
-        end = (piece.kind, piece.ms, seq + keep)
-    return _new(Entries, (tuple(runs),))

@@ -168,7 +168,7 @@ def read_work(space: Keyspace, noun: XReadGroup) -> int | None:
     key, channel = space.find(names[0]), space.store.get(names[0])
     if type(key) is not StreamKey or channel is None or (group := key.groups.get(group_name)) is None:
         return None
-    if group.pending.blocks and group.last_id < group.pending.blocks[-1].last:
+    if group.pending.length and group.last_id < group.pending.last_id:
         return None
     average = channel.retained_bytes // (channel.length or 1)
     if average * limit < COPIED_BYTES_OF_WRITE:

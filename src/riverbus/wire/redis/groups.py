@@ -13,6 +13,7 @@ from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECO
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
+    acknowledged_ids,
     checked_channel,
     integer,
     range_start,
@@ -149,12 +150,12 @@ def _group_position(argument: bytes) -> MessageId | None:
 
 def parse_xack(args: list[bytes]) -> Command:
     """XACK key group id [id ...]"""
-    return commands.XAck(checked_channel(args[1]), checked_channel(args[2]), stream_ids(args[3:]))
+    return commands.XAck(checked_channel(args[1]), checked_channel(args[2]), acknowledged_ids(args[3:]))
 
 
 def parse_ack(args: list[bytes]) -> Command:
     """BUS.ACK channel group [id ...]"""
-    return commands.BusAck(checked_channel(args[1]), checked_channel(args[2]), stream_ids(args[3:]))
+    return commands.BusAck(checked_channel(args[1]), checked_channel(args[2]), acknowledged_ids(args[3:]))
 
 
 def parse_xackdel(args: list[bytes]) -> Command:

@@ -11,9 +11,7 @@ from __future__ import annotations
 
 import re
 
-import msgspec
-
-from riverbus._native import pack_ids
+from riverbus._native import Ids
 from riverbus.commands.databases import OTHERS
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
@@ -29,7 +27,7 @@ GAP_CHANNEL = RESERVED_PREFIX + b"gap"
 REFERENCES = {b"KEEPREF": "keepref", b"DELREF": "delref", b"ACKED": "acked"}
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _STREAM_ID = re.compile(rb"([0-9]{1,40})(?:-([0-9]{1,40}))?")
-_decode_ids = msgspec.msgpack.Decoder(tuple[MessageId, ...]).decode
+
 _CR_LF = str.maketrans("\r\n\x00", "   ")
 
 
@@ -88,9 +86,13 @@ def stream_id(argument: bytes, missing_seq: int = 0) -> MessageId:
 
 
 def stream_ids(arguments: list[bytes]) -> tuple[MessageId, ...]:
-    """`stream_id` of each. Whole ids, as XREADGROUP gives them to XACK, are read together, which is quick."""
-    packed = pack_ids(arguments)
-    return tuple(map(stream_id, arguments)) if packed is None else _decode_ids(packed)
+    """`stream_id` of each."""
+    return tuple(acknowledged_ids(arguments))
+
+
+def acknowledged_ids(arguments: list[bytes]) -> Ids | tuple[MessageId, ...]:
+    """The same ids. Whole ones, as XREADGROUP gives them, become no objects."""
+    return Ids.parse(arguments) or tuple(map(stream_id, arguments))
 
 
 def range_start(argument: bytes) -> MessageId:

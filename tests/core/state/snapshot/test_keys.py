@@ -42,7 +42,6 @@ def test_a_snapshot_in_the_middle_of_traffic_is_the_state_where_it_began(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pending, "BLOCK_ENTRIES", 8)
-    monkeypatch.setattr(records, "BLOCK_ENTRIES", 8)
     monkeypatch.setattr(records, "ITEMS_PER_RECORD", 3)
     dice = random.Random(seed)
     machine = StateMachine(RULES)

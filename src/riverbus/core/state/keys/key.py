@@ -13,7 +13,7 @@ import msgspec
 
 from riverbus.core.state.idempotency.producers import Producers
 from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
-from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its place in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
@@ -116,14 +116,12 @@ class Group(msgspec.Struct, gc=False):
         return copied
 
     def invariants(self) -> None:
-        self.pending.invariants()
+        assert self.pending.is_sound()
         counts: dict[int, int] = {}
-        for block in self.pending.blocks:
-            for number in block.consumer:
-                counts[number] = counts.get(number, 0) + 1
+        for entry in self.pending.entries(ID_MIN, ID_MAX):
+            counts[entry.consumer] = counts.get(entry.consumer, 0) + 1
+            assert (entry.time_ms < 0) == (entry.consumer == NOBODY)
         assert counts == {number: each.pending for number, each in self.numbers.items() if each.pending}
-        for block in self.pending.blocks:
-            assert [time < 0 for time in block.time] == [number == NOBODY for number in block.consumer]
         named = {number: each for number, each in self.numbers.items() if number != NOBODY}
         assert all(number < self.next_number for number in named)
         assert {each.name: each.number for each in self.consumers.values()} == {

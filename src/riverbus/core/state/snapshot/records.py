@@ -10,9 +10,7 @@ whatever does not add up is a ValueError.
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Iterator, Sequence
-from struct import Struct
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -25,7 +23,7 @@ from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.producers import Producers, Used
 from riverbus.core.state.keys.key import Consumer, Group, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import PARTITIONS, Keyspace
-from riverbus.core.state.keys.pending import BLOCK_ENTRIES, NOBODY, Block, Pending
+from riverbus.core.state.keys.pending import NOBODY, new_pending
 from riverbus.core.state.levels import LEVEL, fault_of
 from riverbus.core.state.roster import Roster
 from riverbus.core.state.snapshot import page_records
@@ -46,9 +44,6 @@ CLUSTER, SETTINGS, ERASED = 27, 50, 51
 _OF_PAGES = (ATTENDANCE, HOOKS, COUNTED, SEEN, PLACES)
 RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, *_OF_PAGES)
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact places
-_PENDING = Struct("<I")
-_COLUMNS = (("ms", "Q"), ("seq", "Q"), ("time", "q"), ("count", "Q"), ("consumer", "I"))
-_PENDING_BYTES = 36
 
 _Item = TypeVar("_Item")
 _UsedItem = tuple[bytes, int, int, int]  # key, time, id
@@ -211,9 +206,10 @@ def records_of(key: Key) -> Iterator[Record]:
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
         for some in _parts(list(group.numbers.values())):
             yield CONSUMERS, _encode([(c.name, c.number, c.seen_ms, c.active_ms, c.pending) for c in some])
-        for block in group.pending.blocks:
-            columns = [getattr(block, name).tobytes() for name, _ in _COLUMNS]
-            yield PENDING, b"".join((_PENDING.pack(len(block)), *columns))
+        at = 0
+        while (block := group.pending.record(at)) is not None:
+            yield PENDING, block
+            at += 1
     for name, producer in producers.by_name.items():
         for used in _parts(list(producer.used.items())):
             yield PRODUCER, _encode(_Producer(name, tuple((k, u.time_ms, u.ms, u.seq) for k, u in used)))
@@ -348,7 +344,7 @@ class KeyspaceRestore:
             raise ValueError(f"group {name!r} is there twice")
         self._groups_left -= 1
         self._consumers_left, self._pending_left = consumers, pending
-        self._group = stream.groups[name] = Group(name, last_id, entries_read, {}, {}, next_number, Pending())
+        self._group = stream.groups[name] = Group(name, last_id, entries_read, {}, {}, next_number, new_pending())
 
     def _close_group(self) -> None:
         group, self._group = self._group, None
@@ -368,25 +364,10 @@ class KeyspaceRestore:
             self._consumers_left -= 1
 
     def _take_pending(self, payload: bytes, group: Group) -> None:
-        (count,) = _PENDING.unpack_from(payload)
-        if not 0 < count <= BLOCK_ENTRIES or len(payload) != _PENDING.size + _PENDING_BYTES * count:
-            raise ValueError(f"a block of {count} pending entries")
-        columns: dict[str, array[int]] = {}
-        at = _PENDING.size
-        for name, code in _COLUMNS:
-            column = array(code)
-            size = count * column.itemsize
-            column.frombytes(payload[at : at + size])
-            columns[name] = column
-            at += size
-        block = Block(epoch=0, oldest=min(columns["time"]), **columns)
-        if group.pending.blocks and group.pending.blocks[-1].last >= block.first:
-            raise ValueError("pending entries are not in order")
-        if any(number not in group.numbers for number in set(block.consumer)):
+        counts = group.pending.restore(payload)
+        if any(number not in group.numbers for number in counts):
             raise ValueError("pending entries of nobody")
-        group.pending.blocks.append(block)
-        group.pending.length += count
-        self._pending_left -= count
+        self._pending_left -= sum(counts.values())
 
     def _take_producer(self, payload: bytes, producers: Producers) -> None:
         name, used = _decode_producer(payload)

@@ -7,12 +7,11 @@ bytes (limits.READ_GROUP_BYTES_MAX); the rest is left for the next one.
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Sequence
 from functools import partial
 from itertools import islice
-from typing import cast
 
+from riverbus._native import Excerpt
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
@@ -20,14 +19,14 @@ from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.key import Consumer
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
-from riverbus.core.state.replies import Deferred, Outcome, Part
+from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.streams.groups import Place, advance, consumer_of, find_group, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
-from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, ErrorReply, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, Entries, EntryRun, ErrorReply, MessageId, Reply
 
-_new = tuple.__new__  # makes a Part in half the time
+_new = tuple.__new__  # makes a noun in half the time
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------
 
@@ -51,102 +50,56 @@ class _Budget:
 
 
 def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
+    group_name, consumer_name, names, afters, limit, _, no_ack, claim_ms = noun
     places = []
-    for name in noun.keys:
-        place = find_group(space, name, noun.group)
+    for name in names:
+        place = find_group(space, name, group_name)
         if not isinstance(place, Place):
-            return place or replies.no_group_to_read(name, noun.group)
+            return place or replies.no_group_to_read(name, group_name)
         places.append(place)
     consumers = []
     for place in places:
         space.touch(place.key)
-        consumer = place.group.consumers.get(noun.consumer) or consumer_of(space, place, noun.consumer)
+        consumer = place.group.consumers.get(consumer_name) or consumer_of(space, place, consumer_name)
         if isinstance(consumer, ErrorReply):
             return consumer
         consumer.seen_ms = space.time_ms
         consumers.append(consumer)
-    if noun.claim_ms is not None:
-        return _read_and_claim(space, noun, places, consumers, noun.claim_ms)
-    answers: list[tuple[bytes, list[Part] | list[Reply]]] = []
-    for place, consumer, after in zip(places, consumers, noun.after, strict=True):
-        if after is not None:
-            if after != ID_MAX:  # there is no id above it
-                answers.append((place.key.name, _read_history(space, place, consumer, after, _Budget(noun.limit))))
-        elif parts := _read_new(space, place, consumer, noun.no_ack, _Budget(noun.limit)):
-            answers.append((place.key.name, parts))
-    return _answer(answers)
+    if claim_ms is not None:
+        return _read_and_claim(space, noun, places, consumers, claim_ms)
+    answers: list[tuple[bytes, Excerpt | list[Reply]]] = []
+    effect: list[int] = []
+    most = limit if limit and limit < READ_GROUP_ENTRIES_MAX else READ_GROUP_ENTRIES_MAX
+    for place, consumer, after in zip(places, consumers, afters, strict=True):
+        if after is None:
+            if new := Excerpt(place.channel, place.group.last_id, most, READ_GROUP_BYTES_MAX):
+                _hand_out(space, place, consumer, no_ack, new)
+                answers.append((place.key.name, new))
+                effect += new.effect()
+        elif after != ID_MAX:  # there is no id above it
+            found = _read_history(space, place, consumer, after, _Budget(limit))
+            answers.append((place.key.name, found))
+            effect.append(len(found))
+    return _new(Deferred, (partial(_render, answers), (len(answers), *effect))) if answers else NULL_ARRAY
 
 
-def _answer(answers: Sequence[tuple[bytes, list[Part] | list[Reply]]]) -> Outcome:
-    if not answers:
-        return NULL_ARRAY
-    effect = [len(answers)]
-    for _, found in answers:
-        effect.append(len(found))
-        for part in found:
-            if isinstance(part, Part):
-                piece, keep = part
-                effect += (piece.ms, piece.seq + piece.skip, keep)
-    return _new(Deferred, (partial(_render, answers), tuple(effect)))
-
-
-def _render(answers: Sequence[tuple[bytes, list[Part] | list[Reply]]]) -> Reply:
+def _render(answers: Sequence[tuple[bytes, Excerpt | list[Reply]]]) -> Reply:
     items: list[tuple[bytes, Reply]] = []
     for name, found in answers:
-        if found and isinstance(found[0], Part):
-            items.append((name, replies.joined(cast("list[Part]", found))))
-        else:
-            items.append((name, found))
+        items.append((name, _new(Entries, (found.runs(EntryRun),)) if isinstance(found, Excerpt) else found))
     return _new(Pairs, (tuple(items),))
 
 
-def _read_new(space: Keyspace, place: Place, consumer: Consumer, no_ack: bool, budget: _Budget) -> list[Part]:
-    channel, group = place.channel, place.group
-    if not channel.length or (channel.last_ms, channel.last_seq) <= group.last_id:
-        return []
-    parts: list[Part] = []
-    entries_left, bytes_left = budget.entries, budget.bytes
-    for piece in history.pieces_from(channel, *group.last_id.next()):  # a hot path: a piece may be a single message
-        keep = available = piece.count - piece.skip
-        if keep > entries_left or piece.body_bytes > bytes_left:
-            keep = history.fitting(piece, entries_left, bytes_left, is_first=not parts)
-            if not keep:
-                break
-        parts.append(_new(Part, (piece, keep)))
-        entries_left -= keep
-        if entries_left <= 0:
-            break  # the budget is spent, whatever is left of its bytes
-        bytes_left -= piece.body_bytes if keep == piece.count else sum(piece.lengths()[:keep])
-        if keep < available or bytes_left <= 0:
-            break
-    budget.entries, budget.bytes = entries_left, bytes_left
-    if not parts:
-        return []
-    advance(place, parts)
-    if not no_ack:
-        _hand_out(space, place, consumer, parts)
-    return parts
-
-
-def _hand_out(space: Keyspace, place: Place, consumer: Consumer, parts: Sequence[Part]) -> None:
-    """Makes new entries pending."""
-    pending, epoch = place.group.pending, space.store.epoch
-    ms, seq = array("Q"), array("Q")
-    for piece, keep in parts:
-        start = piece.seq + piece.skip
-        if keep == 1:
-            ms.append(piece.ms)
-            seq.append(start)
-        else:
-            ms += array("Q", (piece.ms,)) * keep
-            seq += array("Q", range(start, start + keep))
-    if not pending.blocks or pending.blocks[-1].last < (ms[0], seq[0]):
-        pending.append(ms, seq, space.time_ms, consumer.number, epoch)
-        consumer.pending += len(ms)
-        space.charge_stream(place.key, PENDING_COST * len(ms))
+def _hand_out(space: Keyspace, place: Place, consumer: Consumer, no_ack: bool, new: Excerpt) -> None:
+    advance(place, new)
+    if no_ack:
+        return
+    if place.group.pending.append(new, space.time_ms, consumer.number):
+        consumer.pending += len(new)
+        space.charge_stream(place.key, PENDING_COST * len(new))
     else:  # after XGROUP SETID some of them may be pending already
-        for id_ in zip(ms, seq, strict=True):
-            _give(space, place, consumer, PendingEntry(MessageId(*id_), space.time_ms, 1, consumer.number))
+        for id_ in new.ids():
+            _give(space, place, consumer, PendingEntry(id_, space.time_ms, 1, consumer.number))
     consumer.active_ms = space.time_ms
 
 
@@ -159,7 +112,7 @@ def _give(space: Keyspace, place: Place, consumer: Consumer, entry: PendingEntry
     else:
         group.numbers[before.consumer].pending -= 1
     consumer.pending += 1
-    group.pending.put(entry, space.store.epoch)
+    group.pending.put(entry)
 
 
 def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: MessageId, budget: _Budget) -> list[Reply]:
@@ -183,9 +136,7 @@ def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: Mess
             continue
         found.append(replies.entry(message.copied()))
         budget.take(1, len(message.body))
-        place.group.pending.put(
-            entry._replace(time_ms=space.time_ms, deliveries=entry.deliveries + 1), space.store.epoch
-        )
+        place.group.pending.put(PendingEntry(entry.id, space.time_ms, entry.deliveries + 1, consumer.number))
     return found
 
 
@@ -203,16 +154,16 @@ def _read_and_claim(
             if after != ID_MAX:
                 answers.append((place.key.name, _read_history(space, place, consumer, after, _Budget(noun.limit))))
             continue
-        if not budget.is_spent:
-            parts = _read_new(space, place, consumer, noun.no_ack, budget)
-            found += [[*fields, 0, 0] for fields in _entries_of(parts)]
+        if not budget.is_spent and (new := Excerpt(place.channel, place.group.last_id, budget.entries, budget.bytes)):
+            _hand_out(space, place, consumer, noun.no_ack, new)
+            budget.take(len(new), new.bytes)
+            for (ms, seq), kind, bodies in new.runs(EntryRun):
+                found += [
+                    [b"%d-%d" % (ms, at), message_fields(kind, body), 0, 0] for at, body in enumerate(bodies, seq)
+                ]
         if found:
             answers.append((place.key.name, found))
     return Pairs(tuple(answers)) if answers else NULL_ARRAY
-
-
-def _entries_of(parts: Sequence[Part]) -> list[list[Reply]]:
-    return [each for part in parts for each in part.entries()]
 
 
 def _claim_idle(space: Keyspace, place: Place, consumer: Consumer, claim_ms: int, budget: _Budget) -> list[Reply]:

@@ -6,9 +6,9 @@ has read, as far as that can be known. deliveries.py hands out entries; inspecti
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+import msgspec
 
+from riverbus._native import Excerpt
 from riverbus.commands import (
     XGroupCreate,
     XGroupCreateConsumer,
@@ -20,16 +20,13 @@ from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.key import CONSUMER_COST, GROUP_COST, UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
-from riverbus.core.state.replies import Part
+from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, new_pending
 from riverbus.core.state.streams.stream import Found, create, find
 from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply
 
-_new = tuple.__new__  # makes a noun in half the time
 
-
-class Place(NamedTuple):
+class Place(msgspec.Struct, gc=False):
     """A group for a command that may change it. `touch` the key before the change."""
 
     key: StreamKey
@@ -41,8 +38,9 @@ def find_group(space: Keyspace, name: bytes, group_name: bytes) -> Place | Error
     key = space.take(name)
     if not isinstance(key, StreamKey):
         return None if key is None else replies.WRONG_TYPE
-    group = key.groups.get(group_name)
-    return None if group is None else _new(Place, (key, space.store.get(name), group))
+    group, channel = key.groups.get(group_name), space.store.get(name)
+    assert channel is not None, "a stream has a channel"
+    return None if group is None else Place(key, channel, group)
 
 
 def touched(space: Keyspace, place: Place) -> Place:
@@ -74,7 +72,7 @@ def xgroup_create(space: Keyspace, noun: XGroupCreate) -> Reply:
     space.touch(found.key)
     last_id = found.channel.last_id if noun.after is None else noun.after
     read = UNKNOWN if noun.entries_read is None else noun.entries_read
-    group = Group(noun.group, last_id, read, {}, {}, 0, Pending())
+    group = Group(noun.group, last_id, read, {}, {}, 0, new_pending())
     found.key.groups[noun.group] = group
     space.charge_stream(found.key, group.memory)
     space.event("t", "xgroup-create", noun.key)
@@ -136,7 +134,7 @@ def xgroup_delconsumer(space: Keyspace, noun: XGroupDelConsumer) -> Reply:
         return 0
     del group.numbers[consumer.number]
     if consumer.pending:
-        group.pending.remove_consumer(consumer.number, space.store.epoch)
+        group.pending.remove_consumer(consumer.number)
     held = CONSUMER_COST + len(consumer.name) + PENDING_COST * consumer.pending
     space.charge_stream(place.key, -held)
     space.event("t", "xgroup-delconsumer", noun.key)
@@ -188,37 +186,21 @@ def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
     return UNKNOWN
 
 
-def _advance_one_by_one(place: Place, part: Part) -> None:
-    """Like `advance`, for one part. Once the group can count an entry, it can count all that follow."""
-    key, channel, group = place
-    piece, keep = part
-    start = piece.seq + piece.skip
-    first = channel.first_id
-    for at in range(keep):
-        is_counted = group.entries_read != UNKNOWN and group.last_id >= first
-        if is_counted and not has_tombstones(key, channel, group.last_id):
-            group.entries_read += keep - at
-            group.last_id = MessageId(piece.ms, start + keep - 1)
-            return
-        id_ = MessageId(piece.ms, start + at)
-        if channel.added:
-            group.entries_read = estimate_read(key, channel, id_)
-        group.last_id = id_
+def _can_count(place: Place) -> bool:
+    """Can the group simply count its next entry? Then it can count all that follow."""
+    group = place.group
+    is_counted = group.entries_read != UNKNOWN and group.last_id >= place.channel.first_id
+    return is_counted and not has_tombstones(place.key, place.channel, group.last_id)
 
 
-def advance(place: Place, parts: Sequence[Part]) -> None:
-    """The group delivers these entries, which are above its last one.
-
-    It goes through them one by one until it is certain that the rest can simply be counted.
-    """
-    key, channel, group = place
-    first = channel.first_id
-    for number, part in enumerate(parts):
-        is_counted = group.entries_read != UNKNOWN and group.last_id >= first
-        if is_counted and not has_tombstones(key, channel, group.last_id):
-            for _, keep in parts[number:]:
-                group.entries_read += keep
-            piece, keep = parts[-1]
-            group.last_id = _new(MessageId, (piece.ms, piece.seq + piece.skip + keep - 1))
-            return
-        _advance_one_by_one(place, part)
+def advance(place: Place, new: Excerpt) -> None:
+    """The group delivers these entries, which are above its last one."""
+    group, left = place.group, len(new)
+    for id_ in () if _can_count(place) else new.ids():
+        if place.channel.added:
+            group.entries_read = estimate_read(place.key, place.channel, id_)
+        group.last_id, left = id_, left - 1
+        if _can_count(place):
+            break
+    group.entries_read += left
+    group.last_id = new.last_id

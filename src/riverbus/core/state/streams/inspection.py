@@ -183,7 +183,7 @@ def xpending(space: Keyspace, noun: XPending, now_ms: int) -> Steps:
             return []
         number = consumer.number
     if pending.length > _PAGE:
-        pending = pending.copied()
+        pending = pending.frozen()
     holders = dict(group.numbers)
     until_ms = now_ms - noun.min_idle_ms if noun.min_idle_ms else None
     room = _Room()
@@ -344,7 +344,7 @@ class _GroupThen:
     def __init__(self, group: Group, head: Map) -> None:
         self._name = group.name
         self._head = head
-        self._pending = group.pending.copied()
+        self._pending = group.pending.frozen()
         self._given_back = {b"nacked-count": group.nobody.pending} if NOBODY in group.numbers else {}
         self._consumers = [
             (each.name, each.number, each.seen_ms, each.active_ms, each.pending) for each in _consumers(group)

@@ -143,19 +143,12 @@ def forget_references(space: Keyspace, key: StreamKey, ids: Sequence[tuple[int, 
 
 def acknowledge(space: Keyspace, key: StreamKey, group_name: bytes, ids: Sequence[tuple[int, int]]) -> int:
     """Removes entries from the pending ones of a group. The caller has touched the key."""
-    group = key.groups[group_name]
-    taken = group.pending.remove(ids, space.store.epoch)
-    count = len(taken)
-    if not count:
-        return 0
-    number = taken[0]
-    alike = taken.count(number)
-    group.numbers[number].pending -= alike
-    if alike < count:
-        for other in taken:
-            if other != number:
-                group.numbers[other].pending -= 1
-    space.charge_stream(key, -PENDING_COST * count)
+    group, count = key.groups[group_name], 0
+    for number, taken in group.pending.remove(ids):
+        group.numbers[number].pending -= taken
+        count += taken
+    if count:
+        space.charge_stream(key, -PENDING_COST * count)
     return count
 
 

@@ -1,0 +1,113 @@
+//! The Python class `Excerpt`: the messages of a channel that one read of a consumer group hands out.
+//!
+//! Every node finds them, but only the consumer's node copies them. It refers to chunks, which never change.
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
+
+use crate::channel::chunks::{Piece, HEADER_BYTES};
+use crate::channel::Channel;
+use crate::nouns::{message_id, noun, Id};
+use crate::payloads::{damaged, split};
+
+/// `keep` messages of the piece at `offset`, after its first `skip` ones.
+struct Part {
+    chunk: Py<PyBytes>,
+    offset: usize,
+    skip: u32,
+    keep: u32,
+    first: Id,
+}
+
+#[pyclass(frozen, module = "riverbus._native")]
+#[derive(Default)]
+pub struct Excerpt {
+    parts: Vec<Part>,
+    count: usize,
+    #[pyo3(get)]
+    bytes: u64,
+}
+
+impl Excerpt {
+    pub fn each_id(&self) -> impl Iterator<Item = Id> + '_ {
+        self.parts.iter().flat_map(|part| (0..part.keep).map(|at| (part.first.0, part.first.1 + u64::from(at))))
+    }
+
+    /// Counts as many of these messages as fit. The first one of all always does.
+    fn fill(&mut self, lengths: impl Iterator<Item = u32>, count_max: usize, bytes_max: u64) -> u32 {
+        let before = self.count;
+        for length in lengths.take(count_max - before).map(u64::from) {
+            if self.count > 0 && self.bytes + length > bytes_max {
+                break;
+            }
+            (self.count, self.bytes) = (self.count + 1, self.bytes + length);
+        }
+        (self.count - before) as u32
+    }
+}
+
+fn next((ms, seq): Id) -> Option<Id> {
+    seq.checked_add(1).map(|seq| (ms, seq)).or(ms.checked_add(1).map(|ms| (ms, 0)))
+}
+
+#[pymethods]
+impl Excerpt {
+    #[new]
+    fn new(py: Python<'_>, channel: &Channel, mut after: Id, count_max: usize, bytes_max: u64) -> PyResult<Excerpt> {
+        let mut found = Excerpt::default();
+        while let Some((ms, seq)) = next(after).filter(|_| after < (channel.last_ms, channel.last_seq)) {
+            let Some((chunk, mut offset, skip, end)) = channel.seek(py, ms, seq)? else { break };
+            let mut skip = skip as u32;
+            while offset < end {
+                let piece = Piece::at(chunk.as_bytes(), offset)?;
+                let keep = found.fill(piece.lengths(skip), count_max, bytes_max);
+                if keep > 0 {
+                    found.parts.push(Part { chunk: chunk.clone().unbind(), offset, skip, keep, first: piece.id(skip) });
+                }
+                if keep == 0 || skip + keep < piece.count || found.count == count_max || found.bytes >= bytes_max {
+                    return Ok(found);
+                }
+                (offset, skip, after) = (offset + piece.size(), 0, piece.last());
+            }
+        }
+        Ok(found)
+    }
+
+    fn __len__(&self) -> usize {
+        self.count
+    }
+
+    fn ids<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        self.each_id().map(|id| message_id(py, id)).collect()
+    }
+
+    #[getter]
+    fn last_id<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let &Part { first: (ms, seq), keep, .. } = self.parts.last().ok_or_else(damaged)?;
+        message_id(py, (ms, seq + u64::from(keep - 1)))
+    }
+
+    fn effect<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+        let mut numbers = vec![self.parts.len() as u64];
+        numbers.extend(self.parts.iter().flat_map(|part| [part.first.0, part.first.1, part.keep.into()]));
+        PyTuple::new(py, numbers)
+    }
+
+    fn runs<'py>(&self, class: &Bound<'py, PyType>) -> PyResult<Bound<'py, PyTuple>> {
+        let (py, mut runs) = (class.py(), Vec::new());
+        let mut open: Option<((u8, Id), Bound<'py, PyList>)> = None; // the last run's kind, and the id behind it
+        for &Part { ref chunk, offset, skip, keep, first } in &self.parts {
+            let Piece { kind, count, .. } = Piece::at(chunk.as_bytes(py), offset)?;
+            let (data, at) = (chunk.as_bytes(py), offset + HEADER_BYTES);
+            let mut bodies = split(py, data, at, count as usize, skip as usize, Some(keep as usize))?;
+            if let Some((_, earlier)) = open.filter(|(end, _)| *end == (kind, first)) {
+                earlier.as_sequence().in_place_concat(bodies.as_sequence())?;
+                bodies = earlier;
+            } else {
+                runs.push(noun(class, (message_id(py, first)?, kind, &bodies))?);
+            }
+            open = first.1.checked_add(keep.into()).map(|seq| ((kind, (first.0, seq)), bodies));
+        }
+        PyTuple::new(py, runs)
+    }
+}
