@@ -44,6 +44,10 @@ def _publish(cluster: Cluster, budget: Budget, nodes: slice = slice(1), **option
     return {"acked/s": outcome.acked_rate}
 
 
+def _spread(cluster: Cluster, budget: Budget) -> Figures:
+    return _publish(cluster, budget, slice(3), connections=50, channels=50, channel=f"{CHANNEL}.")
+
+
 def _go_round(cluster: Cluster, budget: Budget, publishers: int, window: int) -> Figures:
     return {"acked/s": publish_channels.acked_rate(cluster, budget, publishers, window)}
 
@@ -106,7 +110,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "pipelined-1k": partial(_publish, window=256, bytes=1024),
         "lone": _publish,
         "many": partial(_publish, connections=50),
-        "spread": partial(_publish, nodes=slice(3), connections=50, channels=50, channel=f"{CHANNEL}."),
+        "spread": _spread,
         "channels": partial(_go_round, publishers=50, window=1),
         "channels-pipelined": partial(_go_round, publishers=1, window=256),
         "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
@@ -125,6 +129,8 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "memory-many": partial(_publish, connections=50),
         "memory-pipelined": partial(_publish, window=256),
     },
+    partial(riverbus_cluster, shards=8): {"spread-8": _spread},
+    partial(riverbus_cluster, shards=64): {"spread-64": _spread},
     _nodes_with_own_ports: {"post": _post},
     partial(riverbus_node, ""): {
         "one-latency": partial(_deliver, rate=10_000),

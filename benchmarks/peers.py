@@ -227,11 +227,12 @@ THIS = Checkout()
 
 
 @contextlib.contextmanager
-def riverbus_cluster(checkout: Checkout = THIS, config: str = "") -> Iterator[Cluster]:
+def riverbus_cluster(checkout: Checkout = THIS, config: str = "", shards: int = 0) -> Iterator[Cluster]:
     """`riverbus dev --nodes 3`. With its defaults, every acknowledged write is on the disks of two nodes."""
     with scratch_directory() as directory:
         base, log = free_ports(40), directory / "log"
         command = checkout.command("dev", "--nodes", "3", "--base-port", str(base), "--data", str(directory / "data"))
+        command += ["--shards", str(shards)] if shards else []
         with child([*command, *_configured(directory, config)], log) as process:
             wait_until(lambda: "ready" in log.read_text(errors="replace").split("\n"), "riverbus dev", process, log)
             admin = re.search(r"http://127\.0\.0\.1:(\d+)/metrics", log.read_text())

@@ -158,7 +158,7 @@ def test_any_body_of_any_kind_raises_frame_error_or_decodes(phase: Phase, kind: 
 
 
 @few
-@given(st.integers(15, 19), st.integers(0, 70), st.binary(max_size=28), st.binary(max_size=3))
+@given(st.sampled_from([15, 16, 17, 18, 19, 25]), st.integers(0, 70), st.binary(max_size=28), st.binary(max_size=3))
 def test_the_frames_of_a_round_are_judged_alike_in_one_piece_and_in_two(
     kind: int, shard: int, body: bytes, behind: bytes
 ) -> None:

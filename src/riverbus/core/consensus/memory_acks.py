@@ -104,7 +104,8 @@ class MemoryAcks:
             return None
         self._counted = max(last, self._counted)
         if replica.is_leader:
-            self._count(last)
+            if self.held < last:
+                self._count(last)
             return self.held
         if self._said != (replica.leader, last):
             self._said = (replica.leader, last)

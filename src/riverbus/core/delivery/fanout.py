@@ -205,6 +205,9 @@ class Fanout:
                 self._blocked.on_run(channel, count)
         if not self.held_bytes or not (heard := runs.named_in(None if self._patterns else self._by_name)):
             return
+        if len(runs) == 1:
+            self._join(heard[0][1], runs.run(0), *runs.firsts())
+            return
         firsts, before = runs.firsts(), self._channel if self.runs else None
         for (at, channel, kind, count), behind in pairwise([*heard, heard[-1]]):
             is_alone = before != channel != behind[1]  # the last one may be joined by a run of the next batch

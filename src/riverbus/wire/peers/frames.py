@@ -331,7 +331,7 @@ def _bulk_chunk(body: _Body) -> BulkChunk:
 _Encoder: TypeAlias = Callable[[Any], tuple[bytes, bytes]]
 _Decoder: TypeAlias = Callable[[_Body], Frame]
 
-_RAFT_KIND, _FORWARD_KIND, _PROPOSED_KIND = 16, 17, 18
+_RAFT_KIND, _FORWARD_KIND, _PROPOSED_KIND, _RECEIVED_KIND = 16, 17, 18, 25
 _TABLE: tuple[tuple[int, type[Frame], _Encoder, _Decoder], ...] = (
     (1, Hello, _hello_bytes, _hello),
     (2, Proof, lambda f: (f.digest, b""), lambda b: Proof(b.take_bytes(32))),
@@ -346,7 +346,7 @@ _TABLE: tuple[tuple[int, type[Frame], _Encoder, _Decoder], ...] = (
     (22, SnapshotStatus, lambda f: (_SHARD_FLAG.pack(*f), b""), _snapshot_status),
     (23, Health, _health_bytes, _health),
     (24, Relay, lambda f: (b"", f.batch), lambda b: Relay(b.rest())),
-    (25, Received, lambda f: (_PLACE.pack(*f), b""), lambda b: Received(*_place(b))),
+    (_RECEIVED_KIND, Received, lambda f: (_PLACE.pack(*f), b""), lambda b: Received(*_place(b))),
     (26, Held, lambda f: (_PLACE.pack(*f), b""), lambda b: Held(*_place(b))),
     (27, Recall, lambda f: (_U16.pack(f.shard), b""), lambda b: Recall(_shard(b.take(_U16)[0]))),
     (28, Recalled, lambda f: (_PLACE.pack(*f), b""), lambda b: Recalled(*_place(b))),
@@ -436,6 +436,8 @@ class FrameDecoder:
                 frames.append(_new(RaftMessage, (shard, buffer[at + _RAFT_HEAD_BYTES : end])))
             elif kind == _PROPOSED_KIND and length == 1 + _PROPOSED.size:
                 frames.append(_new(Proposed, _PROPOSED.unpack_from(buffer, at + 5)))
+            elif kind == _RECEIVED_KIND and length == 1 + _PLACE.size:
+                frames.append(_new(Received, _PLACE.unpack_from(buffer, at + 5)))
             elif kind == _FORWARD_KIND and length > _FORWARD.size:
                 batch = buffer[at + 5 + _FORWARD.size : end]
                 frames.append(_new(Forward, (*_FORWARD.unpack_from(buffer, at + 5), batch)))
