@@ -84,6 +84,7 @@ def _rewrite(channel: Channel, index: int, ids: Sequence[Id], garbage: list[byte
         channel.tail = b"".join(part for part, _ in parts)
         channel.tail_count, channel.tail_bytes = count, size
         return found, len(chunk) - len(channel.tail)
+    channel.tail = channel.tail  # gives up its spare room, which only a channel that retains much may have
     new = _chunks(parts)
     garbage.append(chunk)
     chunks[index : index + 1] = new
