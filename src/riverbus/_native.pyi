@@ -163,6 +163,8 @@ class Groups:
 
         None if there is neither. After acting on news, call it again.
         """
+    def outgoing(self) -> list[tuple[int, RaftMessage]]:
+        """The messages that `persisted` has let go. Otherwise `take` returns them."""
     def awaited_batch(self, group: int) -> int:
         """The log's last batch with anything of the group."""
     def in_batch(self, batch: int) -> list[tuple[int, bool]]:

@@ -166,11 +166,15 @@ impl Groups {
         if news.is_empty() && self.outgoing.is_empty() {
             return Ok(None);
         }
+        Ok(Some((self.outgoing(py)?, news)))
+    }
+
+    fn outgoing<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
         let (outgoing, class) = (PyList::empty(py), message_class(py)?);
         for (number, message) in self.outgoing.drain(..) {
             outgoing.append((message.to, noun(class, (number, encode(py, &message)?))?))?;
         }
-        Ok(Some((outgoing, news)))
+        Ok(outgoing)
     }
 
     fn awaited_batch(&self, group: usize) -> PyResult<u64> {

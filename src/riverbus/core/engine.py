@@ -168,7 +168,9 @@ class Engine:
         self.completed_batch = completed
         for number, index in self.replicas.groups.persisted(completed):
             self._journal.on_disk(number, index)
-        self.replicas.advance(True)
+        if self.members.peers:
+            self.replicas.send_persisted()
+        self.replicas.advance()
         self._touch()
 
     def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:

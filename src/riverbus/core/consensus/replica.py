@@ -83,8 +83,13 @@ class Replicas:
         self._links = links
         self._is_acting = False
 
-    def advance(self, is_awaited: bool = False) -> None:
-        """`is_awaited`: the other nodes wait for the messages, so these leave before anything is applied."""
+    def send_persisted(self) -> None:
+        """Before anything is applied: the other nodes wait to hear of this disk."""
+        for peer, message in self.groups.outgoing():
+            self._links.send(peer, message)
+        self._links.flush()
+
+    def advance(self) -> None:
         if self._is_acting:
             return  # older news come first; the loop below goes on behind them
         links, replicas = self._links, self._replicas
@@ -92,11 +97,10 @@ class Replicas:
             outgoing, news = work
             for peer, message in outgoing:
                 links.send(peer, message)
-            # Followers apply at the same time as their leader. Several shards share a later write instead.
-            if outgoing and (is_awaited or (news and len(replicas) == 1)):
-                links.flush()
             if not news:
                 return
+            if outgoing and len(replicas) == 1 and news[0][1].committed and replicas[0].is_leader:
+                links.flush()  # followers apply at the same time. Several shards share a later write instead
             self._is_acting = True
             for shard, ready in news:
                 replicas[shard].act_on(ready)
