@@ -312,7 +312,6 @@ class Subscriber:
 
     def resume(self) -> None:
         """Continues all work of the subscriber that can go on now."""
-        self.is_resumable = False
         if not self.is_closed:
             self.go_on()
         if self.catch_up is not None and self.catch_up.is_overfull:

@@ -184,6 +184,7 @@ class Registry(Delivery):
             if self.steps_left <= 0:
                 self.resumable = resumable[at:] + self.resumable
                 break
+            session.is_resumable = False  # here, for admission.py also resumes sessions that stay in this line
             session.resume()
         self.fanout.spill()
 
