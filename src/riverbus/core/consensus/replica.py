@@ -84,7 +84,7 @@ class Replicas:
         self._is_acting = False
 
     def send_persisted(self) -> None:
-        """Before anything is applied: the other nodes wait to hear of this disk."""
+        """Sends the messages that waited for the disk. Call it before anything is applied: peers wait for them."""
         for peer, message in self.groups.outgoing():
             self._links.send(peer, message)
         self._links.flush()

@@ -214,7 +214,7 @@ class Fanout:
             before = channel
             if not is_alone or kind != PUBLISH or self._patterns or channel in self._bus:
                 self._join(channel, runs.run(at), firsts[at])
-            elif (exact := self._channels.get(channel)) is not None:  # as `_join` and `spill`, in half the time
+            elif (exact := self._channels.get(channel)) is not None:  # as `_join` and `spill`, in fewer calls
                 if self.runs:
                     self.spill()
                 first, payloads = firsts[at], runs.payloads(at)
