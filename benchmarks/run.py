@@ -35,17 +35,19 @@ def main(arguments: list[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave every `with`: the servers stop
     budget = QUICK if options.quick else FULL
     console = Console(width=None if sys.stdout.isatty() else 180)
-    rows: list[Row] = []
-    for name in options.names or report.NAMES:
-        started = time.monotonic()
-        module = importlib.import_module(f"benchmarks.{MODULES.get(name, name)}")
-        rows += module.measure(budget)
-        console.print(f"{name}: {time.monotonic() - started:.0f} s")
-    report.show(rows, console)
     directory = options.out or (None if options.quick else RESULTS)
-    if directory is not None:
-        report.save(rows, directory)
-        console.print(f"written to {directory}")
+    rows: list[Row] = []
+    try:
+        for name in options.names or report.NAMES:
+            started = time.monotonic()
+            module = importlib.import_module(f"benchmarks.{MODULES.get(name, name)}")
+            rows += module.measure(budget)
+            console.print(f"{name}: {time.monotonic() - started:.0f} s")
+    finally:  # a whole run takes an hour, so one that is ended early keeps the benchmarks that it has finished
+        report.show(rows, console)
+        if rows and directory is not None:
+            report.save(rows, directory)
+            console.print(f"written to {directory}")
     failing = {"error"} if options.quick else {"error", "below floor"}
     return 1 if any(row.verdict in failing for row in rows) else 0
 
