@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import latency, pages, pause, publish_channels, publish_none
+from benchmarks import latency, pages, pause, pipelines, publish_channels, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import (
@@ -50,6 +50,10 @@ def _spread(cluster: Cluster, budget: Budget) -> Figures:
 
 def _go_round(cluster: Cluster, budget: Budget, publishers: int, window: int) -> Figures:
     return {"acked/s": publish_channels.acked_rate(cluster, budget, publishers, window)}
+
+
+def _pipeline(cluster: Cluster, budget: Budget, form: pipelines.Form) -> Figures:
+    return {"acked/s": pipelines.acked_rate(cluster.leader, budget, form)}
 
 
 def _add(cluster: Cluster, budget: Budget, nodes: slice = slice(1)) -> Figures:
@@ -122,6 +126,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "group-fed": partial(_group, consumers=4, count=100, entries=10_000, feeds=1),
         "group-spread": partial(_group, nodes=slice(3), consumers=4, count=100, entries=60_000),
         "groups": partial(_group, groups=50, consumers=50, count=1, entries=80),
+        **{name: partial(_pipeline, form=form) for name, form in pipelines.FORMS.items()},
     },
     partial(riverbus_cluster, config=latency.IN_MEMORY): {
         "memory-latency": partial(_deliver, rate=10_000),

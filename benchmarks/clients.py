@@ -41,9 +41,10 @@ MESSAGES = 30_000  # of one case
 CASES = {
     "many": f"publish, {TOGETHER} in each call",
     "each": f"publish, {TOGETHER} calls at once",
+    "spread": f"publish, {TOGETHER} calls at once, each to another channel",
     "receive": "receive",
 }
-AGAINST = {"many": "many", "each": "many", "receive": "receive"}  # the peers' case that each is compared with
+AGAINST = dict.fromkeys(CASES, "many") | {"receive": "receive"}  # the peers' case that each is compared with
 CHILD_SECONDS_MAX = 60
 
 
@@ -144,8 +145,9 @@ async def riverbus_client(port: int, case: str) -> AsyncIterator[tuple[Publish, 
     async with riverbus.connect(f"redis://127.0.0.1:{port}") as bus:
         if case == "many":
             yield lambda size: bus.publish_many(CHANNEL, [PAYLOAD] * size), None
-        elif case == "each":
-            yield lambda size: asyncio.gather(*[bus.publish(CHANNEL, PAYLOAD) for _ in range(size)]), None
+        elif case in ("each", "spread"):
+            names = [CHANNEL if case == "each" else f"{CHANNEL}.{at}" for at in range(TOGETHER)]
+            yield lambda size: asyncio.gather(*[bus.publish(name, PAYLOAD) for name in names[:size]]), None
         else:
             async with bus.subscribe(CHANNEL) as messages:
                 yield _nothing, messages

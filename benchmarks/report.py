@@ -126,6 +126,7 @@ NAMES = (
     "publish_channels",
     "streams_add",
     "streams_group",
+    "pipelines",
     "fanout",
     "publish_none",
     "latency",

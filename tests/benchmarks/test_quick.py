@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from benchmarks import fanout, growth, pause, publish_channels, run, snapshot
-from benchmarks.harness import QUICK, BenchmarkError, find_program
+from benchmarks import fanout, growth, pause, pipelines, publish_channels, report, run, snapshot
+from benchmarks.harness import QUICK, BenchmarkError, Row, find_program
 from benchmarks.load import generate
 from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay, resp_call, riverbus_node
 
@@ -54,7 +55,7 @@ def test_pauses_while_snapshots_are_written_are_measured_for_both(capsys: pytest
 
 @in_long_runs
 def test_streams_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
-    code = run.main(["--quick", "streams_add", "streams_group", "one_node"])
+    code = run.main(["--quick", "streams_add", "streams_group", "pipelines", "one_node"])
     shown = capsys.readouterr().out
     assert code == (1 if missing(REDIS, VALKEY) else 0), shown
     assert "1 publisher by XADD" in shown
@@ -74,6 +75,23 @@ def test_publishers_go_round_all_channels_and_the_subscriber_gets_all() -> None:
         assert publish_channels.acked_rate(replace(node, others=node.all), QUICK, publishers=1, window=256)
         lengths = [int(resp_call(node.leader, "XLEN", f"bench.{at:03}")[1:]) for at in range(publish_channels.CHANNELS)]
     assert 0 < max(lengths) - 1 <= min(lengths)
+
+
+def test_each_form_of_pipeline_is_answered_and_a_refusal_is_no_answer() -> None:
+    brief = replace(QUICK, seconds=0.02, warmup_seconds=0.0)
+    with riverbus_node() as node:
+        assert all(pipelines.acked_rate(node.leader, brief, form) for form in pipelines.FORMS.values())
+        with pytest.raises(BenchmarkError, match="wrong number"):
+            pipelines.acked_rate(node.leader, brief, pipelines.Form("", "XADD stream * field"))
+
+
+def test_a_run_that_is_ended_early_keeps_what_it_has(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(fanout, "measure", lambda _: [Row("fanout", "a finished row", "/s").take([2], [1])])
+    monkeypatch.setattr(pause, "measure", lambda _: sys.exit(1))
+    monkeypatch.setattr(report, "_plot", lambda *_: None)
+    with pytest.raises(SystemExit):
+        run.main(["--out", str(tmp_path), "fanout", "pause"])
+    assert "a finished row" in (tmp_path / "results.md").read_text()
 
 
 @pytest.mark.parametrize("name", RELAYS)
