@@ -160,7 +160,7 @@ def test_an_error_of_its_own_ends_it_and_is_named(monkeypatch: pytest.MonkeyPatc
         reported: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["exception"]))
         async with riverbus.embedded() as bus:
-            bus._commander._deadline = 0.2
+            bus._commander.deadline = 0.2
             subscription = bus.subscribe("c")
             await subscription.__aenter__()
 

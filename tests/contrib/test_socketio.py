@@ -135,7 +135,7 @@ def test_an_emit_that_is_not_accepted_raises() -> None:
         bus = cluster.connect()
         emitter = RiverbusManager(bus=bus, write_only=True)
         await emitter.emit("n", 0)
-        bus._commander._deadline = 0.1  # only the emit that must fail is in a hurry
+        bus._commander.deadline = 0.1  # only the emit that must fail is in a hurry
         await cluster.kill(2)
         await cluster.kill(3)
         with pytest.raises((riverbus.NotAccepted, riverbus.OutcomeUnknown)):

@@ -101,7 +101,7 @@ class Room:
 class Commander:
     def __init__(self, dialer: Dialer, deadline: float, observer: Observer | None = None) -> None:
         self._dialer = dialer
-        self._deadline = deadline  # seconds
+        self.deadline = deadline  # seconds
         self._observer = observer
         self._connection: Connection | None = None
         self._serving: Connection | None = None  # the last one with a successful reply
@@ -115,7 +115,7 @@ class Commander:
     async def connect(self) -> None:
         """Raises Unreachable after the deadline, and BusError if the node refuses the credentials."""
         try:
-            async with asyncio.timeout(self._deadline):
+            async with asyncio.timeout(self.deadline):
                 await self._connected()
         except TimeoutError:
             raise self._unreachable() from None
@@ -140,7 +140,7 @@ class Commander:
 
         The caller has taken the room. `sent` is the first try, if the caller has made it already.
         """
-        patience_s = min(self._deadline, ONCE_S_MAX) if retry is Retry.ONCE else self._deadline
+        patience_s = min(self.deadline, ONCE_S_MAX) if retry is Retry.ONCE else self.deadline
         deadline_at = max(started_at, self._answered_at) + patience_s
         last_try_at = deadline_at - min(ANSWER_S, patience_s / 2)
         backoff = Backoff()
@@ -159,9 +159,7 @@ class Commander:
                     (connection, answer), sent = sent, None
                     try:
                         reply = await answer
-                        self._answered_at = connection.heard_at
-                        if connection is not self._serving and connection.is_usable:
-                            self._on_served(connection)
+                        self.on_answered(connection)
                         return reply
                     except (OutOfMemory, DiskFull) as error:  # to wait for room would take too long
                         raise _unknown(error) if may_be_done else error from None
@@ -190,6 +188,12 @@ class Commander:
             if may_be_done:
                 raise _unknown(error) from None
             raise
+
+    def on_answered(self, connection: Connection) -> None:
+        """A command has had a reply that is no error."""
+        self._answered_at = connection.heard_at
+        if connection is not self._serving and connection.is_usable:
+            self._on_served(connection)
 
     @property
     def usable(self) -> Connection | None:

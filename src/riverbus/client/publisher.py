@@ -3,6 +3,7 @@
 A client draws a random name when it starts, and numbers its messages. All messages that one turn of the event loop
 publishes to a channel travel in one BUS.PUBLISHRUN. If there is no reply, or no leader accepts the command, the client
 sends it again until the deadline. The bus recognises the numbers, which it remembers for much longer than that.
+A task and a timer cost more than the rest of a publish, so a run gets them only if its first try fails or is slow.
 
 A channel of durability `none` refuses numbers (-NOKEYS). The client remembers this, and sends such messages once and
 without a number.
@@ -12,17 +13,18 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, cast
 
 from riverbus.client.commander import Commander, Retry, Sent
-from riverbus.client.connection import encode_command, reply_error
+from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.nouns import PartlyPublished, Refused, id_from_bytes
 from riverbus.limits import CLIENT_PLAIN_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
 
 NO_KEYS = "NOKEYS"  # the error's code
+_LOOK_S = 0.02  # a first try is slow if two looks find it without a reply
 
 Outcome = MessageId | Exception
 Item = tuple[bytes, asyncio.Future[MessageId], float]  # payload, answer, and the time of the call
@@ -53,6 +55,9 @@ class _Run:
             self.add([OutcomeUnknown("the bus was closed before the reply")] * missing)
 
 
+_Try = tuple[_Run, int, bytes, Connection]  # with the number of its first message, and its command
+
+
 class Publisher:
     def __init__(self, commander: Commander) -> None:
         self._commander = commander
@@ -61,6 +66,8 @@ class Publisher:
         self._gathered: dict[bytes, list[Item]] = {}  # messages of this turn, by channel
         self._plain: dict[bytes, None] = {}  # channels that refuse numbers
         self._tasks: dict[asyncio.Task[None], _Run] = {}
+        self._tries: dict[asyncio.Future[Any], _Try] = {}  # first tries without a task, in the order of their numbers
+        self._look: asyncio.TimerHandle | None = None
 
     async def publish(self, channel: bytes, payload: bytes) -> MessageId:
         loop = asyncio.get_running_loop()
@@ -111,6 +118,11 @@ class Publisher:
         return id_from_bytes(await self._commander.send(command, Retry.ONCE, asyncio.get_running_loop().time()))
 
     def close(self) -> None:
+        if self._look is not None:
+            self._look.cancel()
+        tries, self._tries = self._tries, {}
+        for run, *_ in tries.values():
+            run.give_up()
         for task, run in self._tasks.items():
             run.give_up()
             task.cancel()
@@ -126,14 +138,44 @@ class Publisher:
 
     def _send(self, run: _Run) -> None:
         if run.channel in self._plain:
-            work = self._send_plainly(run, run.payloads)
+            self._start(run, self._send_plainly(run, run.payloads))
+            return
+        first = self._next
+        self._next += len(run.payloads)
+        command = self._command(run.channel, first, run.payloads)
+        if (connection := self._commander.usable) is None:
+            self._start(run, self._carry(run, first, run.payloads, command, None))
+            return
+        answer = connection.call(command)
+        answer.add_done_callback(self._on_first_answer)
+        self._tries[answer] = run, first, command, connection
+        if self._look is None:
+            self._look_for_slow(0)
+
+    def _on_first_answer(self, answer: asyncio.Future[Any]) -> None:
+        reply = answer.cancelled() or answer.exception() or answer.result()
+        if answer not in self._tries:
+            return
+        run, _, _, connection = self._tries[answer]
+        if type(reply) is list and len(reply) == len(run.payloads):
+            del self._tries[answer]
+            self._commander.on_answered(connection)
+            run.add(map(_outcome_of, reply))
         else:
-            first = self._next
-            self._next += len(run.payloads)
-            command = self._command(run.channel, first, run.payloads)
-            connection = self._commander.usable
-            sent = None if connection is None else (connection, connection.call(command))
-            work = self._carry(run, first, run.payloads, command, sent)
+            self._carry_on(answer)
+
+    def _look_for_slow(self, below: int) -> None:
+        """The last look has seen the numbers below this one."""
+        for answer in [answer for answer, (_, first, _, _) in self._tries.items() if first < below]:
+            self._carry_on(answer)
+        loop, wait_s = asyncio.get_running_loop(), min(_LOOK_S, self._commander.deadline / 4)
+        self._look = loop.call_later(wait_s, self._look_for_slow, self._next) if self._tries else None
+
+    def _carry_on(self, answer: asyncio.Future[Any]) -> None:
+        run, first, command, connection = self._tries.pop(answer)
+        self._start(run, self._carry(run, first, run.payloads, command, (connection, answer)))
+
+    def _start(self, run: _Run, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = run
         task.add_done_callback(self._on_done)
