@@ -196,6 +196,15 @@ impl Channel {
         Ok(freed)
     }
 
+    fn in_whole_nodes(&self, excess: u64, limit: u64, node_base: u64, node_entries: u64) -> u64 {
+        let (most, node) = (if limit == 0 { excess } else { excess.min(limit) }, node_entries.max(1));
+        if most >= self.length {
+            return self.length;
+        }
+        let in_oldest = node - self.added.saturating_sub(self.length).saturating_sub(node_base) % node;
+        most.checked_sub(in_oldest).map_or(0, |more| most - more % node)
+    }
+
     fn drop_bytes(&mut self, excess: u64, garbage: &Garbage<'_>) -> PyResult<usize> {
         let before = self.retained_bytes;
         let left = |channel: &Channel| excess.saturating_sub(before - channel.retained_bytes);

@@ -77,6 +77,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<tally::Tally>()?;
     module.add_class::<requests::PublishModel>()?;
     module.add_function(wrap_pyfunction!(channel::append::append_runs, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::append::append_capped, module)?)?;
+    module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(runs::encode_runs, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;

@@ -30,15 +30,27 @@ pub fn damaged() -> PyErr {
     PyValueError::new_err("the lengths do not fit the bytes")
 }
 
-/// The body of an XADD whose last value is empty, with that value filled in. It is made in `body`.
-pub fn with_last_value<'a>(body: &'a mut Vec<u8>, fields: &[u8], value: &[u8]) -> PyResult<&'a [u8]> {
+/// The body of an XADD with these names and values. It is made in `body`.
+pub fn encode_fields<'a>(body: &'a mut Vec<u8>, fields: &[&[u8]]) -> PyResult<&'a [u8]> {
     body.clear();
-    body.extend_from_slice(fields);
-    let at = LENGTH_BYTES * length_of(fields.get(..LENGTH_BYTES).ok_or_else(damaged)?);
-    let length = u32::try_from(value.len()).map_err(|_| damaged())?;
-    body.get_mut(at..at + LENGTH_BYTES).ok_or_else(damaged)?.copy_from_slice(&length.to_le_bytes());
-    body.extend_from_slice(value);
+    for number in [fields.len()].into_iter().chain(fields.iter().map(|field| field.len())) {
+        body.extend(u32::try_from(number)?.to_le_bytes());
+    }
+    fields.iter().for_each(|field| body.extend_from_slice(field));
     Ok(body)
+}
+
+/// None unless `encode_fields` can have made the body, of pairs.
+fn field_count(body: &[u8]) -> Option<usize> {
+    let (count, rest) = body.split_at_checked(LENGTH_BYTES)?;
+    let count = length_of(count);
+    let size: usize = items(rest, count)?.map(|item| Some(LENGTH_BYTES + item?.len())).sum::<Option<_>>()?;
+    (count > 0 && count % 2 == 0 && size == rest.len()).then_some(count)
+}
+
+#[pyfunction]
+pub fn most_fields(bodies: &Bound<'_, PyTuple>) -> PyResult<usize> {
+    slices_of(bodies)?.into_iter().try_fold(0, |most, body| Some(field_count(body)?.max(most))).ok_or_else(damaged)
 }
 
 #[pyfunction]
@@ -63,7 +75,7 @@ fn write_header(out: &mut Vec<u8>, mark: u8, number: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn write_bulk(out: &mut Vec<u8>, item: &[u8]) {
+pub fn write_bulk(out: &mut Vec<u8>, item: &[u8]) {
     write_header(out, b'$', item.len());
     out.extend_from_slice(item);
     out.extend_from_slice(b"\r\n");

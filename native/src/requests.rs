@@ -2,12 +2,15 @@
 //! and stops before anything else. Python reads that, and words the errors.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
+use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::nouns::noun;
-use crate::payloads::with_last_value;
+use crate::payloads::{encode_fields, slices_of, write_bulk};
 
 const CRLF: &[u8] = b"\r\n";
+/// The places of `Publish.payloads` and of `XAdd.body`.
+const PAYLOADS_AT: usize = 2;
+const BODY_AT: usize = 1;
 
 /// The number at the start of `data`, and what follows it. It has no sign and no leading zero.
 pub fn number(data: &[u8]) -> Option<(u64, &[u8])> {
@@ -80,15 +83,17 @@ pub fn resp_commands<'py>(
     Ok((commands, at + window.len() - left.len()))
 }
 
-/// Reads publishes that differ only in their channels and payloads. Those in a row to one channel become one noun.
+/// Reads commands that differ only in their channels and their payloads, or in their streams and their fields.
 #[pyclass(frozen, module = "riverbus._native")]
 pub struct PublishModel {
-    before: Vec<u8>,
-    between: Vec<u8>,
-    fields: Option<Vec<u8>>,
-    class: Py<PyType>,
-    kind: Py<PyAny>,
-    style: Py<PyAny>,
+    like: Py<PyTuple>,
+    /// The noun is a `Publish`, which takes all payloads in a row for its channel. Otherwise it is an `XAdd`.
+    makes_runs: bool,
+    /// The arguments before and behind the channel, as they are sent. Only an XADD has the latter.
+    name: Vec<u8>,
+    options: Vec<u8>,
+    /// How many they are, with the channel.
+    args: usize,
     bounds: Bounds,
 }
 
@@ -96,35 +101,55 @@ pub struct PublishModel {
 struct Bounds {
     reserved: Py<PyBytes>,
     channel_bytes: usize,
+    fields: usize,
     run_messages: usize,
     run_bytes: usize,
     nouns: usize,
 }
 
 impl PublishModel {
-    /// The channel and the last argument of the command at the start of `data`, and what follows it.
-    fn command<'a>(&self, data: &'a [u8]) -> Option<(&'a [u8], &'a [u8], &'a [u8])> {
-        let (channel, rest) = bulk(data.strip_prefix(&*self.before)?, self.bounds.channel_bytes)?;
-        // To compare with an empty slice, whose address is not mapped, takes some processors 100 ns.
-        let rest = if self.between.is_empty() { rest } else { rest.strip_prefix(&*self.between)? };
-        let (value, rest) = bulk(rest, self.bounds.run_bytes)?;
-        Some((channel, value, rest))
+    /// The command at the start of `data`: its channel, its last argument, and what follows. An XADD fills `fields`.
+    fn command<'a>(&self, data: &'a [u8], fields: &mut Vec<&'a [u8]>) -> Option<(&'a [u8], &'a [u8], &'a [u8])> {
+        let (count, rest) = header(data, b'*')?;
+        let (channel, rest) = bulk(rest.strip_prefix(&*self.name)?, self.bounds.channel_bytes)?;
+        let (count, mut room) = (count.checked_sub(self.args)?, self.bounds.run_bytes);
+        if self.options.is_empty() {
+            return bulk(rest, room).filter(|_| count == 1).map(|(payload, rest)| (channel, payload, rest));
+        }
+        let mut rest = rest.strip_prefix(&*self.options).filter(|_| count % 2 == 0 && count <= self.bounds.fields)?;
+        fields.clear();
+        for _ in 0..count {
+            let (field, behind) = bulk(rest, room)?;
+            fields.push(field);
+            (rest, room) = (behind, room - field.len());
+        }
+        Some((channel, fields.last()?, rest))
+    }
+
+    /// `like`, with this channel, and with `value` as its field number `at`.
+    fn noun<'py>(&self, channel: &[u8], at: usize, value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        let (py, like) = (value.py(), self.like.bind(value.py()));
+        let fields = like.iter().enumerate().map(|(place, field)| match place {
+            0 => PyBytes::new(py, channel).into_any(),
+            _ if place == at => value.clone(),
+            _ => field,
+        });
+        noun(&like.get_type(), PyTuple::new(py, fields)?)
     }
 }
 
 #[pymethods]
 impl PublishModel {
     #[new]
-    fn new(
-        like: &Bound<'_, PyAny>,
-        before: &[u8],
-        between: &[u8],
-        fields: Option<&[u8]>,
-        bounds: Bounds,
-    ) -> PyResult<Self> {
-        let (class, kind, style) = (like.get_type().unbind(), like.get_item(1)?.unbind(), like.get_item(3)?.unbind());
-        let (before, between, fields) = (before.into(), between.into(), fields.map(Vec::from));
-        Ok(PublishModel { before, between, fields, class, kind, style, bounds })
+    fn new(like: Bound<'_, PyTuple>, name: &[u8], options: &Bound<'_, PyTuple>, bounds: Bounds) -> PyResult<Self> {
+        let sent = |args: &[&[u8]]| {
+            let mut out = Vec::new();
+            args.iter().for_each(|arg| write_bulk(&mut out, arg));
+            out
+        };
+        let (makes_runs, args) = (like.hasattr("payloads")?, 2 + options.len());
+        let (name, options) = (sent(&[name]), sent(&slices_of(options)?));
+        Ok(PublishModel { like: like.unbind(), makes_runs, name, options, args, bounds })
     }
 
     fn read<'py>(
@@ -136,14 +161,15 @@ impl PublishModel {
     ) -> PyResult<(usize, usize)> {
         let (py, bounds) = (nouns.py(), &self.bounds);
         let data = data.get(at..).unwrap_or_default();
-        let last = open.map(|_| nouns.as_any().get_item(-1)).transpose()?;
+        let last = open.filter(|_| self.makes_runs).map(|_| nouns.as_any().get_item(-1)).transpose()?;
         let mut run: Option<(&[u8], Bound<'py, PyList>)> = None;
         if let Some(last) = &last {
-            run = Some((last.cast::<PyTuple>()?.get_borrowed_item(0)?.extract()?, last.get_item(2)?.cast_into()?));
+            let channel = last.cast::<PyTuple>()?.get_borrowed_item(0)?.extract()?;
+            run = Some((channel, last.get_item(PAYLOADS_AT)?.cast_into()?));
         }
-        let (mut left, mut size, mut body) = (data, open.unwrap_or(0), Vec::new());
-        while let Some((channel, value, rest)) = self.command(left) {
-            let payload = self.fields.as_ref().map_or(Ok(value), |fields| with_last_value(&mut body, fields, value))?;
+        let (mut left, mut size, mut fields, mut body) = (data, open.unwrap_or(0), Vec::new(), Vec::new());
+        while let Some((channel, value, rest)) = self.command(left, &mut fields) {
+            let payload = if fields.is_empty() { value } else { encode_fields(&mut body, &fields)? };
             let fits = size + payload.len() <= bounds.run_bytes;
             match &run {
                 Some((name, payloads)) if fits && payloads.len() < bounds.run_messages && *name == channel => {
@@ -151,11 +177,12 @@ impl PublishModel {
                 }
                 _ if channel.starts_with(bounds.reserved.as_bytes(py)) => break,
                 _ if nouns.len() >= bounds.nouns || payload.len() > bounds.run_bytes => break,
-                _ => {
-                    let (name, payloads) = (PyBytes::new(py, channel), list_of(py, &[payload])?);
-                    nouns.append(noun(self.class.bind(py), (&name, &self.kind, &payloads, &self.style))?)?;
+                _ if self.makes_runs => {
+                    let payloads = list_of(py, &[payload])?;
+                    nouns.append(self.noun(channel, PAYLOADS_AT, &payloads)?)?;
                     (run, size) = (Some((channel, payloads)), 0);
                 }
+                _ => nouns.append(self.noun(channel, BODY_AT, &PyBytes::new(py, payload))?)?,
             }
             (left, size) = (rest, size + payload.len());
         }

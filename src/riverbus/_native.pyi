@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, final, overload
 
-from riverbus.commands import Command, Publish
+from riverbus.commands import Command, Publish, XAdd, XAddCapped
 from riverbus.core.state.channels.channel import ChannelKey
-from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.entries import Run, RunResult
-from riverbus.messages import BusError, EntryRun, MessageId
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import BusError, EntryRun, MessageId, Reply
 from riverbus.peer_messages import PeerMessage, RaftMessage
 
 class RaftError(Exception): ...
@@ -247,6 +247,8 @@ class Channel:
         """Adds messages with consecutive ids, given as u32 lengths and bodies. Returns the memory taken."""
     def drop_messages(self, count: int, garbage: list[bytes | None]) -> int:
         """Drops the `count` oldest messages."""
+    def in_whole_nodes(self, excess: int, limit: int, node_base: int, node_entries: int) -> int:
+        """How many of the `excess` oldest messages `~` trims: see streams/trimming.py. A `limit` of 0 is none."""
     def drop_bytes(self, excess: int, garbage: list[bytes | None]) -> int:
         """Drops the oldest messages until `excess` bytes or more are gone."""
     def drop_older(self, cut_ms: int, garbage: list[bytes | None], chunks_max: int) -> int:
@@ -357,11 +359,17 @@ class Runs:
     def records(self) -> bytes:
         """The journal's records of these (`RUN` in core/journal/pages.py)."""
 
-def append_runs(store: Store, runs: Runs, time_ms: int) -> tuple[int, int, int, int, int] | None:
+def append_runs(space: Keyspace, runs: Runs) -> tuple[int, int, int, int, int, int]:
     """Appends the runs that are not applied yet, and trims their channels. It stops before an unusual one.
 
-    Returns the arguments of `Store.count_growth`, or None if there is nothing to count.
+    Returns the arguments of `Store.count_growth`.
     """
+
+def append_capped(space: Keyspace, noun: XAddCapped, replies: list[Reply]) -> tuple[int, int, int, int, int, int]:
+    """The same for the XADDs that have no reply yet. It appends their ids to `replies`."""
+
+def most_fields(bodies: tuple[bytes, ...]) -> int:
+    """The highest `field_count` of these bodies of XADD. Raises ValueError where `decode_fields` would."""
 
 @final
 class Tally:
@@ -398,15 +406,13 @@ def resp_commands(
 
 @final
 class PublishModel:
-    """Reads commands that are `before`, a channel, `between` and a payload, as publishes `like` the given one.
+    """Reads commands that are `name`, a channel and a payload, as nouns `like` the given one.
 
-    `fields` is what `encode_fields` has made with an empty last value. Then a payload is that body, with the command's
-    last argument as that value. `bounds` is the `_Bounds` of wire/redis/protocol.py.
+    With `options` they are XADDs: `name`, a key, these options with the id, and any fields. `bounds` is the `_Bounds`
+    of wire/redis/protocol.py.
     """
 
-    def __new__(
-        cls, like: Publish, before: bytes, between: bytes, fields: bytes | None, bounds: object
-    ) -> PublishModel: ...
+    def __new__(cls, like: Publish | XAdd, name: bytes, options: tuple[bytes, ...], bounds: object) -> PublishModel: ...
     def read(self, data: bytes, at: int, nouns: list[Command], open_bytes: int | None, /) -> tuple[int, int]:
         """Appends the publishes from `at` on. Returns where they end, and the bytes of the last noun's payloads.
 

@@ -77,6 +77,7 @@ from riverbus.commands import (
     XAck,
     XAckDel,
     XAdd,
+    XAddCapped,
     XAutoClaim,
     XCfgSet,
     XClaim,
@@ -274,6 +275,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     BusAck(b"work", b"g", (_id(0),)),
     Transaction((), (GetRange(b"n", -1, -1),)),
     IncreaseFloat(b"n", b"0.25"),
+    XAddCapped((b"capped", b"work", b"n") * 6, (_X,) * 18, (2, 7, 1) * 6, 3, 20),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

@@ -42,6 +42,20 @@ class XAdd(NamedTuple):
     idempotent_id: bytes | None = None
 
 
+@command("xadd", Order.WRITE, keys=WRITE, log=134)
+class XAddCapped(NamedTuple):
+    """Pipelined XADDs with `*` and the same MAXLEN, as one operation (core/sessions/bundles.py). Reply: that of each.
+
+    Each has a key, a body, and a `Trim.node_entries`. An exact MAXLEN is `~` with nodes of one entry, and `limit` 0.
+    """
+
+    keys: tuple[bytes, ...]
+    bodies: tuple[bytes, ...]
+    nodes: tuple[int, ...]
+    maxlen: int
+    limit: int
+
+
 @command("xcfgset", Order.WRITE, keys=WRITE, log=7)
 class XCfgSet(NamedTuple):
     """XCFGSET: the idempotency window of a stream; None keeps what holds. Forgets what the window has."""

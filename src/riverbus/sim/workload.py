@@ -170,7 +170,8 @@ class Publisher(Client):
         self.world.published += 1
         payload = value.encode().ljust(self._size, b".")
         if self._stream is not None:
-            return command(b"XADD", channel.encode(), b"*", b"message", payload)
+            cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()  # it takes another way to the log
+            return command(b"XADD", channel.encode(), *cap, b"*", b"message", payload)
         if self._has_keys:
             return command(b"BUS.PUBLISH", channel.encode(), payload, b"KEY", value.encode())
         is_plain = self._is_early or (self._count % 2 and not self._wants_all_ids)

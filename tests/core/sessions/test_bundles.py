@@ -1,4 +1,4 @@
-"""Publishes that travel as a bundle have the replies, deliveries and counts that they have one by one."""
+"""Commands that travel as a bundle have the replies, deliveries and counts that they have one by one."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
-from riverbus.commands import Publish
+from riverbus.commands import Publish, XAddCapped
 from riverbus.core.engine import Engine
+from riverbus.core.sessions.transaction import QueuedTransaction
+from riverbus.core.state.levels import LEVEL
 from riverbus.limits import BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.messages import PUBLISH
 from riverbus.sim.clients import command
@@ -34,8 +36,11 @@ RULES = (
     "ann: BUS.RULE SET tiny PAYLOAD 1",
 )
 RIGHTS = ("ann: ACL SETUSER default resetchannels &[abqgst]* &[aq]*",)
+KEY_RIGHTS = (*RIGHTS, "ann: ACL SETUSER default resetkeys ~[abqst]*")
 PLAIN, QUICK, ODD = ["a", "b", "c"], ["quick1", "quick2"], ["text", "spent", "tiny", "quick1", "a"]
 FORMS = ["PUBLISH {} m{}", "PUBLISH {} m{}", "SPUBLISH {} m{}", "BUS.PUBLISH {} m{}", "XADD {} * f m{}"]
+TRIMS = ["MAXLEN 3", "MAXLEN ~ 2", "MAXLEN ~ 0 LIMIT 3", "MAXLEN 0", "MINID 1", "NOMKSTREAM MAXLEN 3", "ACKED MAXLEN 1"]
+CAPPED = "XADD {} MAXLEN 5 * f m{}"
 
 
 def say(story: Story, text: str) -> list[str]:
@@ -50,10 +55,10 @@ def say(story: Story, text: str) -> list[str]:
     return story.carry_out(f"{name}?")
 
 
-def outcome_of(lines: Sequence[str]) -> list[object]:
+def outcome_of(lines: Sequence[str], cluster: str) -> list[object]:
     """What the clients see, without times, and what their node counts and remembers."""
     story = Story()
-    said = [line for text in (*SETUP, *lines, "wait 1", "sue?") for line in say(story, text)]
+    said = [line for text in (cluster, *SETUP[1:], *lines, "wait 1", "sue?") for line in say(story, text)]
     story.end()
     assert not any("syntax" in line or "unknown" in line for line in said)
     engine = story.world.nodes[1].engine
@@ -79,19 +84,29 @@ def outcome_of(lines: Sequence[str]) -> list[object]:
     ]
 
 
-def compare(*lines: str) -> list[object]:
-    with patch("riverbus.core.sessions.pipeline.gather", return_value=None):
-        expected = outcome_of(lines)
-    with patch.object(Engine, "publish_bundle", autospec=True, side_effect=Engine.publish_bundle) as bundled:
-        assert outcome_of(lines) == expected
-    assert 0 < max(len(call.args[1]) for call in bundled.mock_calls) <= BUNDLE_MESSAGES_MAX
+def compare(*lines: str, cluster: str = SETUP[0], least: int = 1) -> list[object]:
+    """`least`: so many commands must have been in bundles."""
+    with (
+        patch("riverbus.core.sessions.bundles.BUNDLE_PUBLISHES_MIN", 10**9),
+        patch.object(QueuedTransaction, "queue_alike", return_value=0),
+    ):
+        expected = outcome_of(lines, cluster)
+    with (
+        patch.object(Engine, "publish_bundle", autospec=True, side_effect=Engine.publish_bundle) as bundled,
+        patch.object(Engine, "write_shard", autospec=True, side_effect=Engine.write_shard) as written,
+    ):
+        assert outcome_of(lines, cluster) == expected
+    sizes = [len(call.args[1]) for call in bundled.mock_calls]
+    sizes += [len(call.args[2].keys) for call in written.mock_calls if type(call.args[2]) is XAddCapped]
+    assert sum(sizes) >= least
+    assert max(sizes) <= BUNDLE_MESSAGES_MAX
     for call in bundled.mock_calls:
         assert sum(len(payload) for each in call.args[1] for payload in each.payloads) <= PUBLISH_RUN_BYTES_MAX
     return expected
 
 
-def in_turn(names: Sequence[str], count: int) -> str:
-    return " ; ".join(f"PUBLISH {names[at % len(names)]} m{at}" for at in range(count))
+def in_turn(names: Sequence[str], count: int, form: str = FORMS[0]) -> str:
+    return " ; ".join(form.format(names[at % len(names)], at) for at in range(count))
 
 
 @pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
@@ -122,8 +137,94 @@ def test_a_publish_of_durability_none_is_in_no_bundle() -> None:
     compare(*RULES, f"ann: {in_turn([*PLAIN, *PLAIN, 'gone'], 14)} ; XLEN gone")
 
 
-def test_a_pipeline_that_is_longer_than_the_shard_has_room_for() -> None:
-    compare(f"ann: {in_turn(['x', 'y', 'z'], NOUNS_PER_TURN + 500)} ; XLEN x")
+@pytest.mark.parametrize("form", [FORMS[0], CAPPED])
+def test_a_pipeline_that_is_longer_than_the_shard_has_room_for(form: str) -> None:
+    compare(f"ann: {in_turn('xyz', NOUNS_PER_TURN + 500, form)} ; XLEN x", least=NOUNS_PER_TURN)
+
+
+@pytest.mark.parametrize("form", [FORMS[0], CAPPED])
+@pytest.mark.parametrize(
+    "frame",
+    [
+        "XLEN a ; {}",
+        "SELECT 1 ; {} ; XLEN a ; SELECT 0",
+        "MULTI ; {} ; EXEC",
+        "SELECT 1 ; MULTI ; {} ; EXEC ; XLEN a ; SELECT 0",
+        "HELLO 3 ; SUBSCRIBE b ; MULTI ; {} ; EXEC",
+    ],
+)
+def test_where_else_commands_are_a_bundle(frame: str, form: str) -> None:
+    compare(f"ann: {frame.format(in_turn(PLAIN, 70, form))} ; XRANGE a - +", least=70)
+
+
+@pytest.mark.parametrize("form", [FORMS[0], CAPPED])
+@pytest.mark.parametrize(
+    "frame",
+    [
+        "MULTI ; {} ; DISCARD",
+        "MULTI ; {0} ; GET ; {0} ; EXEC",
+        "MULTI ; {0} ; {0} ; {0} ; {0} ; EXEC",
+        "MULTI ; {0} ; XLEN a ; SELECT 2 ; {0} ; EXEC",
+        "MULTI ; INCR n ; {} ; PING ; EXEC",
+        "WATCH n ; INCR n ; MULTI ; {} ; EXEC",
+        "CLIENT REPLY OFF ; {0} ; MULTI ; {0} ; EXEC ; CLIENT REPLY ON",
+        "CLIENT REPLY SKIP ; {}",
+        "SUBSCRIBE z ; {} ; UNSUBSCRIBE",
+    ],
+)
+def test_the_state_of_the_connection_holds_for_each(frame: str, form: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("riverbus.limits.TRANSACTION_COMMANDS_MAX", 20)
+    commands = in_turn(PLAIN, 6, form)
+    compare(f"bob: {commands}", f"ann: {frame.format(commands)} ; XRANGE a - +")
+
+
+@pytest.mark.parametrize("setup", [(), RULES, KEY_RIGHTS], ids=["plain", "rules", "rights"])
+@pytest.mark.parametrize("seed", range(8))
+def test_any_pipeline_with_trims_and_transactions(
+    seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(OpenAccess, "categories", lambda _: CATEGORIES)
+    dice, lines = (
+        Random(seed),
+        [f"ann: CONFIG SET stream-node-max-entries {seed % 4}", f"ann: {in_turn('a', 4, CAPPED)}"],
+    )
+    for _ in range(5):
+        commands = []
+        for _ in range(dice.choice([1, 1, 3])):
+            form = dice.choice([*FORMS, *(f"XADD {{}} {trim} * f m{{}}" for trim in TRIMS)])
+            names = dice.choice([["a"], PLAIN, PLAIN + ODD])
+            commands += [form.format(dice.choice(names), at) for at in range(dice.randint(1, 20))]
+        commands = dice.choice([commands, ["MULTI", *commands, "EXEC"]])
+        lines.append("ann: " + " ; ".join([*commands, "XRANGE a - +", "XLEN b"]))
+    compare(*setup, *lines)
+
+
+def test_xadds_of_different_shards_are_in_different_bundles() -> None:
+    commands = in_turn("aaaaabbbbbcd", 24, CAPPED)
+    reads = "XRANGE a - + ; XRANGE b - + ; XLEN c ; XLEN d"
+    compare(f"ann: {commands} ; MULTI ; {commands} ; EXEC ; {reads}", cluster="cluster nodes=3 shards=4", least=20)
+
+
+def test_xadds_stay_single_until_an_upgrade_is_finished(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("riverbus.core.sessions.bundles.CAPPED_ADDS", LEVEL + 1)
+    commands = in_turn("a", 9, CAPPED)
+    with patch.object(Engine, "write_shard", autospec=True, side_effect=Engine.write_shard) as written:
+        assert "(error)" not in str(outcome_of([f"ann: {commands} ; MULTI ; {commands} ; EXEC"], SETUP[0]))
+    assert XAddCapped not in {type(call.args[2]) for call in written.mock_calls}
+
+
+def test_a_bundle_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
+    listen = ("ann: CONFIG SET notify-keyspace-events Kt", "sue: SUBSCRIBE __keyspace@0__:s", "ann: XADD s * f v")
+    said = compare(*listen, "bob: PING ; XREAD COUNT 1 BLOCK 0 STREAMS s $", f"ann: {in_turn('s', 5, CAPPED)}", "bob?")
+    assert "[f, m0]" in str(said)
+    assert "xtrim" in str(said)
+
+
+@pytest.mark.parametrize("frame", ["{}", "MULTI ; {} ; EXEC"])
+@pytest.mark.parametrize("form", [FORMS[3], CAPPED])
+@pytest.mark.parametrize("faults", [["crash 1"], ["disk 1 full"], ["pause 1", "pause 3"]])
+def test_a_fault_reaches_each_xadd_and_each_transaction(faults: list[str], form: str, frame: str) -> None:
+    compare(*faults, f"ann: {frame.format(in_turn(PLAIN, 9, form))}")
 
 
 @pytest.mark.parametrize("names", [PLAIN, QUICK], ids=["quorum", "memory"])

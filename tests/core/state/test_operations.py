@@ -23,6 +23,7 @@ from riverbus.commands import (
     Trim,
     XAck,
     XAdd,
+    XAddCapped,
     XDel,
     XRange,
     XReadGroup,
@@ -39,6 +40,7 @@ from tests.core.state.shard import Shard, body, ids
 
 EXAMPLES = [
     XAdd(b"s", body(b"x"), MessageId(5, 2**64 - 1), True, True, Trim(maxlen=3), b"p", b"i"),
+    XAddCapped((b"s", b"t"), (body(b"x"), body(b"")), (1, 100), 5, 0),
     XAck(b"s", b"g", ids("1-1 2-0")),
     XReadGroup(b"g", b"c", (b"s", b"t"), (None, ID_MAX), 5, 0, True, 7),
     SetString(b"k", b"v" * 1000, -5, True),
@@ -121,6 +123,11 @@ def test_what_no_session_sends_is_refused(fields: object) -> None:
         XAdd(b"s", body(b"x"), trim=Trim(maxlen=1, minid=ID_MIN)),
         XAdd(b"s", body(b"x"), trim=Trim(maxlen=-1)),
         XAdd(b"s", body(b"x"), trim=Trim(maxlen=1, references="some")),
+        XAddCapped((b"s", b"s"), (body(b"x"), body(b"x") + b"!"), (1, 1), 5, 0),
+        XAddCapped((b"s", b"s" * 2000), (body(b"x"),) * 2, (1, 1), 5, 0),
+        XAddCapped((b"s",), (body(b"x"),), (-1,), 5, 0),
+        XAddCapped((b"s",), (body(b"x"),), (1,), -1, 0),
+        XAddCapped((b"s",), (body(b"x"),), (1,), 5, -1),
         XReadGroup(b"g", b"c", (b"s",), (None,), -1),
         SetString(b"k", b"v", command="x" * 100),
     ],

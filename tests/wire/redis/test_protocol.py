@@ -25,7 +25,12 @@ PUBLISHES = st.builds(
     st.sampled_from([b"a", b"b", b"$1"]),
     PAYLOADS,
 )
-XADDS = st.builds(lambda payload: encode([b"XADD", b"a", b"*", b"f", payload]), PAYLOADS)
+XADDS = st.builds(
+    lambda key, options, fields: encode([b"XADD", key, *options.split(), *fields]),
+    st.sampled_from([b"a", b"a", b"b", b"__riverbus__:a", b"k" * 1025]),
+    st.shared(st.sampled_from([b"*", b"MAXLEN ~ 5 *", b"MAXLEN 5 7-*", b"IDMPAUTO * *", b"NOMKSTREAM MINID 1 *"])),
+    st.lists(PAYLOADS | st.just(b"*"), max_size=4) | st.just([b"f", b"v"]) | st.just([b"f"] * 258),
+)
 DAMAGED = st.builds(
     lambda chunk, at, byte: chunk[: at % len(chunk)] + bytes([byte]) + chunk[at % len(chunk) + 1 :],
     PUBLISHES | XADDS,
@@ -47,6 +52,13 @@ def test_a_chunk_means_the_same_behind_others(before: list[bytes], chunk: bytes)
     assert experienced.held_bytes == fresh.held_bytes
 
 
+@given(st.lists(XADDS, max_size=8), st.lists(XADDS | DAMAGED | PUBLISHES, max_size=4))
+def test_xadds_with_other_fields_mean_the_same_behind_others(before: list[bytes], commands: list[bytes]) -> None:
+    experienced = RedisProtocol(authenticated=True)
+    for chunk in (*before, b"".join(commands)):
+        assert experienced.receive_data(chunk) == RedisProtocol(authenticated=True).receive_data(chunk)
+
+
 HEADS = st.sampled_from(
     [
         [b"PUBLISH", b"a"],
@@ -55,7 +67,10 @@ HEADS = st.sampled_from(
         [b"SPUBLISH", b"c" * 600],
         [b"XADD", b"a", b"*", b"f"],
         [b"XADD", b"a", b"*", b"", b"\r\n", b"f"],
+        [b"XADD", b"a", b"*", b"f", b"v"],  # a field without a value
         [b"XADD", b"a", b"MAXLEN", b"5", b"*", b"f"],
+        [b"XADD", b"b", b"MAXLEN", b"5", b"*", b"f", b"v", b"g"],
+        [b"XADD", b"a", b"MAXLEN", b"6", b"*", b"f"],
     ]
 )
 SIZES = st.sampled_from([0, 1, 100, 4096, 4097, PUBLISH_RUN_BYTES_MAX - 13, PUBLISH_RUN_BYTES_MAX + 1])

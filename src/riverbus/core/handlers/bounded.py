@@ -19,7 +19,6 @@ from riverbus.limits import (
     COPIED_FIELDS_MAX,
     GROUPS_ASKED_MAX,
     READ_GROUP_NEW_MAX,
-    STREAM_NODE_ENTRIES_MAX,
     WRITE_ITEMS_MAX,
 )
 
@@ -100,7 +99,7 @@ def _trim(session: Session, key: bytes, trim: Trim, items: int, among: int, adde
     """
     node = 1
     if trim.is_approximate:
-        most = min(session.registry.settings.stream_node_entries or STREAM_NODE_ENTRIES_MAX, STREAM_NODE_ENTRIES_MAX)
+        most = session.node_entries
         node = session.backend.machine(key).entries_of_node(key, most, added_bytes)
         if trim.limit is None and node < most:
             trim = trim._replace(limit=TRIM_NODES * most)

@@ -18,6 +18,7 @@ from riverbus.commands import (
     Transaction,
     Unwatch,
     Watch,
+    XAddCapped,
     count_of,
     in_database,
     name_of,
@@ -38,6 +39,7 @@ from riverbus.core.refusals import (
     TRANSACTION_TOO_LARGE,
     WATCH_IN_MULTI,
 )
+from riverbus.core.sessions.bundles import capped_adds
 from riverbus.core.sessions.transaction import (
     AtomicWrite,
     Execution,
@@ -104,6 +106,10 @@ def exec_(session: Session, command: Exec) -> Reply:
     session.pipeline.update_plain()
     if transaction.is_failed:
         return EXEC_ABORTED
+    if not watched and (adds := _as_capped_adds(session, transaction)) is not None:
+        session.counters.commands["xadd"] += len(adds.keys)
+        names = tuple(dict.fromkeys(adds.keys))
+        return _write_whole(session, session.backend.shard_of(names[0]), adds, names, transaction.bytes)
     queued = admitted(session, _in_databases(session, judged(session, transaction.commands)))
     if any(isinstance(command, SCRIPTS) for command in queued):
         return run_scripts(session, one_by_one(queued), watched, is_array=True)
@@ -115,12 +121,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     if names and plan is not None and plan[0].places == list(range(len(queued))):
         [(shard, noun, _)] = plan
         _count(session, noun)
-        pending = PendingExec(
-            session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, names=names, session=session
-        )
-        session.pipeline.expect(pending)
-        session.backend.write_shard(shard, noun, pending)
-        return NOTHING
+        return _write_whole(session, shard, noun, names, transaction.bytes)
     whole = PendingReply(session.pipeline, Order.FREE)
     execution = Execution(session, queued, transaction.bytes, whole)
     session.pipeline.begin_execution(execution, whole)
@@ -128,6 +129,23 @@ def exec_(session: Session, command: Exec) -> Reply:
         execution.advance()
     else:
         _Operations(session, execution, queued, plan).begin()
+    return NOTHING
+
+
+def _as_capped_adds(session: Session, transaction: QueuedTransaction) -> XAddCapped | None:
+    """The whole transaction, if it is nothing else. That is what a pipeline of redis-py makes of XADDs with MAXLEN."""
+    queued = transaction.commands
+    if not 0 < len(queued) <= limits.TRANSACTION_WORK_MAX or transaction.bytes > limits.TRANSACTION_BYTES_MAX:
+        return None
+    adds = capped_adds(session, queued, transaction.bytes)
+    return adds if adds is not None and len(adds.keys) == len(queued) else None
+
+
+def _write_whole(session: Session, shard: int, noun: Command, names: tuple[bytes, ...], size: int) -> Reply:
+    """The reply of this one write is that of EXEC."""
+    pending = PendingExec(session.pipeline, Order.WRITE, charge_bytes=size, names=names, session=session)
+    session.pipeline.expect(pending)
+    session.backend.write_shard(shard, noun, pending)
     return NOTHING
 
 

@@ -1,40 +1,92 @@
-"""Pipelined publishes to different channels travel together, as a bundle.
+"""Pipelined publishes to different channels travel together, as a bundle. So do XADDs with MAXLEN.
 
-A bundle has one place in the line of replies, and one in the queue of its shard. So most of a publish's bookkeeping is
-done once for all. In the log each publish is a run of its own, and each has its own reply.
+A bundle has one place in the line of replies, and one in the queue of its shard. So most of a command's bookkeeping is
+done once for all. Each has the effect and the reply that it would have alone. In the log each publish is a run of its
+own, and the XADDs are one `XAddCapped`.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, cast
+from itertools import islice
+from typing import TYPE_CHECKING, Protocol, cast
 
-from riverbus.commands import Command, Publish
-from riverbus.core.delivery.outbox import PendingPublish, error_reply
+from riverbus.commands import PUBLISH_NAMES, Command, Order, Publish, XAdd, XAddCapped, stored_name
+from riverbus.core.delivery.outbox import Outbox, Owner, PendingPublish, PendingReply, PendingWrite, error_reply
 from riverbus.core.sessions.pending import Publisher, is_early_by_rule
+from riverbus.core.state.levels import CAPPED_ADDS
+from riverbus.core.state.streams.trimming import TRIM_NODES
 from riverbus.limits import BUNDLE_MESSAGES_MAX, BUNDLE_PUBLISHES_MIN, PUBLISH_RUN_BYTES_MAX
-from riverbus.messages import BusError, Encoded, MessageId, Reply, RunIds
+from riverbus.messages import XADD, BusError, Encoded, ErrorReply, MessageId, Reply, RunIds, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
     from riverbus.core.counters import Counters
     from riverbus.core.ports import Backend
 
+BUNDLED = (Publish, XAdd)
+_ADD_BYTES = 64  # an XADD in flight holds so many bytes more than its key and its body
+Expect = Callable[[PendingReply], None]
 
-def gather(
-    commands: Sequence[Command], at: int, backend: Backend, rights: Rights | None
-) -> tuple[list[Publish], int, int] | None:
-    """The bundle that begins with the publish `commands[at]`, the number of its messages, and their bytes.
 
-    None if too few publishes in a row are the same command, are allowed, and have the same durability.
+class Sender(Publisher, Protocol):
+    """The session whose commands these are."""
+
+    backend: Backend
+    counters: Counters
+    outbox: Outbox
+    rights: Rights | None
+    database: int
+    active_at: float
+    published: int
+    published_bytes: int
+
+    @property
+    def pipeline(self) -> Owner: ...
+
+    @property
+    def node_entries(self) -> int: ...
+
+
+def next_of(waiting: deque[Command], most: int = BUNDLE_MESSAGES_MAX) -> list[Command]:
+    """The first of the waiting commands, as far as they may be a bundle."""
+    if len(waiting) < BUNDLE_PUBLISHES_MIN or type(waiting[0]) not in BUNDLED:
+        return []
+    return list(islice(waiting, min(most, BUNDLE_MESSAGES_MAX)))
+
+
+def start_publishes(session: Sender, commands: Sequence[Command], at: int, owner: Owner, expect: Expect) -> int:
+    """Starts the bundle that begins with the publish `commands[at]`. Returns how many commands it has, or 0.
+
+    `expect` gives it its place in the line of `owner`. Only the session's pipeline answers before the commit.
     """
-    first, enough = cast(Publish, commands[at]), at + BUNDLE_PUBLISHES_MIN
-    if enough > len(commands) or type(commands[enough - 1]) is not Publish:
-        return None
+    first, backend = cast(Publish, commands[at]), session.backend
+    is_early = backend.has_special_rules and is_early_by_rule(backend, first)
+    if is_early is None or (first.kind == XADD and session.database):
+        return 0
+    bundle, count, size = _gather(session, first, commands[at : at + BUNDLE_MESSAGES_MAX], is_early)
+    if len(bundle) < BUNDLE_PUBLISHES_MIN:
+        return 0
+    name, names = PUBLISH_NAMES[first.kind, first.style], tuple([each[0] for each in bundle])
+    pending = PendingBundle(
+        owner, Order.WRITE, count, size, name, first, session.active_at, names, with_ids=first.style == "id",
+        bundle=bundle, session=session, encode=session.outbox.encoder.encode,
+    )  # fmt: skip
+    session.counters.commands[name] += count
+    expect(pending)
+    backend.publish_bundle(bundle, pending, is_early and owner is session.pipeline)
+    return len(bundle)
+
+
+def _gather(
+    session: Sender, first: Publish, commands: Sequence[Command], is_early: bool
+) -> tuple[list[Publish], int, int]:
+    """Those in a row that are the same command, are allowed, and have the same durability; their messages and bytes."""
+    backend, rights = session.backend, session.rights
     kind, style, has_rules = first.kind, first.style, backend.has_special_rules
-    is_early = has_rules and is_early_by_rule(backend, first)
     bundle, count, size = [], 0, 0
-    for each in commands[at : at + BUNDLE_MESSAGES_MAX]:
+    for each in commands:
         if type(each) is not Publish or each.kind != kind or each.style != style:
             break
         payloads = each.payloads
@@ -49,15 +101,14 @@ def gather(
         bundle.append(each)
         count += len(payloads)
         size += more
-    return (bundle, count, size) if len(bundle) >= BUNDLE_PUBLISHES_MIN else None
+    return bundle, count, size
 
 
 class PendingBundle(PendingPublish, eq=False, kw_only=True):
     """A `PublishedBundle`. The client gets the replies when all are known."""
 
     bundle: list[Publish]
-    session: Publisher
-    counters: Counters
+    session: Sender
     encode: Callable[[Reply], bytes]
     replies: list[bytes] = []
     ended: int = 0  # publishes whose outcome is known
@@ -93,8 +144,8 @@ class PendingBundle(PendingPublish, eq=False, kw_only=True):
         self.refused_bytes += sum(map(len, payloads))
         if not self.is_answered and not self.is_abandoned():
             self.replies.append(self.encode(reply) * len(payloads))
-            self.counters.count_error(reply, len(payloads))
-            self.counters.failed[self.name] += len(payloads)
+            self.session.counters.count_error(reply, len(payloads))
+            self.session.counters.failed[self.name] += len(payloads)
         self.ended += 1
         if self.ended == len(self.bundle):
             self._end()
@@ -104,3 +155,77 @@ class PendingBundle(PendingPublish, eq=False, kw_only=True):
             self.session.settle_early(self, self.refused)
         else:
             self.resolve(Encoded(b"".join(self.replies)))
+
+
+# --- XADD with MAXLEN -------------------------------------------------------------------------------------------------
+
+
+def start_adds(session: Sender, commands: Sequence[Command], at: int, owner: Owner, expect: Expect) -> int:
+    """Like `start_publishes`, if `commands[at]` is an XADD with options."""
+    noun = capped_adds(session, commands[at : at + BUNDLE_MESSAGES_MAX], PUBLISH_RUN_BYTES_MAX)
+    if noun is None:
+        return 0
+    count, names = len(noun.keys), tuple(dict.fromkeys(noun.keys))
+    size = _ADD_BYTES * count + sum(map(len, noun.keys)) + sum(map(len, noun.bodies))
+    pending = _PendingAdds(
+        owner, Order.WRITE, count, size, "xadd", commands[at], session.active_at, names, noun=noun, session=session
+    )
+    session.counters.commands["xadd"] += count
+    expect(pending)
+    session.backend.write(names[0], noun, pending)
+    return count
+
+
+def capped_adds(session: Sender, commands: Sequence[Command], room_bytes: int) -> XAddCapped | None:
+    """The first commands as one operation: those that differ only in their fields, and in their streams of one shard.
+
+    None if they are too few, or have other options than MAXLEN. Their keys must be as the client has sent them.
+    """
+    first, backend = commands[0], session.backend
+    if type(first) is not XAdd or (trim := first.trim) is None or trim.maxlen is None or trim.references != "keepref":
+        return None
+    options, machine = first[2:], backend.machine(first.key)
+    if first.id is not None or first.no_mkstream or first.producer is not None or machine.level < CAPPED_ADDS:
+        return None
+    most, rights, has_rules = session.node_entries, session.rights, backend.has_special_rules
+    streams: dict[bytes, tuple[bytes, int]] = {}  # the stored name of each, and the entries of its nodes
+    targets, bodies = [], []
+    for each in commands:
+        if type(each) is not XAdd or each[2:] != options or (room_bytes := room_bytes - len(each.body)) < 0:
+            break
+        if (stream := streams.get(each.key)) is None:
+            key = stored_name(each.key, session.database)
+            if backend.machine(key) is not machine or (rights is not None and rights.denial(each) is not None):
+                break
+            node = machine.entries_of_node(key, most, len(each.body)) if trim.is_approximate else 1
+            stream = streams[each.key] = key, node
+        if has_rules and len(each.body) > backend.rule_of(stream[0]).payload:
+            break
+        targets.append(stream)
+        bodies.append(each.body)
+    if len(bodies) < BUNDLE_PUBLISHES_MIN:
+        return None
+    keys, nodes = zip(*targets, strict=True)
+    limit = TRIM_NODES * most if trim.is_approximate and trim.limit is None else trim.limit or 0
+    return XAddCapped(keys, tuple(bodies), nodes, trim.maxlen, limit)
+
+
+class _PendingAdds(PendingWrite, eq=False, kw_only=True):
+    noun: XAddCapped
+    session: Sender
+
+    def written(self, reply: Reply) -> None:
+        assert isinstance(reply, list)
+        session = self.session
+        session.published += self.count
+        session.published_bytes += self.charge_bytes
+        for key, body, each in zip(self.noun.keys, self.noun.bodies, reply, strict=True):
+            if type(each) is ErrorReply:
+                session.counters.count_error(each)
+                session.counters.failed[self.name] += 1
+                session.published -= 1
+                session.published_bytes -= _ADD_BYTES + len(key) + len(body)
+        self.resolve(Encoded(session.outbox.encoder.encode(Several(tuple(reply)))))
+
+    def failed(self, error: BusError) -> None:
+        self.resolve(Several((error_reply(error),) * self.count))

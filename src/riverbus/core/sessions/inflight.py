@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus._native import Ids
-from riverbus.commands import Command, Order, touched_by
+from riverbus.commands import Command, Order, Publish, XAdd, touched_by
 from riverbus.limits import SESSION_READS_PENDING_MAX
 
 if TYPE_CHECKING:
@@ -98,6 +98,10 @@ class InFlight:
 def command_bytes(command: Command) -> int:
     """About how much memory a command that waits to be carried out holds."""
     size = 256
+    if type(command) is Publish:  # these two wait by the thousand
+        return size + len(command.channel) + sum(map(len, command.payloads)) + 32 * len(command.payloads)
+    if type(command) is XAdd and command.producer is None:
+        return 2 * size + len(command.key) + len(command.body)
     for field in command:
         if isinstance(field, bytes):
             size += len(field)

@@ -36,13 +36,13 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery.outbox import Owner, PendingPublish, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
-from riverbus.core.sessions.bundles import PendingBundle, gather
+from riverbus.core.sessions.bundles import BUNDLED, next_of, start_adds, start_publishes
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
 from riverbus.core.sessions.pending import PendingMemory, is_early_by_rule
 from riverbus.core.sessions.transaction import Execution, exec_refused, may_write, names_of_exec
 from riverbus.core.steps import NOTHING, in_steps
-from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
+from riverbus.messages import XADD, ErrorReply, MessageId, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
@@ -98,7 +98,6 @@ class Pipeline:
         "_is_muted",
         "_is_plain",
         "_long_in",
-        "_may_bundle",
         "_name",
         "_outbox",
         "_page_bytes",
@@ -110,6 +109,7 @@ class Pipeline:
         "execution",
         "inflight",
         "is_closed",
+        "may_bundle",
         "owner",
         "reply_mode",
     )
@@ -118,7 +118,7 @@ class Pipeline:
         self._session = session
         self.by = session.id
         self._backend = session.backend
-        self._may_bundle = len(session.backend.machines) == 1  # else few publishes in a row have the same shard
+        self.may_bundle = len(session.backend.machines) == 1  # else few publishes in a row have the same shard
         self._admission = session.registry.admission
         self._outbox = session.outbox
         self._handlers = session.registry.handlers
@@ -177,7 +177,6 @@ class Pipeline:
             and not self._session.is_closing
             and not session.registry.pause.is_on
             and not (session.protocol == 2 and session.is_subscriber)
-            and not session.database
         )
 
     # --- commands in ------------------------------------------------------------------------------------------------
@@ -189,22 +188,29 @@ class Pipeline:
             command = commands[at]
             at += 1
             if (
+                at < end
+                and type(command) in BUNDLED
+                and not self._backlog
+                and (count := self._bundle(commands, at - 1))
+            ):
+                at += count - 1
+                continue
+            if (
                 type(command) is Publish
                 and self._is_plain
                 and not self._backlog
                 and not self.inflight.reads
                 and not backend.full_shards
+                and (not self._session.database or command.kind != XADD)
                 and (self._rights is None or self._rights.publish_denial(command) is None)
                 and (is_early := backend.has_special_rules and is_early_by_rule(backend, command)) is not None
             ):
-                if at < end and self._may_bundle and (bundle := gather(commands, at - 1, backend, self._rights)):
-                    self._publish_bundle(*bundle, is_early)
-                    at += len(bundle[0]) - 1
-                else:
-                    self._publish(command, is_early)
+                self._publish(command, is_early)
                 continue
             if self._backlog or not self._start(command):
                 self._defer(command)
+            elif (queued := self._session.transaction) is not None:
+                at += queued.queue_alike(self._session, commands, at)
             elif not self._outbox.unsent and FACTS[type(command)].order is _WRITE:
                 continue
             is_more = True
@@ -234,17 +240,20 @@ class Pipeline:
         self._outbox.reserve(pending)
         self._backend.publish(channel, kind, payloads, pending)
 
-    def _publish_bundle(self, bundle: list[Publish], count: int, size: int, is_early: bool) -> None:
-        first, session = bundle[0], self._session
-        name, names = PUBLISH_NAMES[first.kind, first.style], tuple([each[0] for each in bundle])
-        pending = PendingBundle(
-            self, _WRITE, count, size, name, first, session.active_at, names, with_ids=first.style == "id",
-            bundle=bundle, session=session, counters=session.counters, encode=self._outbox.encoder.encode,
-        )  # fmt: skip
-        self._commands[name] += count
-        self.inflight.add(pending)
+    def _bundle(self, commands: Sequence[Command], at: int) -> int:
+        """Starts the commands from `at` on as a bundle, if they can be one now. Returns how many it has started."""
+        last = at + limits.BUNDLE_PUBLISHES_MIN - 1
+        if last >= len(commands) or type(commands[last]) is not type(commands[at]):
+            return 0
+        if not self._is_plain or self.inflight.reads or self._backend.full_shards:
+            return 0
+        if type(commands[at]) is Publish:
+            return start_publishes(self._session, commands, at, self, self._reserve) if self.may_bundle else 0
+        return start_adds(self._session, commands, at, self, self._reserve)
+
+    def _reserve(self, pending: PendingReply) -> None:
         self._outbox.reserve(pending)
-        self._backend.publish_bundle(bundle, pending, is_early)
+        self.inflight.add(pending)
 
     def _start(self, command: Command) -> bool:
         """Carry out a command, or return False: it must wait."""
@@ -263,8 +272,8 @@ class Pipeline:
             if (reply := self._reply_by_state(command, facts)) is not None:
                 self._answer_by_mode(reply)
                 return True
-            if session.database:
-                command = in_database(command, session.database)
+        if session.database:
+            command = in_database(command, session.database)
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
         if order is not _WRITE or inflight.reads or self._backend.full_shards:
             names = touched_by(command)
@@ -411,6 +420,12 @@ class Pipeline:
                 self._admission.give_way(self._session)
                 self._session.registry.ask_for_turn()
                 break
+            has_room = registry.steps_left > 0 and self._outbox.reply_bytes <= limits.OUTBOX_HIGH_BYTES
+            if has_room and (count := self._bundle(next_of(backlog, share), 0)):
+                self._backlog_bytes -= sum([command_bytes(backlog.popleft()) for _ in range(count)])
+                registry.steps_left -= count
+                share -= count
+                continue
             share -= 1
             command = backlog.popleft()
             size = command_bytes(command)

@@ -19,6 +19,7 @@ from riverbus.core.sessions.describe import client_line
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.tracking import Tracking
 from riverbus.core.sessions.transaction import QueuedTransaction
+from riverbus.limits import STREAM_NODE_ENTRIES_MAX
 from riverbus.messages import NULL_ARRAY, ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
@@ -125,6 +126,11 @@ class Session(Subscriber):
         if self.is_held_back:
             return False
         return self.pipeline.has_room() if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
+
+    @property
+    def node_entries(self) -> int:
+        """The most entries of a stream's node, for a trim with `~`. A setting of 0 asks for no limit."""
+        return self.registry.settings.stream_node_entries or STREAM_NODE_ENTRIES_MAX
 
     def go_on(self) -> None:
         self.pipeline.resume()

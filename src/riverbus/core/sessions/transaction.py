@@ -14,6 +14,7 @@ Only an EXEC of a few writes to one shard is like any write: see `names_of_exec`
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -35,10 +36,12 @@ from riverbus.core.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )
-from riverbus.core.sessions.inflight import InFlight
+from riverbus.core.sessions.bundles import BUNDLED, PendingBundle, next_of, start_publishes
+from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.limits import OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import (
     BusError,
+    Encoded,
     ErrorReply,
     Repeated,
     Reply,
@@ -53,6 +56,7 @@ if TYPE_CHECKING:
 
 _FEW = 64
 _QUEUED = Status("QUEUED")
+_SAID_BEFORE = Encoded(b"")  # an item of the array whose bytes are those of its bundle
 
 
 class QueuedTransaction:
@@ -77,12 +81,36 @@ class QueuedTransaction:
         count = count_of(command)
         self.bytes += size
         self.command_count += count
-        if self.command_count > limits.TRANSACTION_COMMANDS_MAX or self.bytes > limits.SESSION_INFLIGHT_BYTES_MAX:
+        if _is_too_large(self.command_count, self.bytes):
             self.is_failed = True
             self.commands.clear()
             return TRANSACTION_TOO_LARGE if count == 1 else Several((TRANSACTION_TOO_LARGE,) * count)
         self.commands.append(command)
         return _QUEUED if count == 1 else Several((_QUEUED,) * count)
+
+    def queue_alike(self, session: Session, commands: Sequence[Command], at: int) -> int:
+        """If the command before `at` was queued, queues and answers those of its kind behind it. Returns how many.
+
+        It stops before one that `Pipeline` would refuse.
+        """
+        like, queued, rights = commands[at - 1], self.commands, session.rights
+        if type(like) not in BUNDLED or not queued or queued[-1] is not like or session.pipeline.reply_mode != "on":
+            return 0
+        end, before = at, self.command_count
+        while end < len(commands) and type(each := commands[end]) is type(like):
+            count, size = self.command_count + count_of(each), self.bytes + command_bytes(each)
+            if _is_too_large(count, size) or (rights is not None and rights.denial(each) is not None):
+                break
+            self.command_count, self.bytes = count, size
+            end += 1
+        if end > at:
+            queued += commands[at:end]
+            session.pipeline.answer(Encoded(session.outbox.encoder.encode(_QUEUED) * (self.command_count - before)))
+        return end - at
+
+
+def _is_too_large(command_count: int, size: int) -> bool:
+    return command_count > limits.TRANSACTION_COMMANDS_MAX or size > limits.SESSION_INFLIGHT_BYTES_MAX
 
 
 class Execution:
@@ -148,6 +176,8 @@ class Execution:
             if session.registry.steps_left <= 0:
                 session.want_turn()
                 return
+            if type(command) is Publish and self._bundle():
+                continue
             self._queue.popleft()
             if self._members and self._members.popleft():
                 for _ in range(count_of(command)):
@@ -155,6 +185,17 @@ class Execution:
             else:
                 session.pipeline.run_for(self, command)
         self._maybe_finish()
+
+    def _bundle(self) -> bool:
+        """Starts the next publishes as a bundle, if they can be one."""
+        session = self._session
+        if self._members or not session.pipeline.may_bundle or not (commands := next_of(self._queue)):
+            return False
+        count = start_publishes(session, commands, 0, self, self.expect)
+        for _ in range(count):
+            self._queue.popleft()
+        session.registry.steps_left -= count
+        return count > 0
 
     def go_on_with(self, parts: list[Command]) -> None:
         """The rest of the present command."""
@@ -175,7 +216,10 @@ class Execution:
             return
         self._inflight.remove(pending)
         session.count_reply(pending, reply)
-        self._items[self._places.pop(pending)] = self._bounded(reply)
+        reply = self._bounded(reply)
+        if type(pending) is PendingBundle:
+            reply = Several((reply, *[_SAID_BEFORE if type(reply) is Encoded else reply] * (pending.count - 1)))
+        self._items[self._places.pop(pending)] = reply
         if self._queue:
             session.want_resume()
         else:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1"}  # by level: the first release that knows it
+RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"}  # the first that knows each level
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # from the first tagged release on: LEVEL - 1
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
@@ -20,6 +20,7 @@ PAGES = 2  # from this level on, the log has the members of channels, and hooks 
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
+CAPPED_ADDS = 5  # from this level on, pipelined XADDs with MAXLEN may be one operation
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -153,8 +153,7 @@ class StateMachine:
         """A native loop does for the usual runs what `_append` does for any. False if one was refused."""
         is_whole = True
         for _ in range(len(runs)):
-            if growth := append_runs(self._store, runs, self.time_ms):
-                self._store.count_growth(*growth)
+            self._store.count_growth(*append_runs(self._keyspace, runs))
             if (run := runs.next_unapplied()) is None:
                 break
             runs.settle(outcome := self._append(run))

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, get_type_hints
 
 import msgspec
 
-from riverbus._native import Ids
+from riverbus._native import Ids, most_fields
 from riverbus.commands import (
     FACTS,
     Attendee,
@@ -29,7 +29,6 @@ from riverbus.commands import (
     Trim,
     XAck,
 )
-from riverbus.commands.fields import decode_fields
 from riverbus.core.state import levels, roster
 from riverbus.core.state.rules import commanded_from_bytes
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, STORED_PREFIX_BYTES
@@ -170,8 +169,7 @@ def _check_name(value: bytes | None) -> None:
 
 
 def _check_names(value: tuple[bytes, ...]) -> None:
-    for each in value:
-        _check_name(each)
+    _check_name(max(value, key=len, default=None))
 
 
 def _check_pattern(value: bytes | None) -> None:
@@ -185,8 +183,7 @@ def _check_text(value: bytes | None) -> None:
 
 
 def _check_texts(value: tuple[bytes, ...]) -> None:
-    for each in value:
-        _check_text(each)
+    _check_text(max(value, key=len, default=None))
 
 
 def _check_kind(value: int) -> None:
@@ -196,7 +193,12 @@ def _check_kind(value: int) -> None:
 
 def _check_body(value: bytes) -> None:
     _check_text(value)
-    decode_fields(value)
+    most_fields((value,))
+
+
+def _check_bodies(value: tuple[bytes, ...]) -> None:
+    _check_texts(value)
+    most_fields(value)
 
 
 def _check_trim(value: Trim | None) -> None:
@@ -272,7 +274,7 @@ def _check_hooks(value: tuple[Hook, ...]) -> None:
 
 
 def _check_numbers(value: tuple[int, ...] | None) -> None:
-    for number in value or ():
+    for number in set(value or ()):
         _check_count(number)
 
 
@@ -316,6 +318,8 @@ _PARTS: dict[str, Callable[[Any], None]] = {
     "settings": _check_pairs,
     "hooks": _check_hooks,
     "numbers": _check_numbers,
+    "nodes": _check_numbers,
+    "bodies": _check_bodies,
     "mark": _check_numbers,
     "digests": _check_numbers,
     "counts": _check_counts,

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from riverbus._native import most_fields
 from riverbus.commands import (
     Append,
     Attend,
@@ -29,6 +30,7 @@ from riverbus.commands import (
     XAck,
     XAckDel,
     XAdd,
+    XAddCapped,
     XAutoClaim,
     XClaim,
     XDelEx,
@@ -62,7 +64,7 @@ if TYPE_CHECKING:
     from riverbus.core.state.keys.keyspace import Keyspace
 
 _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
-_MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
+_MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd, XAddCapped))
 _MAY_REGROUP = frozenset((Move, Rename, XGroupCreate, XGroupSetId))
 _MAY_SEARCH = frozenset((BusAck, XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
 WEIGHED = _MAY_COPY | _MAY_GROW | _MAY_REGROUP | _MAY_SEARCH | {Transaction}  # stored data may add to their work
@@ -204,8 +206,15 @@ def grown_by(noun: Noun) -> list[tuple[bytes, int]]:
         case MSet():
             sizes = list(zip(noun.keys, map(len, noun.values), strict=False))
         case XAdd():
-            sizes = [(noun.key, max(len(noun.body), field_count(noun.body) // FIELDS_OF_WRITE * COPIED_BYTES_OF_WRITE))]
+            sizes = [(noun.key, _weight_of((noun.body,)))]
+        case XAddCapped() if _weight_of(noun.bodies) >= COPIED_BYTES_OF_WRITE:
+            sizes = [(key, _weight_of((body,))) for key, body in zip(noun.keys, noun.bodies, strict=True)]
     return [each for each in sizes if each[1] >= COPIED_BYTES_OF_WRITE]
+
+
+def _weight_of(bodies: tuple[bytes, ...]) -> int:
+    """The bytes of the largest entry. One with many fields counts as larger."""
+    return max(most_fields(bodies) // FIELDS_OF_WRITE * COPIED_BYTES_OF_WRITE, *map(len, bodies))
 
 
 def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:

@@ -2,8 +2,8 @@
 
 Clients send many similar commands in a row. So a chunk is read in three gears, from the fastest to the most general.
 All give the same result, and each one hands over to the next where it cannot go on:
-1. A `PublishModel` takes publishes that differ from an earlier one only in their channels and payloads. Those to one
-   channel become one `Publish`.
+1. A `PublishModel` takes publishes and XADDs that differ from an earlier one only in their channels, and in their
+   payloads or fields. Plain ones to one channel become one `Publish`.
 2. `RequestReader.read_simple` takes any short commands, in one native call.
 3. `RequestReader.read_one` takes everything else, and can go on after any byte.
 
@@ -13,11 +13,11 @@ Nouns come in the order of their commands. After a `Malformed` there is nothing 
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from riverbus._native import PublishModel
-from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Publish, Traced, XReadGroup
-from riverbus.commands.fields import encode_fields
+from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Publish, Traced, XAdd, XReadGroup, count_of
+from riverbus.commands.fields import field_count
 from riverbus.limits import (
     CHANNEL_BYTES_MAX,
     KIB,
@@ -34,6 +34,7 @@ from riverbus.wire.redis.table import may_be_shown, noun_of
 
 _FIRST_WINDOW_BYTES = 5 * KIB  # what gear 2 reads before gear 1 is tried; then fourfold each time
 _REMEMBERED_BYTES_MAX = 512
+_MODELLED = (Publish, XAdd)
 
 
 class _Bounds(NamedTuple):
@@ -41,6 +42,7 @@ class _Bounds(NamedTuple):
 
     reserved: bytes = RESERVED_PREFIX
     channel_bytes: int = CHANNEL_BYTES_MAX
+    fields: int = 256
     run_messages: int = PUBLISH_RUN_MESSAGES_MAX
     run_bytes: int = PUBLISH_RUN_BYTES_MAX
     nouns: int = NOUNS_PER_TURN
@@ -115,12 +117,12 @@ class RedisProtocol:
                 at, self._run_bytes = self._model.read(data, 0, nouns, None)
                 if at == len(data):
                     return nouns
-                self._run = cast(Publish, nouns[-1]) if nouns else None
+                self._run = nouns[-1] if nouns and type(nouns[-1]) is Publish else None
             if at < len(data):
                 batch, at = self._reader.read_simple(data, at, _FIRST_WINDOW_BYTES)
                 for args in batch:
                     self._take(args, nouns)
-                if batch and self._run is not None:
+                if batch and type(nouns[-1]) in _MODELLED:
                     at = self._maybe_read_run(data, at, batch[-1], nouns)
             if at == len(data):
                 self._run = None
@@ -242,28 +244,28 @@ class RedisProtocol:
 
         Gear 2 reads only canonical RESP, so the bytes of `args` can be made again.
         """
-        if (run := self._run) is None:
+        last = nouns[-1]
+        if type(last) is XAdd:
+            options = args[2 : -field_count(last.body)]
+        elif type(last) is Publish:
+            options = args[2:3] if last.kind == XADD else []
+        else:
             return at
-        name, _, *middle, _ = args
-        before, self._last_hash = self._last_hash, hash((name, *middle))
-        if len(run.payloads) < 2 and before != self._last_hash:
+        before, self._last_hash = self._last_hash, hash((args[0], *options))
+        if (count_of(last) < 2 and before != self._last_hash) or sum(map(len, options)) > _REMEMBERED_BYTES_MAX:
             return at
-        model = (_model_of if middle else _shared_model_of)(name, run.kind, run.style, *middle)
-        self._model = model if sum(map(len, middle)) + 8 * len(middle) <= _REMEMBERED_BYTES_MAX else None
-        at, self._run_bytes = model.read(data, at, nouns, self._run_bytes)
-        self._run = cast(Publish, nouns[-1])
+        self._model = _model_of(args[0], *options)
+        at, self._run_bytes = self._model.read(data, at, nouns, self._run_bytes)
+        self._run = nouns[-1] if type(nouns[-1]) is Publish else None
         return at
 
 
-def _model_of(name: bytes, kind: int, style: str, *middle: bytes) -> PublishModel:
-    """`middle` are the arguments of an XADD between its key and its last value."""
-    before = b"*%d\r\n$%d\r\n%b\r\n" % (3 + len(middle), len(name), name)
-    between = b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in middle])
-    fields = encode_fields([*middle[1:], b""]) if kind == XADD else None
-    return PublishModel(Publish(b"", kind, [], style), before, between, fields, _Bounds())
-
-
-_shared_model_of = lru_cache(16)(_model_of)  # all publishers use the same few
+@lru_cache(64)  # all publishers use the same few
+def _model_of(name: bytes, *options: bytes) -> PublishModel:
+    """`options` are the arguments of an XADD between its key and its fields."""
+    like = noun_of([name, b"key", *options, b"field", b"value"] if options else [name, b"channel", b"payload"])
+    assert isinstance(like, _MODELLED)
+    return PublishModel(like, name, options, _Bounds())
 
 
 def _too_large(reason: str) -> Command:

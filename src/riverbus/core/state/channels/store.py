@@ -245,11 +245,14 @@ class Store:
         self.bytes -= size
         self.memory_bytes -= memory
 
-    def count_growth(self, messages: int, size: int, memory: int, cut_by_count: int, cut_by_bytes: int) -> None:
-        """Counts what `append_runs` has done."""
+    def count_growth(
+        self, messages: int, size: int, memory: int, explicit: int, cut_by_count: int, cut_by_bytes: int
+    ) -> None:
+        """Counts what `append_runs` or `append_capped` has done."""
         self.messages += messages
         self.bytes += size
         self.memory_bytes += memory
+        self.explicit_bytes += explicit
         self.dropped += cut_by_count + cut_by_bytes
         self.cut.count += cut_by_count
         self.cut.bytes += cut_by_bytes

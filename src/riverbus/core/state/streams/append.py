@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from xxhash import xxh3_128_digest
 
-from riverbus.commands import XAdd
+from riverbus._native import append_capped
+from riverbus.commands import Trim, XAdd, XAddCapped
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.entries import LENGTH
@@ -51,6 +52,18 @@ def xadd(space: Keyspace, noun: XAdd) -> Reply:
     if noun.trim is not None and trim(space, found, noun.trim):
         space.event("t", "xtrim", noun.key)
     return id_.to_bytes()
+
+
+def xadd_capped(space: Keyspace, noun: XAddCapped) -> Reply:
+    """A native loop does for the usual entries what `xadd` does for any."""
+    keys, bodies, nodes, maxlen, limit = noun
+    count, ids = min(len(keys), len(bodies), len(nodes)), list[Reply]()
+    while len(ids) < count:
+        space.store.count_growth(*append_capped(space, noun, ids))
+        if (at := len(ids)) < count:
+            how = Trim(maxlen, None, True, limit, node_entries=nodes[at])
+            ids.append(xadd(space, XAdd(keys[at], bodies[at], trim=how)))
+    return ids
 
 
 def _bounds(space: Keyspace, name: bytes, found: Found | None) -> tuple[MessageId, MessageId]:

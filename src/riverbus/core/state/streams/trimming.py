@@ -72,15 +72,7 @@ def _count_to_trim(channel: Channel, how: Trim, node_base: int) -> int:
     limit = how.limit
     if limit is None:
         limit = min(TRIM_NODES * how.node_entries, _TRIM_LIMIT_MAX) or _TRIM_LIMIT_MAX
-    count = 0
-    at = max(0, channel.added - channel.length - node_base)  # number of the oldest entry, in the order of adding
-    node = max(1, how.node_entries)
-    while True:
-        in_node = min(node - at % node, channel.length - count)
-        if not in_node or count + in_node > excess or (limit and count + in_node > limit):
-            return count
-        count += in_node
-        at += in_node
+    return channel.in_whole_nodes(excess, limit, node_base, how.node_entries)
 
 
 def count_below(channel: Channel, id_: MessageId) -> int:

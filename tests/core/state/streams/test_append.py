@@ -1,0 +1,142 @@
+"""The native loops that append to streams give the replies, events and state that single commands give in Python."""
+
+from __future__ import annotations
+
+import struct
+from random import Random
+from unittest.mock import patch
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from riverbus._native import most_fields
+from riverbus.commands import (
+    BusAck,
+    Del,
+    Expire,
+    FlushAll,
+    Rename,
+    SetString,
+    Trim,
+    XAdd,
+    XAddCapped,
+    XGroupCreate,
+    XSetId,
+    XTrim,
+)
+from riverbus.commands.fields import DamagedFields, decode_fields
+from riverbus.core.state.entries import BatchBuilder
+from riverbus.core.state.machine import WriteResult
+from riverbus.core.state.operations import Noun
+from riverbus.core.state.rules import Rules
+from riverbus.core.state.work import grown_by
+from riverbus.limits import COPIED_BYTES_OF_WRITE
+from riverbus.messages import PUBLISH, SEQ_MAX, XADD, MessageId
+from tests.core.state.shard import Shard, body
+
+NAMES = [b"a", b"b", b"", b"long" * 50]
+
+
+def something_else(dice: Random, at_ms: int) -> list[Noun]:
+    name = dice.choice(NAMES)
+    id_ = MessageId(dice.choice([5, at_ms, at_ms + 30, SEQ_MAX]), dice.choice([0, SEQ_MAX - 2]))
+    choices: list[list[Noun]] = [
+        [Del((name,))],
+        [Del((name,)), XAdd(name, body(b"below the floor"), MessageId(5, 0))],
+        [SetString(name, b"text", 20)],
+        [Expire(name, dice.choice([1, 20, 10**6]), is_absolute=False)],
+        [Rename(name, dice.choice(NAMES))],
+        [XAdd(name, body(b"x"), id_)],
+        [XSetId(name, id_, dice.choice([None, 77]))],
+        [XTrim(name, Trim(dice.choice([0, 3])))],
+        [XGroupCreate(name, b"g", None), BusAck(name, b"g", ())],
+        [FlushAll()],
+    ]
+    return dice.choice(choices)
+
+
+def some_batch(dice: Random, at_ms: int, is_bundled: bool) -> BatchBuilder:
+    builder = BatchBuilder(1)
+    for _ in range(dice.randint(1, 3)):
+        for noun in something_else(dice, at_ms) if dice.random() < 0.25 else ():
+            builder.add_write(noun)
+        count = dice.choice([1, 4, 20])
+        keys, nodes = dice.choices(NAMES, k=count), dice.choices([1, 3, 10], k=count)
+        bodies = [body(dice.randbytes(size)) for size in dice.choices([0, 100, 3000], [3, 9, 2], k=count)]
+        maxlen, limit = dice.choice([0, 1, 7, 30, 2**63 - 1]), dice.choice([0, 0, 2, 15])
+        if dice.random() < 0.4:
+            for key, each in zip(keys, bodies, strict=True):
+                builder.add_run(key, dice.choice([XADD, XADD, PUBLISH]), [each] * dice.choice([1, 1, 3]))
+        elif is_bundled:
+            builder.add_write(XAddCapped(tuple(keys), tuple(bodies), tuple(nodes), maxlen, limit))
+        else:
+            for key, each, node in zip(keys, bodies, nodes, strict=True):
+                builder.add_write(XAdd(key, each, trim=Trim(maxlen, None, True, limit, node_entries=node)))
+    return builder
+
+
+def life_of(seed: int, is_bundled: bool) -> list[object]:
+    """All that can be seen of a shard, with snapshots that are written meanwhile."""
+    dice, seen, writer = Random(seed), list[object](), None
+    shard = Shard(Rules(shard_bytes_max=dice.choice([40_000, 10**9])))
+    machine = shard.machine
+    for index in range(80):
+        shard.at_ms += dice.choice([0, 0, 1, 20])
+        applied, events = shard.apply(some_batch(dice, shard.at_ms, is_bundled)), []
+        for result in applied.results[0].results:
+            if isinstance(result, WriteResult):
+                seen += result.reply if isinstance(result.reply, list) else [result.reply]
+                events += result.events
+            else:
+                seen.append(result.first or str(result.error))
+        seen += [*events, *applied.events, machine.memory_bytes, *(machine.version(name, 0) for name in NAMES)]
+        if index % 5 == 0 and not machine.is_flushing:
+            while writer is not None and (framed := writer.next_slice(10**5)) is not None:
+                seen.append(framed)
+            machine.running_hash = bytes(16)  # it covers the bytes of the entries, which differ
+            writer = machine.begin_snapshot()
+    return seen
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_single_commands_in_python_come_to_the_same(seed: int) -> None:
+    with patch("riverbus.core.state.machine.append_runs", lambda *_: (0,) * 6):
+        expected = life_of(seed, is_bundled=False)
+    assert life_of(seed, is_bundled=True) == expected
+
+
+@given(st.integers(1, 30), st.integers(0, 9), st.integers(0, 30), st.integers(0, 20), st.integers(1, 8))
+def test_an_approximate_trim_takes_whole_nodes(length: int, gone: int, maxlen: int, limit: int, node: int) -> None:
+    shard = Shard()
+    shard.publish(b"s", *[body(b"x")] * (gone + length), kind=XADD)
+    shard.do(XTrim(b"s", Trim(length)))
+    ends = [count for count in range(length + 1) if count in (0, length) or (gone + count) % node == 0]
+    expected = max(count for count in ends if count <= min(max(0, length - maxlen), limit or length))
+    assert shard.do(XTrim(b"s", Trim(maxlen, None, True, limit, node_entries=node))) == expected
+
+
+@pytest.mark.parametrize("short", ["keys", "bodies", "nodes"])
+def test_lists_of_different_lengths_end_with_the_shortest(short: str) -> None:
+    shard, noun = Shard(), XAddCapped((b"s",) * 5, (body(b"x"),) * 5, (1,) * 5, 100, 0)
+    shard.do(noun._replace(**{short: getattr(noun, short)[:3]}))
+    assert shard.machine.length(b"s") == 3
+
+
+def test_large_entries_count_as_growth_as_they_do_alone() -> None:
+    large = body(bytes(COPIED_BYTES_OF_WRITE))
+    assert grown_by(XAddCapped((b"a", b"b"), (body(b"x"), large), (1, 1), 9, 0)) == [(b"b", len(large))]
+
+
+@given(st.lists(st.integers(0, 2) | st.just(2**32 - 1), max_size=4), st.binary(max_size=4))
+def test_the_native_check_of_a_body_agrees_with_its_reader(numbers: list[int], rest: bytes) -> None:
+    for count in (0, 1, 2, 4, 2**32 - 2):
+        for end in range(len(rest) + 1):
+            data = struct.pack(f"<{1 + len(numbers)}I", count, *numbers) + rest[:end]
+            try:
+                decode_fields(data)
+            except DamagedFields:
+                with pytest.raises(ValueError, match="do not fit"):
+                    most_fields((body(b"sound"), data))
+            else:
+                assert most_fields((data, body(b"sound"))) == count
