@@ -58,6 +58,7 @@ from riverbus.commands import (
     Publish,
     PublishOnce,
     PublishRun,
+    PublishRuns,
     QueueHooks,
     RandomKey,
     Rename,
@@ -276,6 +277,8 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     Transaction((), (GetRange(b"n", -1, -1),)),
     IncreaseFloat(b"n", b"0.25"),
     XAddCapped((b"capped", b"work", b"n") * 6, (_X,) * 18, (2, 7, 1) * 6, 3, 20),
+    PublishRuns((b"chat", b"work", b"fresh"), b"producer", 3, ([b"c"], [b"d", b"e"], [b""])),
+    PublishRuns((b"fresh", b"chat"), b"producer", 6, ([b"", b"f"], [b"g"])),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

@@ -75,6 +75,16 @@ class PublishRun(NamedTuple):
     payloads: tuple[bytes, ...]
 
 
+@command("bus.publishrun", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=135)
+class PublishRuns(NamedTuple):
+    """Pipelined BUS.PUBLISHRUNs whose numbers follow each other, as one operation. Reply: that of each."""
+
+    channels: tuple[bytes, ...]
+    producer: bytes
+    sequence: int
+    runs: tuple[list[bytes], ...]  # the payloads for each of the channels
+
+
 @command(
     lambda it: _PREFIXES[it.space] + "subscribe", Order.AFTER_WRITES, subjects=_subscribed_to, is_for_subscribers=True
 )

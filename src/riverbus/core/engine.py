@@ -17,7 +17,7 @@ from itertools import count
 
 from riverbus import limits
 from riverbus._native import BadMessage, Log, Raft, Runs
-from riverbus.commands import Command, Publish, RosterSet
+from riverbus.commands import Command, Publish, PublishRuns, RosterSet, XAddCapped
 from riverbus.core.access.users import Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
@@ -46,6 +46,7 @@ from riverbus.core.state.entries import DamagedEntry, RunResult
 from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
 from riverbus.core.state.roster import Roster, name_of
 from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.state.work import work_of
 from riverbus.core.status import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
@@ -68,6 +69,7 @@ from riverbus.peer_messages import (
 )
 
 _MSG_SNAPSHOT = 7  # eraftpb.MessageType
+_BUNDLES = (PublishRuns, XAddCapped)
 
 
 class Engine:
@@ -338,9 +340,10 @@ class Engine:
                 continue
             for result in batch.results:
                 if type(result) is WriteResult:
-                    self._apply_room -= len(result.events)
+                    noun = result.op.noun
+                    self._apply_room -= work_of(noun) if type(noun) in _BUNDLES else len(result.events)
                     self.registry.applied.on_write(result)
-                    if type(result.op.noun) is RosterSet:
+                    if type(noun) is RosterSet:
                         self._look_who_belongs()
                 elif type(result) is RunResult and result.first is not None:
                     self.fanout.on_run(result.run.channel, result.run, result.first)

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from random import Random
 from unittest.mock import patch
 
 import pytest
 
-from riverbus.commands import Publish, XAddCapped
+from riverbus.commands import PublishRuns, XAddCapped
+from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.sessions.transaction import QueuedTransaction
 from riverbus.core.state.levels import LEVEL
-from riverbus.limits import BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
-from riverbus.messages import PUBLISH
+from riverbus.core.state.machine import AppliedEntry, WriteResult
+from riverbus.core.state.work import work_of
+from riverbus.limits import APPLIED_PER_TURN, BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
 from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.scenario import Story
+from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import CATEGORIES
 
 SETUP = (
@@ -41,6 +45,7 @@ PLAIN, QUICK, ODD = ["a", "b", "c"], ["quick1", "quick2"], ["text", "spent", "ti
 FORMS = ["PUBLISH {} m{}", "PUBLISH {} m{}", "SPUBLISH {} m{}", "BUS.PUBLISH {} m{}", "XADD {} * f m{}"]
 TRIMS = ["MAXLEN 3", "MAXLEN ~ 2", "MAXLEN ~ 0 LIMIT 3", "MAXLEN 0", "MINID 1", "NOMKSTREAM MAXLEN 3", "ACKED MAXLEN 1"]
 CAPPED = "XADD {} MAXLEN 5 * f m{}"
+NUMBERED = "BUS.PUBLISHRUN {0} producer {1} m{1}"
 
 
 def say(story: Story, text: str) -> list[str]:
@@ -97,7 +102,7 @@ def compare(*lines: str, cluster: str = SETUP[0], least: int = 1) -> list[object
     ):
         assert outcome_of(lines, cluster) == expected
     sizes = [len(call.args[1]) for call in bundled.mock_calls]
-    sizes += [len(call.args[2].keys) for call in written.mock_calls if type(call.args[2]) is XAddCapped]
+    sizes += [len(call.args[2][0]) for call in written.mock_calls if type(call.args[2]) in (PublishRuns, XAddCapped)]
     assert sum(sizes) >= least
     assert max(sizes) <= BUNDLE_MESSAGES_MAX
     for call in bundled.mock_calls:
@@ -137,7 +142,7 @@ def test_a_publish_of_durability_none_is_in_no_bundle() -> None:
     compare(*RULES, f"ann: {in_turn([*PLAIN, *PLAIN, 'gone'], 14)} ; XLEN gone")
 
 
-@pytest.mark.parametrize("form", [FORMS[0], CAPPED])
+@pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
 def test_a_pipeline_that_is_longer_than_the_shard_has_room_for(form: str) -> None:
     compare(f"ann: {in_turn('xyz', NOUNS_PER_TURN + 500, form)} ; XLEN x", least=NOUNS_PER_TURN)
 
@@ -157,7 +162,7 @@ def test_where_else_commands_are_a_bundle(frame: str, form: str) -> None:
     compare(f"ann: {frame.format(in_turn(PLAIN, 70, form))} ; XRANGE a - +", least=70)
 
 
-@pytest.mark.parametrize("form", [FORMS[0], CAPPED])
+@pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
 @pytest.mark.parametrize(
     "frame",
     [
@@ -199,18 +204,46 @@ def test_any_pipeline_with_trims_and_transactions(
     compare(*setup, *lines)
 
 
-def test_xadds_of_different_shards_are_in_different_bundles() -> None:
-    commands = in_turn("aaaaabbbbbcd", 24, CAPPED)
+@pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
+@pytest.mark.parametrize("seed", range(6))
+def test_any_numbered_runs(seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OpenAccess, "categories", lambda _: CATEGORIES)
+    dice, commands, number = Random(seed), [in_turn("ab", 4, NUMBERED)], 4
+    for _ in range(10):
+        producer, names = dice.choice(["producer", "other"]), dice.choice([PLAIN[:2], [*PLAIN, *ODD, "gone"]])
+        number = max(0, number + dice.choice([0, 0, 3, -7]))
+        for count in dice.choices([1, 1, 3], k=dice.randint(1, 12)):
+            commands.append(f"BUS.PUBLISHRUN {dice.choice(names)} {producer} {number}" + f" m{number}" * count)
+            number += count
+    compare(*setup, *(f"{client}: " + " ; ".join([*commands, "XRANGE a - +"]) for client in ("ann", "bob")))
+
+
+def test_a_numbered_run_has_the_same_ids_in_a_bundle_and_alone() -> None:
+    story = Story()
+    for line in SETUP:
+        say(story, line)
+    commands = [f"BUS.PUBLISHRUN {name} producer {2 * at} x{at} y{at}" for at, name in enumerate("aabcabb")]
+    ids = say(story, "ann: " + " ; ".join(commands))
+    assert say(story, "bob: " + " ; ".join(commands)) == ids
+    assert [say(story, f"bob: {each}")[0] for each in commands] == ids
+    assert f"{ids[4].split(',')[0]}, [message, x4]]" in say(story, "ann: XRANGE a - +")[0]
+    assert say(story, "ann: XLEN a") == ["(integer) 6"]
+
+
+@pytest.mark.parametrize("form", [CAPPED, NUMBERED])
+def test_writes_of_different_shards_are_in_different_bundles(form: str) -> None:
+    commands = in_turn("aaaaabbbbbcd", 24, form)
     reads = "XRANGE a - + ; XRANGE b - + ; XLEN c ; XLEN d"
     compare(f"ann: {commands} ; MULTI ; {commands} ; EXEC ; {reads}", cluster="cluster nodes=3 shards=4", least=20)
 
 
-def test_xadds_stay_single_until_an_upgrade_is_finished(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("riverbus.core.sessions.bundles.CAPPED_ADDS", LEVEL + 1)
-    commands = in_turn("a", 9, CAPPED)
+@pytest.mark.parametrize("form", [CAPPED, NUMBERED])
+def test_writes_stay_single_until_an_upgrade_is_finished(form: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("riverbus.core.sessions.bundles.BUNDLED_WRITES", LEVEL + 1)
+    commands = in_turn("a", 9, form)
     with patch.object(Engine, "write_shard", autospec=True, side_effect=Engine.write_shard) as written:
         assert "(error)" not in str(outcome_of([f"ann: {commands} ; MULTI ; {commands} ; EXEC"], SETUP[0]))
-    assert XAddCapped not in {type(call.args[2]) for call in written.mock_calls}
+    assert not {PublishRuns, XAddCapped} & {type(call.args[2]) for call in written.mock_calls}
 
 
 def test_a_bundle_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
@@ -220,10 +253,12 @@ def test_a_bundle_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
     assert "xtrim" in str(said)
 
 
-@pytest.mark.parametrize("frame", ["{}", "MULTI ; {} ; EXEC"])
-@pytest.mark.parametrize("form", [FORMS[3], CAPPED])
+@pytest.mark.parametrize(
+    ("form", "frame"),
+    [(CAPPED, "{}"), (NUMBERED, "{}"), (CAPPED, "MULTI ; {} ; EXEC"), (FORMS[3], "MULTI ; {} ; EXEC")],
+)
 @pytest.mark.parametrize("faults", [["crash 1"], ["disk 1 full"], ["pause 1", "pause 3"]])
-def test_a_fault_reaches_each_xadd_and_each_transaction(faults: list[str], form: str, frame: str) -> None:
+def test_a_fault_reaches_each_write_and_each_transaction(faults: list[str], form: str, frame: str) -> None:
     compare(*faults, f"ann: {frame.format(in_turn(PLAIN, 9, form))}")
 
 
@@ -267,15 +302,20 @@ def test_large_payloads_end_a_bundle() -> None:
 
 @pytest.mark.parametrize("names", [PLAIN[:2], QUICK], ids=["quorum", "memory"])
 @pytest.mark.parametrize("is_sent", [False, True], ids=["queued", "sent"])
-def test_a_client_that_leaves_while_its_bundle_waits_leaves_nothing_behind(names: list[str], is_sent: bool) -> None:
+@pytest.mark.parametrize("frame", ["{}", "MULTI ; {} ; EXEC"])
+@pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
+def test_a_client_that_leaves_while_its_bundle_waits_leaves_nothing_behind(
+    names: list[str], is_sent: bool, frame: str, form: str
+) -> None:
     story = Story()
     for line in (*SETUP, *RULES):
         say(story, line)
     engine, clock = story.world.nodes[1].engine, story.world.clock
     assert engine is not None
     session, route = next(iter(engine.registry.by_id.values())), engine.shards[0].route
-    session.handle([Publish(name.encode(), PUBLISH, [b"m"]) for name in names * 3])
-    assert session.pipeline.inflight.writes == 1
+    commands = frame.format(in_turn(names, 6, form))
+    session.handle([noun_of(each.encode().split()) for each in commands.split(" ; ")])
+    assert len(route._queue) == 1
     if is_sent:
         assert clock.run_until(clock.now + 1, lambda: route.flying_bytes > 0)
     session.on_closed()
@@ -283,3 +323,21 @@ def test_a_client_that_leaves_while_its_bundle_waits_leaves_nothing_behind(names
     assert not route.pending_bytes
     assert [engine.machines[0].length(name.encode()) for name in names] == [3 if is_sent else 0] * 2
     story.end()
+
+
+@pytest.mark.parametrize("form", [CAPPED, NUMBERED])
+def test_a_node_that_catches_up_counts_each_command_of_a_bundle_as_work(form: str) -> None:
+    story, applied = Story(), Counter[int]()
+    for line in (*SETUP, "crash 3", f"ann: {in_turn(['text'], 4 * APPLIED_PER_TURN, form)}"):
+        say(story, line)
+    on_applied = Engine.on_applied
+
+    def count(engine: Engine, replica: Replica, index: int, entry: AppliedEntry) -> None:
+        nouns = [each.op.noun for batch in entry.results for each in batch.results if type(each) is WriteResult]
+        applied[engine.registry.turn] += sum(map(work_of, nouns))
+        on_applied(engine, replica, index, entry)
+
+    with patch.object(Engine, "on_applied", count):
+        say(story, "start 3")
+        say(story, "wait 2")
+    assert max(applied.values()) < 4 * APPLIED_PER_TURN <= applied.total()

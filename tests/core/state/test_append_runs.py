@@ -49,7 +49,7 @@ def digest_of_life(seed: int) -> int:
 
 @pytest.mark.parametrize("seed", range(100, 130))
 def test_python_alone_comes_to_the_same_state(seed: int) -> None:
-    with patch("riverbus.core.state.machine.append_runs", lambda *_: (0,) * 6):
+    with patch("riverbus.core.state.execute.append_runs", lambda *_: (0,) * 6):
         expected = digest_of_life(seed)
     assert digest_of_life(seed) == expected
 

@@ -18,6 +18,7 @@ from riverbus.commands import (
     Publish,
     PublishOnce,
     PublishRun,
+    PublishRuns,
     SetString,
     Transaction,
     Trim,
@@ -41,6 +42,7 @@ from tests.core.state.shard import Shard, body, ids
 EXAMPLES = [
     XAdd(b"s", body(b"x"), MessageId(5, 2**64 - 1), True, True, Trim(maxlen=3), b"p", b"i"),
     XAddCapped((b"s", b"t"), (body(b"x"), body(b"")), (1, 100), 5, 0),
+    PublishRuns((b"c", b"d"), b"p", 7, ([b"1", b""], [b"3"])),
     XAck(b"s", b"g", ids("1-1 2-0")),
     XReadGroup(b"g", b"c", (b"s", b"t"), (None, ID_MAX), 5, 0, True, 7),
     SetString(b"k", b"v" * 1000, -5, True),
@@ -66,7 +68,7 @@ def test_every_command_has_a_code_of_its_own() -> None:
 
 
 def test_every_command_of_the_log_is_carried_out_as_its_code_says() -> None:
-    of_their_own = {Publish, PublishOnce, PublishRun, Transaction}
+    of_their_own = {Publish, PublishOnce, PublishRun, PublishRuns, Transaction}
     assert execute._WRITES.keys() | execute._READS.keys() | of_their_own == CODES.keys()
     assert not execute._WRITES.keys() & execute._READS.keys()
     assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute._READS} == {True}
@@ -128,6 +130,8 @@ def test_what_no_session_sends_is_refused(fields: object) -> None:
         XAddCapped((b"s",), (body(b"x"),), (-1,), 5, 0),
         XAddCapped((b"s",), (body(b"x"),), (1,), -1, 0),
         XAddCapped((b"s",), (body(b"x"),), (1,), 5, -1),
+        PublishRuns((b"c", b"d"), b"p", 7, ([b"1"], [])),
+        PublishRuns((), b"p", 7, ()),
         XReadGroup(b"g", b"c", (b"s",), (None,), -1),
         SetString(b"k", b"v", command="x" * 100),
     ],

@@ -254,7 +254,7 @@ def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_install(tmp
         await adopt_and_close(identity, upgraded.finalize(facts))
 
     run(upgrade())
-    with pytest.raises(IdentityError, match=r"level 9 is in force, .* levels up to 4: install Riverbus 0.9.1"):
+    with pytest.raises(IdentityError, match=r"level 9 is in force, .* levels up to 5: install Riverbus 0.9.1"):
         open_fresh(tmp_path)
 
 

@@ -21,7 +21,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import Runs
-from riverbus.commands import Command, Publish, PublishOnce, PublishRun, Receivers
+from riverbus.commands import Command, Publish, PublishOnce, PublishRun, PublishRuns, Receivers, Transaction
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
 from riverbus.core.journal.pages import SentBatch
@@ -143,7 +143,7 @@ class Route:
     ) -> bool:
         """False if there is no room for it. Its waiter has been told then."""
         if self.pending_bytes >= self._pending_bytes_max:
-            return self._refuse(waiter, channel, len(payloads))
+            return self._refuse(waiter, (channel, len(payloads)))
         count = len(payloads)
         body_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
         charge_bytes = body_bytes + limits.WRITE_BYTES * count + len(channel)
@@ -161,7 +161,7 @@ class Route:
         """As `submit` or `submit_early` for each of these publishes, which are of one kind."""
         if self.pending_bytes >= self._pending_bytes_max:
             for each in bundle:
-                self._refuse(waiter, each.channel, len(each.payloads))
+                self._refuse(waiter, (each.channel, len(each.payloads)))
             return False
         channels, kinds, runs, _ = zip(*bundle, strict=True)
         payloads, waiting = list(chain.from_iterable(runs)), _WaitingForMajority if is_early else _Waiting
@@ -190,13 +190,13 @@ class Route:
         self._queue.append(_WaitingWrite(code, fields, work, charge_bytes, waiter, deadline))
         return True
 
-    def _refuse(self, waiter: Published | Written, channel: bytes, count: int) -> bool:
-        self._fail_one(waiter, Overloaded("too many writes of this node wait to be committed"), channel, count)
+    def _refuse(self, waiter: Published | Written, *published: tuple[bytes, int]) -> bool:
+        self._fail_one(waiter, Overloaded("too many writes of this node wait to be committed"), *published)
         return False
 
-    def _fail_one(self, waiter: Published | Written, error: BusError, channel: bytes, count: int) -> None:
-        """`channel` is empty if nothing was to be published."""
-        if channel:
+    def _fail_one(self, waiter: Published | Written, error: BusError, *published: tuple[bytes, int]) -> None:
+        """`published`: the channels that were to get messages, and how many."""
+        for channel, count in published:
             self._journal.refuse(asker_of(waiter), "publish", (channel,), str(error), count)
         waiter.failed(error)
 
@@ -333,7 +333,7 @@ class Route:
             if result.first is None:
                 error = result.error or NotAccepted("refused")
                 for waiter, _ in waiters:
-                    self._fail_one(waiter, error, result.run.channel, 1)
+                    self._fail_one(waiter, error, (result.run.channel, 1))
                 continue
             count = self._receivers(result.run.channel, result.run.kind)
             first = result.first
@@ -414,7 +414,7 @@ class Route:
     def _tell_failed(self, item: _Waiting | _WaitingWrite, error: BusError) -> None:
         if isinstance(item, _Waiting):
             for each in item.bundle or (item,):
-                self._fail_one(item.waiter, error, each.channel, len(each.payloads))
+                self._fail_one(item.waiter, error, (each.channel, len(each.payloads)))
         else:
             self._fail_one(item.waiter, error, *_published_by(decode_noun(item.code, item.fields)))
 
@@ -427,11 +427,13 @@ class Route:
         assert seqs == sorted(seqs)
 
 
-def _published_by(noun: object) -> tuple[bytes, int]:
-    """The channel to which a command publishes, and how many messages. b"": it does something else."""
+def _published_by(noun: object) -> list[tuple[bytes, int]]:
+    """The channels to which a command publishes, and how many messages."""
+    if isinstance(noun, PublishRuns):
+        return list(zip(noun.channels, map(len, noun.runs), strict=True))
     if isinstance(noun, PublishRun):
-        return noun.channel, len(noun.payloads)
-    return (noun.channel, 1) if isinstance(noun, PublishOnce) else (b"", 0)
+        return [(noun.channel, len(noun.payloads))]
+    return [(noun.channel, 1)] if isinstance(noun, PublishOnce) else []
 
 
 def writes_in(batch: bytes) -> int | BusError:
@@ -445,7 +447,7 @@ def writes_in(batch: bytes) -> int | BusError:
 def said(result: WriteResult, receivers: Callable[[bytes, int], int]) -> Reply:
     """The reply. In a transaction's reply, this node fills in how many of its subscribers each publish reaches."""
     reply = result.reply
-    if not result.runs or type(reply) is not list:
+    if not result.runs or type(reply) is not list or type(result.op.noun) is not Transaction:
         return reply
     counts = [receivers(each.run.channel, each.run.kind) if each.first is not None else 0 for each in result.runs]
     return [counts[item.run] if type(item) is Receivers else item for item in reply]

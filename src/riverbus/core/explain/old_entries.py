@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from riverbus._native import ENTRY_NORMAL, Log
-from riverbus.commands import PublishOnce, PublishRun
+from riverbus.commands import PublishOnce, PublishRun, PublishRuns
 from riverbus.core.state.entries import ENTRY, Op, Run, WriteOp, decode_entry
 from riverbus.messages import MessageId
 
@@ -42,5 +42,7 @@ def _time_ms(log: Log, shard: int, index: int) -> int:
 
 def _publishes(op: Op, channel: bytes) -> bool:
     if isinstance(op, WriteOp):
+        if isinstance(op.noun, PublishRuns):
+            return channel in op.noun.channels
         return isinstance(op.noun, PublishOnce | PublishRun) and op.noun.channel == channel
     return isinstance(op, Run) and op.channel == channel

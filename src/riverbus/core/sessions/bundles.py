@@ -1,8 +1,8 @@
-"""Pipelined publishes to different channels travel together, as a bundle. So do XADDs with MAXLEN.
+"""Pipelined publishes to different channels travel together, as a bundle. So do XADDs with MAXLEN, and numbered runs.
 
 A bundle has one place in the line of replies, and one in the queue of its shard. So most of a command's bookkeeping is
 done once for all. Each has the effect and the reply that it would have alone. In the log each publish is a run of its
-own, and the XADDs are one `XAddCapped`.
+own. The others become one `XAddCapped`, or one `PublishRuns`.
 """
 
 from __future__ import annotations
@@ -12,10 +12,22 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Protocol, cast
 
-from riverbus.commands import PUBLISH_NAMES, Command, Order, Publish, XAdd, XAddCapped, stored_name
+from riverbus.commands import (
+    PUBLISH_NAMES,
+    Command,
+    Order,
+    Publish,
+    PublishRun,
+    PublishRuns,
+    XAdd,
+    XAddCapped,
+    name_of,
+    stored_name,
+)
 from riverbus.core.delivery.outbox import Outbox, Owner, PendingPublish, PendingReply, PendingWrite, error_reply
 from riverbus.core.sessions.pending import Publisher, is_early_by_rule
-from riverbus.core.state.levels import CAPPED_ADDS
+from riverbus.core.state.levels import BUNDLED_WRITES
+from riverbus.core.state.rules import NONE
 from riverbus.core.state.streams.trimming import TRIM_NODES
 from riverbus.limits import BUNDLE_MESSAGES_MAX, BUNDLE_PUBLISHES_MIN, PUBLISH_RUN_BYTES_MAX
 from riverbus.messages import XADD, BusError, Encoded, ErrorReply, MessageId, Reply, RunIds, Several
@@ -25,8 +37,7 @@ if TYPE_CHECKING:
     from riverbus.core.counters import Counters
     from riverbus.core.ports import Backend
 
-BUNDLED = (Publish, XAdd)
-_ADD_BYTES = 64  # an XADD in flight holds so many bytes more than its key and its body
+_HELD_BYTES = 64  # a write in flight holds so many bytes more than its key and its payloads
 Expect = Callable[[PendingReply], None]
 
 
@@ -157,16 +168,35 @@ class PendingBundle(PendingPublish, eq=False, kw_only=True):
             self.resolve(Encoded(b"".join(self.replies)))
 
 
+class _PendingWrites(PendingWrite, eq=False, kw_only=True):
+    """The place of a bundle that is one operation. Its reply is a list of those of its commands."""
+
+    session: Sender
+
+    def written(self, reply: Reply) -> None:
+        assert isinstance(reply, list)
+        if self.is_abandoned():
+            return
+        session = self.session
+        session.counters.published_messages += self.messages
+        session.published += self.messages or self.count
+        session.published_bytes += self.charge_bytes
+        self.resolve(Encoded(session.outbox.encoder.encode(Several(tuple(reply)))))
+
+    def failed(self, error: BusError) -> None:
+        self.resolve(Several((error_reply(error),) * self.count))
+
+
 # --- XADD with MAXLEN -------------------------------------------------------------------------------------------------
 
 
-def start_adds(session: Sender, commands: Sequence[Command], at: int, owner: Owner, expect: Expect) -> int:
+def _start_adds(session: Sender, commands: Sequence[Command], at: int, owner: Owner, expect: Expect) -> int:
     """Like `start_publishes`, if `commands[at]` is an XADD with options."""
     noun = capped_adds(session, commands[at : at + BUNDLE_MESSAGES_MAX], PUBLISH_RUN_BYTES_MAX)
     if noun is None:
         return 0
     count, names = len(noun.keys), tuple(dict.fromkeys(noun.keys))
-    size = _ADD_BYTES * count + sum(map(len, noun.keys)) + sum(map(len, noun.bodies))
+    size = _HELD_BYTES * count + sum(map(len, noun.keys)) + sum(map(len, noun.bodies))
     pending = _PendingAdds(
         owner, Order.WRITE, count, size, "xadd", commands[at], session.active_at, names, noun=noun, session=session
     )
@@ -185,7 +215,7 @@ def capped_adds(session: Sender, commands: Sequence[Command], room_bytes: int) -
     if type(first) is not XAdd or (trim := first.trim) is None or trim.maxlen is None or trim.references != "keepref":
         return None
     options, machine = first[2:], backend.machine(first.key)
-    if first.id is not None or first.no_mkstream or first.producer is not None or machine.level < CAPPED_ADDS:
+    if first.id is not None or first.no_mkstream or first.producer is not None or machine.level < BUNDLED_WRITES:
         return None
     most, rights, has_rules = session.node_entries, session.rights, backend.has_special_rules
     streams: dict[bytes, tuple[bytes, int]] = {}  # the stored name of each, and the entries of its nodes
@@ -210,22 +240,63 @@ def capped_adds(session: Sender, commands: Sequence[Command], room_bytes: int) -
     return XAddCapped(keys, tuple(bodies), nodes, trim.maxlen, limit)
 
 
-class _PendingAdds(PendingWrite, eq=False, kw_only=True):
+class _PendingAdds(_PendingWrites, eq=False, kw_only=True):
     noun: XAddCapped
-    session: Sender
 
     def written(self, reply: Reply) -> None:
         assert isinstance(reply, list)
         session = self.session
-        session.published += self.count
-        session.published_bytes += self.charge_bytes
         for key, body, each in zip(self.noun.keys, self.noun.bodies, reply, strict=True):
-            if type(each) is ErrorReply:
+            if type(each) is ErrorReply and not self.is_abandoned():
                 session.counters.count_error(each)
                 session.counters.failed[self.name] += 1
                 session.published -= 1
-                session.published_bytes -= _ADD_BYTES + len(key) + len(body)
-        self.resolve(Encoded(session.outbox.encoder.encode(Several(tuple(reply)))))
+                session.published_bytes -= _HELD_BYTES + len(key) + len(body)
+        _PendingWrites.written(self, reply)
 
-    def failed(self, error: BusError) -> None:
-        self.resolve(Several((error_reply(error),) * self.count))
+
+# --- BUS.PUBLISHRUN ---------------------------------------------------------------------------------------------------
+
+
+def _start_runs(session: Sender, commands: Sequence[Command], at: int, owner: Owner, expect: Expect) -> int:
+    """Like `start_publishes`, for runs of one producer and one shard whose numbers follow each other."""
+    first, backend, rights = cast(PublishRun, commands[at]), session.backend, session.rights
+    if (machine := backend.machine(first.channel)).level < BUNDLED_WRITES:
+        return 0
+    channels, runs, count, size = [], [], 0, 0
+    for each in commands[at : at + BUNDLE_MESSAGES_MAX]:
+        if type(each) is not PublishRun or each.sequence != first.sequence + count or each.producer != first.producer:
+            break
+        channel, _, _, payloads = each
+        more, rule = sum(map(len, payloads)), backend.rule_of(channel) if backend.has_special_rules else None
+        if (
+            count + len(payloads) > BUNDLE_MESSAGES_MAX
+            or size + more > PUBLISH_RUN_BYTES_MAX
+            or backend.machine(channel) is not machine
+            or (rights is not None and rights.denial(each) is not None)
+            or (rule is not None and (rule.durability == NONE or more > rule.payload))
+        ):
+            break
+        channels.append(channel)
+        runs.append(list(payloads))
+        count += len(payloads)
+        size += more
+    if len(runs) < BUNDLE_PUBLISHES_MIN:
+        return 0
+    noun, name = PublishRuns(tuple(channels), first.producer, first.sequence, tuple(runs)), name_of(first)
+    size += _HELD_BYTES * len(runs)
+    pending = _PendingWrites(
+        owner, Order.WRITE, len(runs), size, name, first, session.active_at, noun.channels, messages=count,
+        session=session,
+    )  # fmt: skip
+    session.counters.commands[name] += len(runs)
+    expect(pending)
+    backend.write(first.channel, noun, pending)
+    return len(runs)
+
+
+BUNDLED: dict[type, Callable[[Sender, Sequence[Command], int, Owner, Expect], int]] = {
+    Publish: start_publishes,
+    XAdd: _start_adds,
+    PublishRun: _start_runs,
+}

@@ -36,7 +36,7 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery.outbox import Owner, PendingPublish, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
-from riverbus.core.sessions.bundles import BUNDLED, next_of, start_adds, start_publishes
+from riverbus.core.sessions.bundles import BUNDLED, next_of
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
 from riverbus.core.sessions.pending import PendingMemory, is_early_by_rule
@@ -247,9 +247,9 @@ class Pipeline:
             return 0
         if not self._is_plain or self.inflight.reads or self._backend.full_shards:
             return 0
-        if type(commands[at]) is Publish:
-            return start_publishes(self._session, commands, at, self, self._reserve) if self.may_bundle else 0
-        return start_adds(self._session, commands, at, self, self._reserve)
+        if type(commands[at]) is Publish and not self.may_bundle:
+            return 0
+        return BUNDLED[type(commands[at])](self._session, commands, at, self, self._reserve)
 
     def _reserve(self, pending: PendingReply) -> None:
         self._outbox.reserve(pending)

@@ -17,6 +17,7 @@ import struct
 import sys
 from array import array
 from collections.abc import Sequence
+from itertools import chain, repeat
 from struct import Struct
 from typing import TypeAlias
 
@@ -206,6 +207,14 @@ class BatchBuilder:
         if self._runs:
             self._parts.append(encode_runs(self._runs, self._size - self._runs_at))
             self._runs = []
+
+
+def runs_of(channels: Sequence[bytes], kind: int, payloads: Sequence[list[bytes]]) -> Runs:
+    """A run for each channel, as if an entry had them."""
+    messages = list(chain.from_iterable(payloads))
+    size = _RUN_BYTES * len(channels) + sum(map(len, channels)) + 4 * len(messages) + sum(map(len, messages))
+    data = encode_runs(list(zip(channels, repeat(kind), payloads)), size)
+    return Runs(data, 0, size, _KIND_MAX, _OF_RUNS)
 
 
 def encode_entry(time_ms: int, batches: Sequence[bytes]) -> bytes:

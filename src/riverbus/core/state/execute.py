@@ -11,16 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from inspect import isfunction
+from itertools import accumulate, repeat
 from types import UnionType
-from typing import Any, NamedTuple, get_type_hints
+from typing import Any, get_type_hints
 
 from riverbus import limits
-from riverbus.commands import Publish, PublishOnce, PublishRun, Receivers, Transaction
+from riverbus._native import Runs, append_runs
+from riverbus.commands import Publish, PublishOnce, PublishRun, PublishRuns, Receivers, Transaction
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, replies, rule_changes
-from riverbus.core.state.entries import Run
+from riverbus.core.state.entries import Run, RunResult, runs_of
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
-from riverbus.core.state.idempotency.sequences import FORGOTTEN
+from riverbus.core.state.idempotency.sequences import FORGOTTEN, Span
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Event, Keyspace
@@ -55,17 +57,22 @@ _WRITES: dict[type[Noun], Write] = _by_noun(2)
 _READS: dict[type[Noun], Read] = _by_noun(3)
 
 
-class Appended(NamedTuple):
-    """A run that a command appended, and the id of its first message."""
+def append_all(space: Keyspace, runs: Runs, append_run: Append) -> bool:
+    """A native loop does for the usual runs what `append_run` does for any. False if one was refused."""
+    is_whole = True
+    for _ in range(len(runs)):
+        space.store.count_growth(*append_runs(space, runs))
+        if (run := runs.next_unapplied()) is None:
+            break
+        runs.settle(outcome := append_run(run))
+        is_whole = is_whole and not isinstance(outcome, BusError)
+    return is_whole
 
-    run: Run
-    first: MessageId
 
-
-def execute(space: Keyspace, noun: Noun, append_run: Append) -> tuple[Outcome, list[Appended], list[Event]]:
+def execute(space: Keyspace, noun: Noun, append_run: Append) -> tuple[Outcome, list[RunResult], list[Event]]:
     """Carries out a command of the entry that `space.time_ms` and `space.index` belong to. Subscribers get its runs."""
     outer, space.events = space.events, []
-    runs: list[Appended] = []
+    runs: list[RunResult] = []
     write = _WRITES.get(type(noun))
     outcome = _carry_out(space, noun, append_run, runs) if write is None else write(space, noun)
     events, space.events = space.events, outer
@@ -83,7 +90,7 @@ def query_in_steps(space: Keyspace, noun: Noun, now_ms: int) -> Steps:
     return (yield from answer) if isinstance(answer, Generator) else answer
 
 
-def _carry_out(space: Keyspace, noun: Noun, append_run: Append, runs: list[Appended]) -> Outcome:
+def _carry_out(space: Keyspace, noun: Noun, append_run: Append, runs: list[RunResult]) -> Outcome:
     write = _WRITES.get(type(noun))
     if write is not None:
         return write(space, noun)
@@ -91,12 +98,14 @@ def _carry_out(space: Keyspace, noun: Noun, append_run: Append, runs: list[Appen
         return _publish_once(space, noun, append_run, runs)
     if isinstance(noun, PublishRun):
         return _publish_run(space, noun, append_run, runs)
+    if isinstance(noun, PublishRuns):
+        return _publish_runs(space, noun, append_run, runs)
     if isinstance(noun, Transaction):
         return _transaction(space, noun, append_run, runs)
     return query(space, noun, space.time_ms)
 
 
-def _publish_once(space: Keyspace, noun: PublishOnce, append_run: Append, runs: list[Appended]) -> Reply:
+def _publish_once(space: Keyspace, noun: PublishOnce, append_run: Append, runs: list[RunResult]) -> Reply:
     digest = PublishKeys.digest(noun.channel, noun.idempotency_key)
     window_ms = space.store.window_for(noun.channel).rule.window_ms
     first = space.publish_keys.find(digest, space.time_ms, window_ms)
@@ -106,12 +115,12 @@ def _publish_once(space: Keyspace, noun: PublishOnce, append_run: Append, runs: 
         if isinstance(outcome, BusError):
             return ErrorReply(str(outcome))
         first = outcome
-        runs.append(Appended(run, first))
+        runs.append(RunResult(run, first, None))
         space.remember_publish(digest, first)
     return first.to_bytes()
 
 
-def _publish_run(space: Keyspace, noun: PublishRun, append_run: Append, runs: list[Appended]) -> Outcome:
+def _publish_run(space: Keyspace, noun: PublishRun, append_run: Append, runs: list[RunResult]) -> Outcome:
     payloads = noun.payloads
     items: list[tuple[int, MessageId | ErrorReply]] = []  # how many, and the first one's id
     for offset, count, known in space.sequences.split(noun.producer, noun.sequence, len(payloads)):
@@ -126,10 +135,31 @@ def _publish_run(space: Keyspace, noun: PublishRun, append_run: Append, runs: li
                 items.append((count, ErrorReply(str(first))))
                 continue
             items.append((count, first))
-            runs.append(Appended(run, first))
+            runs.append(RunResult(run, first, None))
             space.remember_run(noun.producer, noun.sequence + offset, count, first)
     effect = [each for count, first in items for each in (count, *(first if isinstance(first, MessageId) else (0,)))]
     return Deferred(partial(_render_run, items), tuple(effect))
+
+
+def _publish_runs(space: Keyspace, noun: PublishRuns, append_run: Append, runs: list[RunResult]) -> Outcome:
+    """The same as `_publish_run` of each. It is quicker if all numbers are new."""
+    channels, producer, payloads = noun.channels[: len(noun.runs)], noun.producer, noun.runs[: len(noun.channels)]
+    *numbers, end = accumulate(map(len, payloads), initial=noun.sequence)
+    count = end - noun.sequence
+    if space.sequences.split(producer, noun.sequence, count) != [Span(0, count, None)]:
+        singles = map(PublishRun, channels, repeat(producer), numbers, map(tuple, payloads))
+        return _together([_publish_run(space, each, append_run, runs) for each in singles])
+    append_all(space, new := runs_of(channels, PUBLISH, payloads), append_run)
+    results = list(new)
+    for number, each in zip(numbers, results, strict=True):
+        if each.first is not None:
+            runs.append(each)
+            space.remember_run(producer, number, each.run.count, each.first)
+    return Deferred(partial(_render_results, results), (len(results),))
+
+
+def _render_results(results: list[RunResult]) -> Reply:
+    return [_render_run([(each.run.count, each.first or ErrorReply(str(each.error)))]) for each in results]
 
 
 def _render_run(items: list[tuple[int, MessageId | ErrorReply]]) -> Reply:
@@ -137,24 +167,24 @@ def _render_run(items: list[tuple[int, MessageId | ErrorReply]]) -> Reply:
     for count, first in items:
         if isinstance(first, MessageId):
             ms, seq = first
-            ids += [b"%d-%d" % (ms, at) for at in range(seq, seq + count)]
+            ids += [b"%d-%d" % (ms, at) for at in range(seq, seq + count)] if count > 1 else [b"%d-%d" % first]
         else:
             ids += [first] * count
     return ids
 
 
-def _publish(noun: Publish, append_run: Append, runs: list[Appended]) -> list[Reply]:
+def _publish(noun: Publish, append_run: Append, runs: list[RunResult]) -> list[Reply]:
     run = Run.of(noun.channel, noun.kind, noun.payloads)
     first = append_run(run)
     if isinstance(first, BusError):
         return [ErrorReply(str(first))] * run.count
-    runs.append(Appended(run, first))
+    runs.append(RunResult(run, first, None))
     if noun.style == "id":
         return [first.plus(at).to_bytes() for at in range(run.count)]
     return [Receivers(len(runs) - 1)] * run.count
 
 
-def _transaction(space: Keyspace, noun: Transaction, append_run: Append, runs: list[Appended]) -> Outcome:
+def _transaction(space: Keyspace, noun: Transaction, append_run: Append, runs: list[RunResult]) -> Outcome:
     for name, version in noun.watched:
         if space.version(name, space.time_ms) != version:
             return NULL_ARRAY
@@ -169,6 +199,10 @@ def _transaction(space: Keyspace, noun: Transaction, append_run: Append, runs: l
             outcome = _carry_out(space, command, append_run, runs)
             outcomes.append(outcome if room >= 0 or isinstance(outcome, Deferred) else REPLY_TOO_LARGE)
             room -= reply_bytes(outcome)
+    return _together(outcomes)
+
+
+def _together(outcomes: list[Outcome]) -> Outcome:
     effect = [len(outcomes)]
     for outcome in outcomes:
         if isinstance(outcome, Deferred):

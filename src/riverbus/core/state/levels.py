@@ -20,7 +20,7 @@ PAGES = 2  # from this level on, the log has the members of channels, and hooks 
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
-CAPPED_ADDS = 5  # from this level on, pipelined XADDs with MAXLEN may be one operation
+BUNDLED_WRITES = 5  # from this level on, pipelined XADDs with MAXLEN, or BUS.PUBLISHRUNs, may be one operation
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -19,7 +19,7 @@ from typing import TypeAlias
 import msgspec
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Runs, append_runs
+from riverbus._native import Runs
 from riverbus.commands import XReadGroup
 from riverbus.core.access.replicated import AclState
 from riverbus.core.state.attendance import Attendance
@@ -32,7 +32,7 @@ from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.channels.windows import Cut
 from riverbus.core.state.cursors import Cursors
 from riverbus.core.state.entries import Part, RulesOp, Run, RunResult, WriteOp, decode_entry
-from riverbus.core.state.execute import execute, query, query_in_steps
+from riverbus.core.state.execute import append_all, execute, query, query_in_steps
 from riverbus.core.state.hook_queue import HookQueue
 from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Event, Keyspace
@@ -142,35 +142,22 @@ class StateMachine:
             elif isinstance(part, RulesOp):
                 self._store.change_rules(part.rules.with_commands_of(self._store.latest_rules), self.time_ms)
             else:
-                is_whole = self._append_all(part)
+                is_whole = append_all(self._keyspace, part, self._append)
                 outcomes.frombytes(part.effects())
                 if is_whole and len(parts) == 1:
                     return part
                 results += part
         return results
 
-    def _append_all(self, runs: Runs) -> bool:
-        """A native loop does for the usual runs what `_append` does for any. False if one was refused."""
-        is_whole = True
-        for _ in range(len(runs)):
-            self._store.count_growth(*append_runs(self._keyspace, runs))
-            if (run := runs.next_unapplied()) is None:
-                break
-            runs.settle(outcome := self._append(run))
-            is_whole = is_whole and not isinstance(outcome, BusError)
-        return is_whole
-
     def _execute(self, op: WriteOp, outcomes: array[int]) -> WriteResult:
         before = self._keyspace.events
-        outcome, appended, events = execute(self._keyspace, op.noun, self._append)
+        outcome, runs, events = execute(self._keyspace, op.noun, self._append)
         if events and before:  # plain XADDs in this entry caused the events `before`
             events = [*before, *events]
             before.clear()
         outcomes.extend(effect_of(outcome))
-        runs = []
-        for run, first in appended:
-            runs.append(RunResult(run, first, None))
-            outcomes.extend(first)
+        for each in runs:
+            outcomes.extend(each.first or ())
         return WriteResult(op, outcome, runs, events)
 
     def _append(self, run: Run) -> MessageId | BusError:

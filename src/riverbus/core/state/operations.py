@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple, get_type_hints
 
 import msgspec
@@ -233,6 +234,10 @@ def _check_payloads(value: list[bytes]) -> None:
         raise DamagedNoun(f"a value of {longest} bytes")
 
 
+def _check_runs(value: tuple[list[bytes], ...]) -> None:
+    _check_payloads(list(chain.from_iterable(value)) if all(value) else [])
+
+
 def _check_target(value: DurableTarget) -> None:
     _check_all(DurableTarget, value)
     _check_name(value.name)
@@ -305,6 +310,7 @@ def _word_check(words: tuple[str, ...] | None) -> Callable[[Any], None]:
 _PARTS: dict[str, Callable[[Any], None]] = {
     "trim": _check_trim,
     "payloads": _check_payloads,
+    "runs": _check_runs,
     "commanded": _check_commanded,
     "table": _check_table,
     "level": _check_level,

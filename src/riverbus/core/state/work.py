@@ -23,6 +23,7 @@ from riverbus.commands import (
     MSet,
     PagesLost,
     Publish,
+    PublishRuns,
     QueueHooks,
     Rename,
     SetString,
@@ -90,6 +91,8 @@ def work_of(noun: Noun) -> int:
             return sum(map(work_of, noun.commands))
         case Publish():
             return 1 + len(noun.payloads) // _OF_RUN
+        case PublishRuns():
+            return len(noun.runs)
         case Attend(_, come, gone):
             return 1 + len(come) + len(gone)
         case QueueHooks(hooks=some) | HooksSeen(hooks=some) | HooksSent(numbers=some) | CountSubscribers(some):

@@ -16,6 +16,7 @@ from riverbus.commands import (
     Del,
     Expire,
     FlushAll,
+    PublishRuns,
     Rename,
     SetString,
     Trim,
@@ -101,7 +102,7 @@ def life_of(seed: int, is_bundled: bool) -> list[object]:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_single_commands_in_python_come_to_the_same(seed: int) -> None:
-    with patch("riverbus.core.state.machine.append_runs", lambda *_: (0,) * 6):
+    with patch("riverbus.core.state.execute.append_runs", lambda *_: (0,) * 6):
         expected = life_of(seed, is_bundled=False)
     assert life_of(seed, is_bundled=True) == expected
 
@@ -121,6 +122,14 @@ def test_lists_of_different_lengths_end_with_the_shortest(short: str) -> None:
     shard, noun = Shard(), XAddCapped((b"s",) * 5, (body(b"x"),) * 5, (1,) * 5, 100, 0)
     shard.do(noun._replace(**{short: getattr(noun, short)[:3]}))
     assert shard.machine.length(b"s") == 3
+
+
+@pytest.mark.parametrize(("channels", "runs"), [(0, 2), (2, 3), (3, 2)])
+def test_so_do_those_of_numbered_runs(channels: int, runs: int) -> None:
+    shard = Shard()
+    for _ in range(2):
+        shard.do(PublishRuns((b"s",) * channels, b"producer", 0, ([b"x"],) * runs))
+        assert shard.machine.length(b"s") == min(channels, runs)
 
 
 def test_large_entries_count_as_growth_as_they_do_alone() -> None:
