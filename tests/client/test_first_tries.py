@@ -9,6 +9,7 @@ import pytest
 
 import riverbus
 from riverbus.client.commander import Commander
+from riverbus.client.embedded_cluster import EmbeddedCluster
 from tests.client import virtual_time
 from tests.client.fake_server import fake_cluster, url_of
 
@@ -53,3 +54,21 @@ def test_the_end_of_the_bus_ends_a_first_try(turns: int) -> None:
                 await asyncio.wait_for(publishing, 0.01)
 
     virtual_time.run(story())
+
+
+@pytest.mark.parametrize("turns", [3, 6, 9, 12])
+def test_publishes_to_many_channels_arrive_once_whenever_their_node_dies(turns: int) -> None:
+    async def story() -> None:
+        async with asyncio.timeout(40), EmbeddedCluster() as cluster:
+            node = cluster.leader() % 3 + 1
+            async with cluster.connect(node, deadline=20) as bus:
+                names = [f"c{at}" for at in range(200)]
+                publishing = asyncio.gather(*[bus.publish(name, name) for name in names])
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                assert not publishing.done()
+                await cluster.kill(node)
+                await publishing
+                assert await asyncio.gather(*map(bus.length, names)) == [1] * len(names)
+
+    asyncio.run(story())
