@@ -16,6 +16,7 @@ from riverbus.core.consensus.route import Route, _WaitingWrite
 from riverbus.core.state import execute
 from riverbus.core.state.idempotency.producers import Used
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import decode_noun
@@ -136,9 +137,30 @@ def keys_forgotten() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def numbers_lost_in_a_snapshot() -> Iterator[None]:
+    """A state that was restored knows no producer by its name."""
+    restore = Sequences.restore
+    with patch.object(Sequences, "restore", lambda known, name, *args: restore(known, name.upper(), *args)):
+        yield
+
+
+@contextmanager
+def numbers_of_a_bundle_forgotten() -> Iterator[None]:
+    """Only the numbers of runs that come alone are remembered."""
+    publish_runs = execute._publish_runs
+
+    def forgetful(*args: Any) -> Outcome:
+        with patch.object(Keyspace, "remember_run"):
+            return publish_runs(*args)
+
+    with patch.object(execute, "_publish_runs", forgetful):
+        yield
+
+
 _GROUPS = {"members": 3, "claim_ms": 1000, "window": Window(), "nodes": 3}
 _FAILOVERS = {"fault_kinds": ("crash", "isolate", "halves"), "fault_pace_s": 0.7}
-_KEYS = {"retries": True, "has_keys": True, "window": Window(), "nodes": 3}
+_KEYS = {"retries": True, "has_keys": True, "publishers": 2, "window": Window(), "nodes": 3}
 
 GROUP_MUTANTS: dict[str, Mutant] = {
     "acknowledgement forgotten at failover": Mutant(
@@ -152,4 +174,10 @@ GROUP_MUTANTS: dict[str, Mutant] = {
         keys_lost_in_a_snapshot, ("C3", "C12"), {**_KEYS, "snapshot_log_bytes": 2000, **_FAILOVERS}
     ),
     "keys forgotten": Mutant(keys_forgotten, ("C3",), {**_KEYS, **_FAILOVERS}),
+    "numbers lost in a snapshot": Mutant(
+        numbers_lost_in_a_snapshot, ("C3", "C12"), {**_KEYS, "snapshot_log_bytes": 2000, **_FAILOVERS}
+    ),
+    "numbers of a bundle forgotten": Mutant(
+        numbers_of_a_bundle_forgotten, ("C3",), {**_KEYS, "burst": 20, **_FAILOVERS}
+    ),
 }

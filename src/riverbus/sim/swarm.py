@@ -100,7 +100,7 @@ class Swarm:
     fault_pace_s: float
     fault_kinds: tuple[str, ...]
     heals_all_at_once: bool  # or a majority first
-    has_keys: bool  # where publishers retry: each under a key of its own
+    has_keys: bool  # where publishers retry: each message has a key or a number of its own
     members: int  # the members of a consumer group on the first stream
     claim_ms: int  # for so long a member's entries are its own
     strays: int = 0  # nodes, a minority, whose configuration says that a channel keeps one message

@@ -113,6 +113,7 @@ class Publisher(Client):
         self._in_flight = swarm.in_flight
         self._size = swarm.payload_bytes
         self._has_keys = swarm.retries and swarm.has_keys and stream is None
+        self._has_numbers = self._has_keys and name[-1] in "02"  # in place of the keys, as the Python client has
         # Where windows are small, an id that only the acknowledgement tells decides whether a message may be gone.
         self._wants_all_ids = not swarm.window.is_unlimited or swarm.retries
         # With durability memory, replies keep their order. So one that waits for the log would hold back the early
@@ -172,6 +173,9 @@ class Publisher(Client):
         if self._stream is not None:
             cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()  # it takes another way to the log
             return command(b"XADD", channel.encode(), *cap, b"*", b"message", payload)
+        if self._has_numbers:
+            producer, number = value.encode().rsplit(b":", 1)
+            return command(b"BUS.PUBLISHRUN", channel.encode(), producer, number, payload)
         if self._has_keys:
             return command(b"BUS.PUBLISH", channel.encode(), payload, b"KEY", value.encode())
         is_plain = self._is_early or (self._count % 2 and not self._wants_all_ids)
@@ -195,6 +199,8 @@ class Publisher(Client):
 
     def on_reply(self, reply: object) -> None:
         invoked, channel, value = self._waiting.popleft()
+        if self._has_numbers and isinstance(reply, list):
+            [reply] = reply
         match reply:
             case bytes():
                 self._record(invoked, channel, value, "ok", parse_id(reply))
