@@ -183,3 +183,8 @@ def test_a_restored_cluster_has_what_groups_left_of_a_stream() -> None:
 def test_openings_of_a_durable_name_at_nodes_that_were_cut_off_have_different_times() -> None:
     """The one that the client had given up left its place beside the living one: C21, all came again."""
     assert not run_seed(Options(seed=847, chaos_s=15.0)).is_failed
+
+
+def test_the_pages_of_a_node_that_was_cut_off_and_then_restarted_may_be_gone() -> None:
+    """The checker counted the links of the node's next life for the life that had the page: E3, but no bug."""
+    assert not run_seed(Options(seed=83, changes={"retries": True, "has_keys": True, "burst": 20})).is_failed

@@ -295,7 +295,7 @@ class Browser(PusherJs):
         super().__init__(pages, name, random)
         self.user = user
         self.members: set[str] | None = None  # as the page shows them; None while it is not subscribed
-        self.subscribed_at = 0  # the node at which it is subscribed
+        self.subscribed_at = 0, 0  # the node at which it is subscribed, and the life of that node
         self.left_at = -1e9  # the page was last subscribed then, as far as it knows
         self.checker = pages.checker
 
@@ -323,7 +323,7 @@ class Browser(PusherJs):
             case "connection_established":  # then its backend signs
                 self.clock.after(self.random.uniform(0.005, 0.1), lambda: self._join(socket))
             case "subscription_succeeded":
-                self.subscribed_at = socket.node.id
+                self.subscribed_at = socket.node.id, socket.life
                 self.checker.on_list(self, data["presence"]["ids"])
             case "member_added":
                 self.checker.on_added(self, data["user_id"])

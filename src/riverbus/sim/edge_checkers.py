@@ -6,12 +6,14 @@ have a page subscribed. E3: nobody is told that a member is gone who was away fo
 E4: a webhook gets each change, in the order of the log, and what pages heard of each other; what comes again has the
 same number.
 
-A node that others can't reach for some seconds is as good as dead, and so are its pages: E3 excuses that.
+A node that others can't reach for some seconds is as good as dead, and so are its pages: E3 excuses that. The
+links of a restarted node do not count for its life before.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 from riverbus.limits import DEPARTED_S, PAGE_GRACE_S
@@ -107,19 +109,19 @@ class PresenceChecker:
         self.violations: list[Violation] = []
         self.hooks = HookChecker(clock, self.violations)
         self.told = 0
-        self._linked_at: dict[tuple[int, int], float] = {}
-        self._unreached_until: dict[int, float] = {}  # by node
+        self._linked_at: dict[tuple[int, int, int], float] = {}  # by node, life, and other node
+        self._unreached_until: dict[tuple[int, int], float] = {}  # by node and life
 
     def begin(self) -> None:
         """Look from now on which nodes can't reach each other."""
         now, nodes = self._clock.now, self._nodes
         for one in nodes:
-            for other in nodes:
-                pair = one.id, other.id
-                if one is other or not other.is_running or self._network.is_up(*pair):
-                    self._linked_at[pair] = now
-                elif now - self._linked_at.setdefault(pair, now) >= _UNREACHED_S:
-                    self._unreached_until[one.id] = now + _RIPPLE_S
+            for life, other in product(range(one.life + 1), nodes):
+                is_linked = life == one.life and (one is other or self._network.is_up(one.id, other.id))
+                if is_linked or not other.is_running:
+                    self._linked_at[one.id, life, other.id] = now
+                elif now - self._linked_at.setdefault((one.id, life, other.id), now) >= _UNREACHED_S:
+                    self._unreached_until[one.id, life] = now + _RIPPLE_S
         self._clock.after(_LOOK_S, self.begin)
 
     # --- a page is told -----------------------------------------------------------------------------------------------
