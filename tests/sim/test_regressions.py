@@ -11,6 +11,7 @@ from riverbus.sim.scenario import Story
 from riverbus.sim.world import Options
 
 ALONE = {"has_operator": False, "browsers": 0, "has_twin": False}  # these seeds are older than these
+KEYS_ONLY = {"has_numbers": False}
 
 
 def publish_until_a_second_snapshot_then_lose_power_in_its_turn(monkeypatch: pytest.MonkeyPatch) -> Story:
@@ -153,7 +154,7 @@ def test_what_a_removed_node_leads_finds_another_leader() -> None:
 
 def test_the_clients_of_a_removed_node_go_to_others() -> None:
     """A shard could not do without it for some seconds, the other shards did, and a publisher stayed with it: C15."""
-    assert not run_seed(Options(seed=41132, chaos_s=15.0)).is_failed
+    assert not run_seed(Options(seed=41132, chaos_s=15.0, changes=KEYS_ONLY)).is_failed
 
 
 def test_a_pattern_whose_name_a_backup_has_in_some_shards_begins_in_all() -> None:
@@ -177,7 +178,7 @@ def test_a_removed_node_is_needed_until_its_removal_is_on_disk() -> None:
 
 def test_a_restored_cluster_has_what_groups_left_of_a_stream() -> None:
     """The checker asked it for messages that BUS.ACK had taken out before the backup: C1, but no bug."""
-    assert not run_seed(Options(seed=391, chaos_s=15.0, only_faults=(2,))).is_failed
+    assert not run_seed(Options(seed=391, chaos_s=15.0, only_faults=(2,), changes=KEYS_ONLY)).is_failed
 
 
 def test_openings_of_a_durable_name_at_nodes_that_were_cut_off_have_different_times() -> None:

@@ -100,9 +100,10 @@ class Swarm:
     fault_pace_s: float
     fault_kinds: tuple[str, ...]
     heals_all_at_once: bool  # or a majority first
-    has_keys: bool  # where publishers retry: each message has a key or a number of its own
+    has_keys: bool  # where publishers retry: each under a key of its own
     members: int  # the members of a consumer group on the first stream
     claim_ms: int  # for so long a member's entries are its own
+    has_numbers: bool = True  # some publishers number their messages in place of keys, as the Python client does
     strays: int = 0  # nodes, a minority, whose configuration says that a channel keeps one message
     durable_subscribers: int = 0  # Redis clients with a durable name
     has_twin: bool = False  # another client has the name of the last one
