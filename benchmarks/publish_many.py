@@ -59,8 +59,8 @@ def measure(budget: Budget) -> list[Row]:
     rows.append(pairs.fill(Row(name, question, "acked/s", NATS), "leader"))
     for peer_name in pairs.peers:
         rows.append(pairs.fill(Row(name, "the same, over all nodes and 50 channels", "acked/s", peer_name), "spread"))
+    pairs.peers[LEADING] = pairs.ours
     for count in FOLLOWED:
         row = Row(name, f"{count} publishers, 1 in flight each, at a node that follows", "acked/s", LEADING, floor=0.7)
-        rows.append(row.take(pairs.ours.get(f"following {count}", []), pairs.ours.get(f"leading {count}", [])))
-        row.error = pairs.ours.error
+        rows.append(pairs.fill(row, f"following {count}", f"leading {count}"))
     return rows
