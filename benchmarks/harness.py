@@ -150,7 +150,7 @@ class Pairs:
         """Compare our samples of `figure` with those of the row's peer, of the same figure unless another is named."""
         peer = self.peers[row.peer_name]
         row.take(self.ours.get(figure, []), peer.get(peer_figure or figure, []))
-        row.error = "; ".join(error for error in (self.ours.error, peer.error) if error)
+        row.error = "; ".join(error for error in dict.fromkeys((self.ours.error, peer.error)) if error)
         row.steal_percent = round(statistics.fmean(self.steals), 1) if self.steals else None
         row.void_samples = self.void_samples
         return row
