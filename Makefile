@@ -1,8 +1,8 @@
 # make run     a cluster of three on this machine, with what that needs in .venv
 # make setup   .venv with everything in it, the native crate built; does nothing when nothing changed
 # make clients the applications of others that tests/clients runs; without them those tests are skipped
-# make suites  all of those applications' own tests that take a server; the tables of docs/compatibility.md
-# make failover  clients in seven languages while nodes are killed: the table of docs/clients.md
+# make suites  all of those applications' own tests that take a server; the tables of docs/reference/commands.md
+# make failover  clients in seven languages while nodes are killed: the table of docs/use/redis-clients.md
 # make wheel   the packages of a release, in dist/, tried with each Python of this machine
 # make upgrade a rolling upgrade from the release before this one, which it builds
 # make test    the tests;  make check  format, lint, types and the house's own rules;  make bench  the benchmarks

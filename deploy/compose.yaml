@@ -1,4 +1,4 @@
-# Three nodes on this machine. docs/install.md shows how to start them.
+# Three nodes on this machine. docs/start/install.md shows how to start them.
 #
 # Programs on this machine connect to redis://:PASSWORD@127.0.0.1:6380,127.0.0.1:6381,127.0.0.1:6382, and other
 # containers of this project to redis://:PASSWORD@node-1:6380,node-2:6380,node-3:6380.

@@ -1,4 +1,4 @@
-"""Writes docs/compatibility.md: the commands that there are, and how other people's tests end.
+"""Writes docs/reference/commands.md: the commands that there are, and how other people's tests end.
 
 Run `python -m tools.compatibility` after a change to the command table, and `make suites` to run those tests again.
 tests/wire/redis/test_compatibility.py compares the page with both. `--check` does the same.
@@ -14,7 +14,7 @@ from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.table import ROWS
 from tests.clients.own_suites import listed_differences, results
 
-PAGE = Path(__file__).parents[1] / "docs" / "compatibility.md"
+PAGE = Path(__file__).parents[1] / "docs/reference/commands.md"
 _GROUPS = {
     "connection": "Connection",
     "server": "Server",

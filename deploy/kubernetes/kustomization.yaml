@@ -1,4 +1,4 @@
-# A cluster of three nodes. docs/install.md has the commands.
+# A cluster of three nodes. docs/start/install.md has the commands.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -23,7 +23,7 @@ from tests.runtime.certificates import Authority
 
 pytestmark = NEEDS_REDIS
 
-PAGE = Path(__file__).parents[2] / "docs" / "moving-from-redis.md"
+PAGE = Path(__file__).parents[2] / "docs/start/moving-from-redis.md"
 
 ODD = [
     (b"plain", b"text"),

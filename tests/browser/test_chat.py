@@ -1,6 +1,6 @@
 """The first minute, in a real browser: `riverbus dev`, two users on its chat page, and the node that the page names.
 
-RIVERBUS_PICTURE=docs/chat.png keeps a picture of the page.
+RIVERBUS_PICTURE=docs/images/chat.png keeps a picture of the page.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A plain PUBLISH that a client sends again after its connection was lost, as redis-py does.
 
-It has one effect where the node can know that the first copy was not proposed; docs/protocol.md says when it can't.
+It has one effect where the node can know that the first copy was not proposed; docs/reference/protocol-extensions.md says when it can't.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Writes docs/conformance.md: every check of `riverbus conformance`, what four servers make of it, and why.
+"""Writes docs/reference/conformance.md: every check of `riverbus conformance`, what four servers make of it, and why.
 
 Run `python -m tests.clients.conformance_page` after a change to the checks. test_conformance.py asks the servers.
 """
@@ -12,7 +12,7 @@ from riverbus.conformance.pusher.promises import PROMISES
 from riverbus.conformance.redis.suite import GROUPS
 from riverbus.conformance.verdicts import Verdict
 
-PAGE = Path(__file__).parents[2] / "docs/conformance.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/conformance.md"
 RIVERBUS, REDIS, VALKEY, SOKETI = "Riverbus", "Redis 7.0", "Valkey 9.1", "soketi 1.6"
 _SIGNS = {
     Verdict.HOLDS: "yes",

@@ -394,7 +394,7 @@ _MAKERS, _WEIGHTS = map(
         strict=True,
     ),
 )
-_NOT_IN_MULTI = frozenset(  # what is of no key, or (docs/divergence.md) carried out behind the rest
+_NOT_IN_MULTI = frozenset(  # what is of no key, or (docs/reference/differences-from-redis.md) carried out behind the rest
     [
         b"FLUSHALL",
         b"FLUSHDB",

@@ -1,4 +1,4 @@
-"""`riverbus conformance` at three servers. docs/conformance.md has what they make of it.
+"""`riverbus conformance` at three servers. docs/reference/conformance.md has what they make of it.
 
 test_reference_server.py does the same for the Pusher protocol.
 """

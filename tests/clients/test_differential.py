@@ -1,7 +1,7 @@
 """Random commands to Riverbus and to a real redis-server at once: the same replies, byte for byte, in RESP2 and RESP3.
 
 The server beside it is Debian's 7.0; what 7.2 changed, and what Riverbus does otherwise on purpose, is listed in
-differences.py, which points to docs/divergence.md. A failure prints the last commands, and the seed that makes them
+differences.py, which points to docs/reference/differences-from-redis.md. A failure prints the last commands, and the seed that makes them
 again: RIVERBUS_DIFFERENTIAL_SEED=<seed>. RIVERBUS_DIFFERENTIAL=long sends 100,000 commands to three nodes.
 """
 

@@ -1,12 +1,12 @@
 """Other people's clients know three nodes, and find another one by themselves while nodes are killed and come back.
 
-Each library publishes and subscribes in each of its ways of naming several servers, as docs/clients.md has it: as a
+Each library publishes and subscribes in each of its ways of naming several servers, as docs/use/redis-clients.md has it: as a
 client of Redis Sentinel, of Redis Cluster, or with HAProxy between. Its programs (apps/failover.py and its likes) say
 what happened on lines of their own, and here the time of each line is taken.
 
 `make test` kills one node, with all clients at once, and revives it only when all go on without it. `make failover`
 (RIVERBUS_FAILOVER=long) kills a node every 10 s for a minute, with four clients at a time, and writes the table of
-docs/clients.md.
+docs/use/redis-clients.md.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PERIOD_S, DOWN_S = 10.0, 4.0
 READY_S = 60.0
 SILENCE_S_MAX = 8.0
 TOGETHER = 4  # clients of the long form: more would wait for the processor
-PAGE = HERE.parents[1] / "docs" / "clients.md"
+PAGE = HERE.parents[1] / "docs/use/redis-clients.md"
 JARS = INSTALLED / "java"
 
 
@@ -85,7 +85,7 @@ listen riverbus
     balance leastconn
     option redispatch 1
     default-server check inter 500ms fall 2 rise 1 on-marked-down shutdown-sessions
-"""  # docs/clients.md
+"""  # docs/use/redis-clients.md
 
 
 @asynccontextmanager
@@ -248,5 +248,5 @@ def write_row(client: Client) -> None:
     """Into the page, in place of the row that this way has there."""
     head = f"| {client.way.library} | {client.way.mode} |"
     lines = [client.row() if line.startswith(head) else line for line in PAGE.read_text().splitlines()]
-    assert client.row() in lines, f"docs/clients.md has no row for {client.way.name}"
+    assert client.row() in lines, f"docs/use/redis-clients.md has no row for {client.way.name}"
     PAGE.write_text("\n".join(lines) + "\n")

@@ -4,7 +4,7 @@ redis-py's, channels_redis' and walrus' are what PyPI has with tests in it that 
 which have none). Both servers are asked at once. Tests that do not end alike run once more, apart from the rest: some
 measure time. Then each must be listed with its reason (suites/differences.txt), and what is listed must differ.
 
-Here a part of them; `make suites` (RIVERBUS_SUITES=long) runs all, and makes the tables of docs/compatibility.md.
+Here a part of them; `make suites` (RIVERBUS_SUITES=long) runs all, and makes the tables of docs/reference/commands.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """soketi, a server of the Pusher protocol that many run, beside three nodes: both are asked the same.
 
-docs/soketi.md has a table of all answers that differ. This test fails if the table lacks one, or has one too many.
+docs/reference/differences-from-soketi.md has a table of all answers that differ. This test fails if the table lacks one, or has one too many.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.clients.test_conformance import explained, wrong
 from tests.faults.cluster import Cluster, die_with_parent, free_ports, until
 
 MODULES = INSTALLED / "node/node_modules"
-PAGE = Path(__file__).parents[2] / "docs/soketi.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/differences-from-soketi.md"
 APP = "http://app-key:app-secret@{}/apps/app-id"  # which both have by default
 
 

@@ -15,7 +15,7 @@ from tests.deploy.containers import Container, Network, network
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
-PAGE = ROOT / "docs" / "install.md"
+PAGE = ROOT / "docs/start/install.md"
 PASSWORD = 'a "hard" \\ $pass word'
 USER = f"[[user]]\nname = 'default'\npassword = '{PASSWORD}'\n"
 LOGIN = "redis://:a%20%22hard%22%20%5C%20%24pass%20word@"
@@ -40,7 +40,7 @@ for probe in sys.argv[2:]:
 
 
 def check_what_the_page_shows(lan: Network, tool: str) -> None:
-    """docs/install.md waits for the nodes, publishes at one and reads at another, and says what they answer."""
+    """docs/start/install.md waits for the nodes, publishes at one and reads at another, and says what they answer."""
     shown = re.findall(rf"^\$ {tool} exec (\S+) (?:-- )?(.+redis://.+)\n(.+)$", PAGE.read_text(), re.MULTILINE)
     assert len(shown) == 2
     lan.run(shown[0][0], ["python", "-c", KUBELET, "127.0.0.1", "9601/readyz"])

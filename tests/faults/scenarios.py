@@ -1,4 +1,4 @@
-"""Twelve scenarios with real processes under load. docs/testing.md describes them.
+"""Twelve scenarios with real processes under load. docs/develop/testing.md describes them.
 
 A scenario has its nodes and one kind of fault. The seed decides the victims, times and durations. Then all faults end.
 Within HEAL_S, or longer on a busy machine, every node must acknowledge publishes to every channel. After that, replicas

@@ -1,7 +1,7 @@
 """Hears every message of a side that matches the patterns, and connects again whenever the connection ends.
 
 At a Redis, what is published while there is no connection is lost. At Riverbus the connection has a `durable:` name, so
-it gets these messages later (docs/durable.md).
+it gets these messages later (docs/use/durable-subscriptions.md).
 """
 
 from __future__ import annotations

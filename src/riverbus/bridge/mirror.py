@@ -30,7 +30,7 @@ from riverbus.messages import BusError
 
 # Servers publish these themselves. A copy would mislead the clients of the other side.
 OF_SERVERS = (b"__keyspace@", b"__keyevent@", b"__sentinel__:", b"__redis__:", b"__riverbus__:")
-GAP = b"__riverbus__:gap"  # docs/protocol.md
+GAP = b"__riverbus__:gap"  # docs/reference/protocol-extensions.md
 FIRST_S = 10.0  # to reach each side for the first time
 REDIS_SILENCE_S = 10.0  # a Redis that forks or runs a script may say nothing for seconds, and loses nothing by it
 STANDBY_S = 30.0  # so long a waiting bridge keeps a copy for the case that the other one ends

@@ -1,6 +1,6 @@
 """Begins the place of a subscriber that will move, while its old process still reads from Redis.
 
-Riverbus remembers a `durable:` name (docs/durable.md). So the name can subscribe now, for a moment. The subscriber that
+Riverbus remembers a `durable:` name (docs/use/durable-subscriptions.md). So the name can subscribe now, for a moment. The subscriber that
 comes under that name later gets everything since.
 """
 

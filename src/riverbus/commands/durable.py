@@ -1,4 +1,4 @@
-"""The operations that save the cursors of subscribers with a durable name (docs/durable.md).
+"""The operations that save the cursors of subscribers with a durable name (docs/use/durable-subscriptions.md).
 
 They are writing nouns like the others in `commands/`, but no client can ask for them: the node that a subscriber is
 connected to writes them into the shard of the channel, or for a pattern into all shards. A cursor belongs to (user,

@@ -295,7 +295,7 @@ TROUBLES = (
         signs.other_warnings,
         "{text}",
         "node {nodes} warns of it",
-        "docs/log.md says what to do about it",
+        "docs/reference/log-events.md says what to do about it",
     ),
     Trouble(
         "python",

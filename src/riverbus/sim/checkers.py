@@ -1,7 +1,7 @@
 """Compares what the clients of a bus saw with what the bus promised.
 
 `check(events)` runs the rules C1 to C10 and C22 on one history and returns the violations; `check_hashes` is C12.
-docs/testing.md explains the numbers. Each rule is a function and has a test with a planted violation. The simulator and
+docs/develop/testing.md explains the numbers. Each rule is a function and has a test with a planted violation. The simulator and
 the tests with real processes use the same rules. All are in one file, because each is short and reads the same
 `ChannelHistory`.
 

@@ -2,7 +2,7 @@
 
 `run` returns the text with what the commands cause now. tests/scenarios has the stories; after a change of behaviour,
 write them anew and read the diff. Blank lines separate blocks, and lines with # are comments. A command that only
-succeeds prints nothing. docs/testing.md lists the commands.
+succeeds prints nothing. docs/develop/testing.md lists the commands.
 
 Ids are shown as seconds since the world began. Time passes only while a command waits.
 """

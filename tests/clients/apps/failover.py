@@ -41,7 +41,7 @@ def say(*words: object) -> None:
 
 
 def connect(**options: Any) -> Any:
-    """As docs/clients.md has it."""
+    """As docs/use/redis-clients.md has it."""
     if mode == "sentinel":
         asking = {"socket_timeout": 1, "retry": retry_class(NoBackoff(), 0)}  # else a dead node is tried for seconds
         sentinel = module.sentinel.Sentinel(places, sentinel_kwargs=asking)

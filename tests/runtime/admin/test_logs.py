@@ -82,7 +82,7 @@ def test_what_libraries_log_comes_out_alike_if_it_is_a_warning_or_worse() -> Non
 
 def test_the_docs_say_what_every_line_of_the_log_means() -> None:
     """Text that is made at run time stands there as `...`."""
-    page = (Path(__file__).parents[3] / "docs" / "log.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/log-events.md").read_text()
     missing = [event for event in {*logged_events(), *GIVEN_UP.values()} if not is_documented(event, page)]
     assert missing == []
 

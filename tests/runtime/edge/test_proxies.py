@@ -1,4 +1,4 @@
-"""The proxies of docs/proxies.md, with the configurations that stand there, while nodes stop."""
+"""The proxies of docs/operate/proxies.md, with the configurations that stand there, while nodes stop."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from riverbus.runtime.config.units import Address
 from tests.faults.cluster import die_with_parent, free_ports, until
 from tests.runtime.edge.edges import Front, serving
 
-PAGE = Path(__file__).parents[3] / "docs" / "proxies.md"
+PAGE = Path(__file__).parents[3] / "docs/operate/proxies.md"
 COMMANDS = {
     "nginx": ("-p", ".", "-e", "stderr", "-c"),
     "haproxy": ("-db", "-f"),

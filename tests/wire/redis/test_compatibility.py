@@ -1,4 +1,4 @@
-"""docs/compatibility.md is what the command table says."""
+"""docs/reference/commands.md is what the command table says."""
 
 from __future__ import annotations
 

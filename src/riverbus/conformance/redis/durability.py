@@ -1,6 +1,6 @@
 """What a bus promises and Redis does not: nothing that was acknowledged is missed, on whichever node one asks.
 
-These use Riverbus' own commands where Redis has none (docs/protocol.md).
+These use Riverbus' own commands where Redis has none (docs/reference/protocol-extensions.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-// Asks the node. docs/api.md has the paths.
+// Asks the node. docs/reference/admin-api.md has the paths.
 //
 // The token stays in this tab. It is sent as a header and never as a cookie, so no other page can use it.
 

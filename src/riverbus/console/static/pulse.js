@@ -4,7 +4,7 @@ import { ask } from './api.js'
 
 const KEPT_S = 300
 
-/** By the node's name: `seconds` as in docs/api.md, with `at` on this page's clock. `isSilent`: it doesn't answer now. */
+/** By the node's name: `seconds` as in docs/reference/admin-api.md, with `at` on this page's clock. `isSilent`: it doesn't answer now. */
 export const nodes = new Map()
 
 export const now = () => performance.now() / 1000

@@ -38,7 +38,7 @@ ALERTS = (
         1,
         "critical",
         "No node reaches node {{ $labels.peer }}. One more, and the cluster may stop.",
-        "Start it again. If its disk is lost, `riverbus member replace` (docs/operating.md).",
+        "Start it again. If its disk is lost, `riverbus member replace` (docs/operate/cluster.md).",
     ),
     Alert(
         "RiverbusAllDown",
@@ -129,7 +129,7 @@ ALERTS = (
         0,
         "warning",
         "Publishes were answered with -UNKNOWN: perhaps accepted, perhaps not.",
-        "Usual when a leader dies. If it goes on, `riverbus status` says why. See docs/protocol.md for retries.",
+        "Usual when a leader dies. If it goes on, `riverbus status` says why. See docs/reference/protocol-extensions.md for retries.",
     ),
     Alert(
         "RiverbusSubscribersLose",

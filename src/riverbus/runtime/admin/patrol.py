@@ -1,4 +1,4 @@
-"""Finds what no node can see alone, or only after a long time, and makes warnings of it (docs/log.md).
+"""Finds what no node can see alone, or only after a long time, and makes warnings of it (docs/reference/log-events.md).
 
 Twice a minute a node asks all nodes about the topic `replicas`. It warns of replicas whose hashes differ, of a change
 of members that makes no progress, and of an upgrade that nobody finishes. Times count from this node's start at most.
@@ -108,7 +108,7 @@ def differing(answers: Mapping[int, Replicas]) -> dict[str, str]:
     odd = others[-1][0]
     if len(most) == len(others[0]):
         what = f"the replicas of shard {shard} on node {name_of(most[0])} and node {name_of(odd)} differ"
-        cure = "no majority says which is right; start the nodes that are down, or see docs/operating.md"
+        cure = "no majority says which is right; start the nodes that are down, or see docs/operate/cluster.md"
     else:
         agreeing = ", ".join(map(name_of, most))
         what = f"the replica of shard {shard} on node {name_of(odd)} differs from those on node {agreeing}, which agree"

@@ -1,4 +1,4 @@
-"""Logs what has changed at a node. docs/log.md explains each line.
+"""Logs what has changed at a node. docs/reference/log-events.md explains each line.
 
 It looks at the node's counters once a second. So no hot path has to log, and many clients can't fill the log: there is
 at most one line a second for each kind of event.

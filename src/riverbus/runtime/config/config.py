@@ -243,7 +243,7 @@ class Limits(Section):
 
 
 class Durable(Section):
-    """Subscribers whose client name begins with `durable:` (docs/durable.md)."""
+    """Subscribers whose client name begins with `durable:` (docs/use/durable-subscriptions.md)."""
 
     keep: Milliseconds = Field(
         default=limits.DURABLE_KEEP_MS_DEFAULT,

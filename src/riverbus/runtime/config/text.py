@@ -27,14 +27,14 @@ _TAIL = """\
 # window = "10m"         # how long the keys of publishes are remembered
 # [[channel]]
 # match = "cursors.*"
-# durability = "none"    # at most once, without history; the default is "quorum": see docs/durability.md
+# durability = "none"    # at most once, without history; the default is "quorum": see docs/use/channel-rules.md
 # [[channel]]
 # match = "ticks.*"
 # durability = "memory"  # answered when a majority has it in memory; it is on disk a little later
 
 # Users. If there are any, clients must authenticate (AUTH, HELLO ... AUTH). Clients that give no name are the user
 # "default". A password can also be "sha256:" with the 64 hex digits of its SHA-256, or the text that
-# `riverbus config password` prints. `passwords` takes several. `rules` are Redis ACL rules: see docs/security.md.
+# `riverbus config password` prints. `passwords` takes several. `rules` are Redis ACL rules: see docs/operate/security.md.
 # [[user]]
 # name = "default"
 # password = "..."
@@ -61,7 +61,7 @@ _TAIL = """\
 # grace = "3s"           # a user whose last page is gone stays so long: it may reload
 # subscription_count = false  # pages are told how many subscribers a channel has
 # enabled = true
-# [[app.webhooks]]       # docs/presence.md
+# [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"
 # events = ["*"]         # patterns, such as "member_*"
 # channels = "*"         # a pattern

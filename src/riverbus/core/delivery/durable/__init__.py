@@ -1,1 +1,1 @@
-"""Subscribers whose name outlives their connection (docs/durable.md)."""
+"""Subscribers whose name outlives their connection (docs/use/durable-subscriptions.md)."""
