@@ -118,7 +118,7 @@ test: setup
 check: setup
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy src tests benchmarks tools
+	$(BIN)/mypy
 	$(BIN)/python -m tools.check_house
 	cargo fmt --manifest-path native/Cargo.toml --check
 	cargo clippy --manifest-path native/Cargo.toml --locked --all-targets --quiet -- -D warnings

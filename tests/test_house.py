@@ -62,8 +62,7 @@ def test_imports_along_the_direction_are_not() -> None:
         (check_imports.purity, "from random import Random", "may not import random"),
         (check_imports.purity, "async def f(): ...", "never waits"),
         (check_house.lengths, "def f():\n" + "    x = 1\n" * 70, "f has 71 lines"),
-        (check_house.lengths, '"""Header."""\n' + "x = 1\n" * 400, "does not say why it is one file"),
-        (check_house.lengths, '"""One file."""\n' + "x = 1\n" * 600, "601 lines, the end is 600"),
+        (check_house.lengths, '"""Header."""\n' + "x = 1\n" * 600, "601 lines, the end is 600"),
         (check_house.header, "x = 1", "has no header"),
         (check_house.header, '"""' + "line\n" * 13 + '"""', "more than 12 lines"),
         (check_house.left_to_do, "x = 1  # TO" + "DO", "TO" + "DO"),
@@ -77,8 +76,8 @@ def test_what_breaks_a_rule_is_found(rule: Callable[[Module], Iterator[str]], te
     assert problem in found
 
 
-def test_a_long_file_with_a_reason_and_a_function_of_70_lines_are_fine() -> None:
-    assert list(check_house.lengths(module('"""One file, as ..."""\n' + "x = 1\n" * 400))) == []
+def test_a_file_of_600_lines_and_a_function_of_70_lines_are_fine() -> None:
+    assert list(check_house.lengths(module('"""Header."""\n' + "x = 1\n" * 599))) == []
     assert list(check_house.lengths(module("def f():\n" + "    x = 1\n" * 69))) == []
 
 

@@ -1,7 +1,7 @@
 """Checks the rules of this repository that no linter knows. `make check` runs it.
 
 - Imports go one way, and pure parts stay pure: see tools/check_imports.py.
-- Functions, files and headers have a greatest length. A longer file says in its header why it is one file.
+- Functions, files and headers have a greatest length.
 - A class name is used once in commands/ and core/.
 - A file exists if a comment, ARCHITECTURE.md, README.md or CONTRIBUTING.md names it.
 - Tests don't sleep, and no line says that something is left to do.
@@ -22,9 +22,7 @@ from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
 FILE_LINES_MAX = 600
-FILE_LINES_REASONED = 400
 HEADER_LINES_MAX = 12
-REASON = "one file"  # a header over 400 lines has these words in its reason
 
 DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md")
 _FILE_NAME = re.compile(r"(?<![\w./~-])[\w.-][\w./-]*\.(?:py|rs|md|toml|lock|txt)\b")  # not absolute paths
@@ -51,8 +49,6 @@ def lengths(module: Module) -> Iterator[str]:
     size = module.text.count("\n")
     if size > FILE_LINES_MAX:
         yield f"{module.path}: {size} lines, the end is {FILE_LINES_MAX}"
-    elif size > FILE_LINES_REASONED and REASON not in (ast.get_docstring(module.tree) or "").lower():
-        yield f"{module.path}: {size} lines, and its header does not say why it is {REASON}"
     for node in module.nodes:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             assert node.end_lineno is not None

@@ -21,7 +21,8 @@ from redis.exceptions import RedisError
 
 from riverbus.bridge.mirror import Mirror, Plan
 from riverbus.client.address import parse_url
-from tests.faults.cluster import KEEP_EVERYTHING, Cluster, die_with_parent, free_ports, running, until
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, die_with_parent, running, until
+from tests.kit.ports import free_ports
 
 NEEDS_REDIS = pytest.mark.skipif(shutil.which("redis-server") is None, reason="Debian's redis-server is not installed")
 DEADLINE_S = 20.0
@@ -83,7 +84,7 @@ class Listener:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        await self._pubsub.aclose()  # type: ignore[no-untyped-call]
+        await self._pubsub.aclose()
 
 
 @dataclass

@@ -12,8 +12,8 @@ from riverbus.cli.main import app
 from riverbus.limits import MESSAGE_BYTES_MAX
 from tests.bridge.conftest import Play
 from tests.bridge.scene import DEADLINE_S, NEEDS_REDIS, Scene
-from tests.cli.processes import PROGRAM, environment
-from tests.faults.cluster import die_with_parent
+from tests.kit.cluster import die_with_parent
+from tests.kit.processes import PROGRAM, environment
 
 OLD, NEW = "redis://old.example", "redis://new.example"
 

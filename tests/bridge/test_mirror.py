@@ -18,7 +18,8 @@ from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import BusError
 from tests.bridge.conftest import Play
 from tests.bridge.scene import NEEDS_REDIS, Heard, Scene, redis_server
-from tests.faults.cluster import free_ports, until
+from tests.kit.cluster import until
+from tests.kit.ports import free_ports
 from tests.runtime.certificates import Authority
 
 pytestmark = NEEDS_REDIS

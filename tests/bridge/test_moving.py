@@ -18,8 +18,8 @@ import redis.asyncio as redis
 
 from tests.bridge.conftest import Play
 from tests.bridge.scene import DEADLINE_S, NEEDS_REDIS, Listener, Scene
-from tests.cli.processes import PROGRAM, environment
-from tests.faults.cluster import die_with_parent, until
+from tests.kit.cluster import die_with_parent, until
+from tests.kit.processes import PROGRAM, environment
 
 pytestmark = NEEDS_REDIS
 

@@ -12,7 +12,7 @@ from riverbus.bridge.mirror import TRIMMED
 from riverbus.bridge.streams import REDIS, RIVERBUS, Stream, Streams
 from tests.bridge.conftest import Play
 from tests.bridge.scene import NEEDS_REDIS, Scene
-from tests.faults.cluster import until
+from tests.kit.cluster import until
 
 pytestmark = NEEDS_REDIS
 
@@ -208,7 +208,7 @@ def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -> None
     async def story() -> None:
         nobody: Any = None
         streams, stream = Streams(nobody, nobody, 0, (), nobody), Stream(b"3-0")
-        streams._call = call  # type: ignore[method-assign, assignment]
+        streams._call = call
         stream.first = [b"1-0", b"1-0"]
         for read in (b"3-0", b"12-0", b"13-0"):
             stream.read[RIVERBUS] = read

@@ -18,7 +18,7 @@ from typing import Any
 import httpx
 from websockets.asyncio.client import ClientConnection, connect
 
-from tests.faults.cluster import die_with_parent, until
+from tests.kit.cluster import die_with_parent, until
 
 CHROMIUM = shutil.which("chromium")
 _OPTIONS = (

@@ -15,7 +15,8 @@ import pytest
 
 import riverbus
 from tests.browser.chromium import CHROMIUM, Tab, chromium
-from tests.cli.processes import free_ports, read_until, started
+from tests.kit.ports import free_port_range
+from tests.kit.processes import read_until, started
 
 PUSHER_JS = Path(__file__).parents[2] / ".venv-clients/node/node_modules/pusher-js/dist/web/pusher.js"
 PICTURE = os.environ.get("RIVERBUS_PICTURE")
@@ -94,7 +95,7 @@ def test_two_users_talk_on_while_their_node_is_killed_and_other_listeners_miss_n
                 picture = await ann.picture()
                 await asyncio.to_thread(Path(PICTURE).write_bytes, picture)
 
-    first = free_ports(40)
+    first = free_port_range(40)
     with started("dev", "--base-port", str(first), "--data", str(tmp_path / "dev")) as process:
         lines = [line.decode() for line in read_until(process, b"ready")]
         (url,) = [match[1] for line in lines if (match := re.fullmatch(r"chat  (http://\S+)  open it twice", line))]

@@ -18,8 +18,9 @@ import pytest
 
 import riverbus
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
-from tests.cli.processes import free_ports, node, read_until, started
 from tests.faults.workload import come_too_late
+from tests.kit.ports import free_port_range
+from tests.kit.processes import node, read_until, started
 
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
 HOSTILE = "<img src=x onerror=\"document.title='broken'\"><script>document.title='broken'</script>"
@@ -253,7 +254,7 @@ def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
             assert tab.errors == []
             talking.cancel()
 
-    first = free_ports(40)
+    first = free_port_range(40)
     with started("dev", "--base-port", str(first), "--data", str(tmp_path / "dev")) as process:
         lines = [line.decode() for line in read_until(process, b"ready")]
         (url,) = [match[1] for line in lines if (match := re.match(r"console  (http://\S+)", line))]

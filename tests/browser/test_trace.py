@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.browser.chromium import CHROMIUM, chromium
-from tests.cli.processes import node, riverbus
 from tests.clients.test_applications import INSTALLED
+from tests.kit.processes import node, riverbus
 
 VIEWER = INSTALLED / "node/node_modules/speedscope/dist/release"
 

@@ -11,8 +11,9 @@ import pytest
 
 from riverbus.cli.admin_client import TlsFiles, ask
 from riverbus.runtime.config.units import Address
-from tests.cli.processes import free_ports, read_line, riverbus, started
 from tests.deploy import image
+from tests.kit.ports import free_port_range
+from tests.kit.processes import read_line, riverbus, started
 from tests.runtime.certificates import Authority
 
 
@@ -29,7 +30,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def places(authority: Authority, folder: Path) -> Iterator[tuple[Address, Address]]:
     """The port for clients, which speaks no TLS, and the admin port of a node that wants certificates there."""
-    first = free_ports(4)
+    first = free_port_range(4)
     cert, key = authority.issue("server")
     config = folder / "riverbus.toml"
     config.write_text(f'[admin.tls]\ncert = "{cert}"\nkey = "{key}"\nca = "{authority.ca}"\n')

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from tests.cli.processes import node, riverbus
+from tests.kit.processes import node, riverbus
 
 
 def on_disk(data: Path, text: bytes) -> list[Path]:

@@ -18,7 +18,8 @@ import pytest
 import riverbus as riverbus_client
 from riverbus.cli.client_options import DEADLINE_S
 from riverbus.runtime.config.units import Address
-from tests.cli.processes import free_ports, node, read_line, read_until, riverbus, started, stop, wait_ready
+from tests.kit.ports import free_port_range
+from tests.kit.processes import node, read_line, read_until, riverbus, started, stop, wait_ready
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +78,7 @@ def test_sub_since_goes_from_history_to_live(url: str) -> None:
 
 
 def test_sub_says_when_no_node_is_in_reach(tmp_path: Path) -> None:
-    first = free_ports(3)
+    first = free_port_range(3)
     places = [f"--{name}=127.0.0.1:{first + at}" for at, name in enumerate(("resp", "admin", "peer"))]
     admin = Address("127.0.0.1", first + 1)
     with started("serve", "--data", str(tmp_path), *places) as server:
@@ -213,7 +214,7 @@ def test_a_port_where_nobody_listens_is_named_at_once(words: list[str]) -> None:
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
 def test_a_redis_is_told_from_a_node(tmp_path: Path) -> None:
-    port = free_ports(1)
+    port = free_port_range(1)
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(tmp_path), "--save", ""]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
         try:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.cli.processes import node, riverbus
+from tests.kit.processes import node, riverbus
 
 
 @contextmanager

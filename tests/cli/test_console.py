@@ -8,7 +8,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.cli.processes import node, read_line, riverbus, started, stop
+from tests.kit.processes import node, read_line, riverbus, started, stop
 
 
 def test_the_console_has_all_rights_for_who_has_its_address_and_nobody_else(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 from riverbus.runtime.config.units import parse_address
-from tests.cli.processes import node, riverbus
+from tests.kit.processes import node, riverbus
 
 
 def say(client: socket.socket, text: str, end: bytes) -> bytes:

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from riverbus.cli.admin_client import ask
 from riverbus.cli.main import app
 from riverbus.core.state.roster import peer_of
-from tests.cli.processes import DEADLINE_S, node
+from tests.kit.processes import DEADLINE_S, node
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.cli.processes import free_ports, read_line, riverbus, started
+from tests.kit.ports import free_port_range
+from tests.kit.processes import read_line, riverbus, started
 
 OLD = '[history]\ncount = 20\n[[user]]\npassword = "one"\n[[user]]\nname = "eve"\npassword = "three"\n'
 NEW = (
@@ -19,7 +20,7 @@ NEW = (
 def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text(OLD)
-    first = free_ports(3)
+    first = free_port_range(3)
     resp, admin, peer = (f"127.0.0.1:{first + number}" for number in range(3))
     places = ["--data", str(tmp_path / "data"), "--resp", resp, "--admin", admin, "--peer", peer]
     with started("serve", *places, "--config", str(file)) as process:

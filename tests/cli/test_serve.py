@@ -18,7 +18,8 @@ from riverbus.cli.admin_client import ask
 from riverbus.cli.main import app
 from riverbus.limits import SHARDS_DEFAULT
 from riverbus.runtime.config.units import Address, parse_address
-from tests.cli.processes import DEADLINE_S, free_ports, node, read_line, read_until, riverbus, started, stop
+from tests.kit.ports import free_port_range
+from tests.kit.processes import DEADLINE_S, node, read_line, read_until, riverbus, started, stop
 
 
 def test_config_default_is_accepted_by_config_check(tmp_path: Path) -> None:
@@ -52,7 +53,7 @@ def last_line(done: subprocess.CompletedProcess[bytes]) -> tuple[str, str]:
 
 
 def test_serve_says_which_address_is_taken(tmp_path: Path) -> None:
-    first = free_ports(3)
+    first = free_port_range(3)
     with socket.create_server(("127.0.0.1", first)):
         places = ["--resp", f"127.0.0.1:{first}", "--admin", f"127.0.0.1:{first + 1}"]
         done = riverbus("serve", "--data", str(tmp_path), *places, "--peer", f"127.0.0.1:{first + 2}", code=1)
@@ -76,7 +77,7 @@ def test_a_damaged_log_is_named_by_its_directory(tmp_path: Path) -> None:
     data = bytearray(log.read_bytes())
     data[len(data.rstrip(b"\0")) // 2] ^= 1
     log.write_bytes(data)
-    first = free_ports(3)
+    first = free_port_range(3)
     places = [f"--{name}=127.0.0.1:{first + at}" for at, name in enumerate(("resp", "admin", "peer"))]
     done = riverbus("serve", "--data", str(tmp_path), *places, code=1)
     event, reason = last_line(done)
@@ -85,7 +86,7 @@ def test_a_damaged_log_is_named_by_its_directory(tmp_path: Path) -> None:
 
 
 def test_dev_runs_a_cluster_suggests_what_works_revives_nodes_and_stops_it_all(tmp_path: Path) -> None:
-    first = free_ports(40)
+    first = free_port_range(40)
     places = ["--base-port", str(first), "--data", str(tmp_path / "dev")]
     with started("dev", "--nodes", "3", *places, "--revive", "0.5") as process:
         lines = read_until(process, b"ready")
@@ -118,7 +119,7 @@ def test_dev_runs_a_cluster_suggests_what_works_revives_nodes_and_stops_it_all(t
 
 
 def test_no_node_outlives_a_dev_that_is_killed(tmp_path: Path) -> None:
-    first = free_ports(40)
+    first = free_port_range(40)
     with started("dev", "--nodes", "2", "--base-port", str(first), "--data", str(tmp_path)) as process:
         lines = read_until(process, b"ready")
         pids = [int(number) for line in lines for number in re.findall(rb"process (\d+)", line)]
@@ -135,7 +136,7 @@ def _ends(process_descriptor: int) -> bool:
 
 
 def test_a_node_of_dev_that_cannot_start_ends_it_with_its_words(tmp_path: Path) -> None:
-    first = free_ports(40)
+    first = free_port_range(40)
     with socket.create_server(("127.0.0.1", first + 1)):
         done = riverbus("dev", "--nodes", "2", "--base-port", str(first), "--data", str(tmp_path), code=1)
     assert b"node 2 ended with code 1" in done.stderr
@@ -149,7 +150,7 @@ def test_a_node_of_dev_that_cannot_start_ends_it_with_its_words(tmp_path: Path) 
 
 
 def test_dev_is_not_ready_because_another_cluster_is(tmp_path: Path) -> None:
-    first = free_ports(40)
+    first = free_port_range(40)
     with started("dev", "--nodes", "1", "--base-port", str(first), "--data", str(tmp_path / "one")) as process:
         read_until(process, b"ready")
         done = riverbus("dev", "--nodes", "1", "--base-port", str(first), "--data", str(tmp_path / "two"), code=1)
@@ -162,7 +163,7 @@ def test_dev_is_not_ready_because_another_cluster_is(tmp_path: Path) -> None:
 def test_dev_asks_its_nodes_with_the_token_that_the_configuration_gives_them(tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text('[admin]\ntoken = "a token for operators"\n')
-    first = free_ports(40)
+    first = free_port_range(40)
     places = ["--base-port", str(first), "--data", str(tmp_path / "data")]
     with started("dev", "--nodes", "1", *places, "--config", str(file)) as process:
         assert read_until(process, b"ready")[0].startswith(b"node 1: redis://")

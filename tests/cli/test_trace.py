@@ -13,8 +13,9 @@ import riverbus as client
 from riverbus.cli.trace_records import NodeTrace, align, trips
 from riverbus.cli.trace_summary import tail
 from riverbus.runtime.tracing.records import PACKED, Record, Step
-from tests.cli.processes import free_ports, read_until, riverbus, started
 from tests.cli.trace_format import check
+from tests.kit.ports import free_port_range
+from tests.kit.processes import read_until, riverbus, started
 
 SECOND = 10**9
 
@@ -33,7 +34,7 @@ async def publish_until(done: asyncio.Future[Any], urls: list[str]) -> None:
 
 
 def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
-    first, file = free_ports(40), tmp_path / "trace.json"
+    first, file = free_port_range(40), tmp_path / "trace.json"
     data = tmp_path / "dev" / "node-2"
 
     async def story() -> bytes:

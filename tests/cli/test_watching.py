@@ -21,7 +21,8 @@ from typing import NamedTuple
 import pytest
 
 from riverbus.cli.admin_client import ask
-from tests.cli.processes import DEADLINE_S, PROGRAM, environment, free_ports, read_until, riverbus, started
+from tests.kit.ports import free_port_range
+from tests.kit.processes import DEADLINE_S, PROGRAM, environment, read_until, riverbus, started
 
 LOAD_S = 600 if os.environ.get("RIVERBUS_DOCTOR") == "long" else 3
 RATE = 1000
@@ -39,7 +40,7 @@ class Cluster(NamedTuple):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    data, first = tmp_path_factory.mktemp("cluster"), free_ports(40)
+    data, first = tmp_path_factory.mktemp("cluster"), free_port_range(40)
     with started("dev", "--nodes", "3", "--base-port", str(first), "--data", str(data), "--revive", "3600") as process:
         lines = read_until(process, b"ready")
         pids = [int(number) for line in lines for number in re.findall(rb"process (\d+)", line)]

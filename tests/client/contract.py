@@ -156,9 +156,9 @@ async def a_value_of_another_type_is_an_error_of_that_call_alone(bus: Bus) -> No
         with pytest.raises(TypeError):
             bus.subscribe(each)
     with pytest.raises(TypeError, match="a position is a MessageId, str or bytes, not int"):
-        bus.subscribe("typed", since=5)  # type: ignore[call-overload]
+        bus.subscribe("typed", since=5)
     with pytest.raises(TypeError, match="a position is a MessageId, str or bytes, not int"):
-        await bus.history("typed", first=5)  # type: ignore[call-overload]
+        await bus.history("typed", first=5)
 
 
 async def a_closed_bus_says_so_to_each_call(bus: Bus) -> None:
@@ -203,7 +203,7 @@ async def take(subscription: object, count: int) -> list[Message]:
     """The next `count` items, all of which are messages."""
     found: list[Message] = []
     async with asyncio.timeout(10):
-        async for item in subscription:  # type: ignore[attr-defined]
+        async for item in subscription:
             assert not isinstance(item, Gap)
             found.append(item)
             if len(found) == count:

@@ -17,7 +17,7 @@ from typing import Any
 import hiredis
 
 from riverbus.messages import ID_MIN, MessageId
-from tests.client import virtual_time
+from tests.kit import virtual_time
 
 
 @dataclass

@@ -59,7 +59,7 @@ def test_a_bad_url_is_refused_with_the_reason(url: str, words: str) -> None:
 
 def test_a_url_that_the_environment_does_not_have_is_named() -> None:
     with pytest.raises(TypeError, match="a Riverbus URL is a str, not NoneType"):
-        parse_url(os.environ.get("RIVERBUS_URL_OF_NOBODY"))  # type: ignore[arg-type]
+        parse_url(os.environ.get("RIVERBUS_URL_OF_NOBODY"))
 
 
 @pytest.mark.parametrize(

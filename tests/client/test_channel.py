@@ -38,53 +38,47 @@ async def opened() -> AsyncIterator[riverbus.Bus]:
         yield bus
 
 
-def test_what_is_published_arrives_as_the_same_type() -> None:
-    async def story() -> None:
-        async with opened() as bus:
-            first = await bus.publish(ORDERS, Order(7, 9.5))
-            await bus.publish_many(ORDERS, [Order(8, 1.0)])
-            async with bus.subscribe(ORDERS, since="0-0") as messages:
-                message = await anext(messages)
-                assert_type(message.payload, Order)
-                assert message == Message("orders", first, Order(7, 9.5))
-            history = await bus.history(ORDERS, reverse=True)
-            assert_type(history, list[Message[Order]])
-            assert [each.payload.number for each in history] == [8, 7]
-            assert (await bus.history("orders", limit=1))[0].payload == b'{"number":7,"price":9.5}'
-            async with bus.hub().subscribe(ORDERS, since="0-0", on_gap="yield") as items:
-                item = await anext(items)
-                assert_type(item, Message[Order] | Gap)
-                assert item == message
-
-    asyncio.run(story())
+async def test_what_is_published_arrives_as_the_same_type() -> None:
+    async with opened() as bus:
+        first = await bus.publish(ORDERS, Order(7, 9.5))
+        await bus.publish_many(ORDERS, [Order(8, 1.0)])
+        async with bus.subscribe(ORDERS, since="0-0") as messages:
+            message = await anext(messages)
+            assert_type(message.payload, Order)
+            assert message == Message("orders", first, Order(7, 9.5))
+        history = await bus.history(ORDERS, reverse=True)
+        assert_type(history, list[Message[Order]])
+        assert [each.payload.number for each in history] == [8, 7]
+        assert (await bus.history("orders", limit=1))[0].payload == b'{"number":7,"price":9.5}'
+        async with bus.hub().subscribe(ORDERS, since="0-0", on_gap="yield") as items:
+            item = await anext(items)
+            assert_type(item, Message[Order] | Gap)
+            assert item == message
 
 
-def test_payloads_of_several_channels_and_codecs() -> None:
-    async def story() -> None:
-        async with opened() as bus:
-            await bus.publish(POINTS, Point(3))
-            await bus.publish(EITHER, None)
-            await bus.publish(ANYTHING, {"a": [1, None]})
-            await bus.publish(NUMBERS, 12)
-            assert (await bus.history(POINTS))[0].payload == Point(3)
-            either = (await bus.history(EITHER))[0].payload
-            assert_type(either, Order | None)
-            assert either is None
-            assert (await bus.history(ANYTHING))[0].payload == {"a": [1, None]}
-            assert (await bus.history(NUMBERS))[0].payload == 12
-            async with bus.subscribe(POINTS, NUMBERS, "plain", since="0-0") as mixed:
-                assert_type(mixed, riverbus.Subscription[Any])
-                found = [await anext(mixed) for _ in range(2)]
-                assert {each.channel: each.payload for each in found} == {"points": Point(3), "numbers": 12}
-            async with bus.subscribe("plain") as messages:
-                assert_type(await anext_or_none(messages), Message | None)
-                await messages.add(NUMBERS, since="0-0")
-                number: Any = await anext(messages)
-                assert number.payload == 12
-                await messages.remove(NUMBERS)
-                assert list(messages.positions) == ["plain"]
-
-    asyncio.run(story())
+async def test_payloads_of_several_channels_and_codecs() -> None:
+    async with opened() as bus:
+        await bus.publish(POINTS, Point(3))
+        await bus.publish(EITHER, None)
+        await bus.publish(ANYTHING, {"a": [1, None]})
+        await bus.publish(NUMBERS, 12)
+        assert (await bus.history(POINTS))[0].payload == Point(3)
+        either = (await bus.history(EITHER))[0].payload
+        assert_type(either, Order | None)
+        assert either is None
+        assert (await bus.history(ANYTHING))[0].payload == {"a": [1, None]}
+        assert (await bus.history(NUMBERS))[0].payload == 12
+        async with bus.subscribe(POINTS, NUMBERS, "plain", since="0-0") as mixed:
+            assert_type(mixed, riverbus.Subscription[Any])
+            found = [await anext(mixed) for _ in range(2)]
+            assert {each.channel: each.payload for each in found} == {"points": Point(3), "numbers": 12}
+        async with bus.subscribe("plain") as messages:
+            assert_type(await anext_or_none(messages), Message | None)
+            await messages.add(NUMBERS, since="0-0")
+            number: Any = await anext(messages)
+            assert number.payload == 12
+            await messages.remove(NUMBERS)
+            assert list(messages.positions) == ["plain"]
 
 
 async def anext_or_none(messages: riverbus.Subscription[Message]) -> Message | None:
@@ -92,34 +86,28 @@ async def anext_or_none(messages: riverbus.Subscription[Message]) -> Message | N
     return await anext(messages) if messages.is_closed else None
 
 
-def test_a_payload_that_is_no_order_is_reported_in_its_place() -> None:
-    async def story() -> None:
-        async with opened() as bus:
-            for payload in ('{"number":1,"price":1}', "no JSON", '{"number":"two"}', '{"number":3,"price":1}'):
-                await bus.publish("orders", payload)
-            async with bus.subscribe(ORDERS, since="0-0") as messages:
-                assert (await anext(messages)).payload.number == 1
-                for wrong in (b"no JSON", b'{"number":"two"}'):
-                    with pytest.raises(Undecodable, match="of orders can't be decoded") as caught:
-                        await anext(messages)
-                    assert caught.value.message.payload == wrong
-                    assert isinstance(caught.value.__cause__, msgspec.DecodeError)
-                assert (await anext(messages)).payload.number == 3
-            with pytest.raises(Undecodable):
-                await bus.history(ORDERS)
-
-    asyncio.run(story())
+async def test_a_payload_that_is_no_order_is_reported_in_its_place() -> None:
+    async with opened() as bus:
+        for payload in ('{"number":1,"price":1}', "no JSON", '{"number":"two"}', '{"number":3,"price":1}'):
+            await bus.publish("orders", payload)
+        async with bus.subscribe(ORDERS, since="0-0") as messages:
+            assert (await anext(messages)).payload.number == 1
+            for wrong in (b"no JSON", b'{"number":"two"}'):
+                with pytest.raises(Undecodable, match="of orders can't be decoded") as caught:
+                    await anext(messages)
+                assert caught.value.message.payload == wrong
+                assert isinstance(caught.value.__cause__, msgspec.DecodeError)
+            assert (await anext(messages)).payload.number == 3
+        with pytest.raises(Undecodable):
+            await bus.history(ORDERS)
 
 
-def test_a_payload_of_another_type_is_an_error_for_the_type_checker() -> None:
-    async def story() -> None:
-        async with opened() as bus:
-            await bus.publish(ORDERS, "text")  # type: ignore[misc]
-            await bus.publish("orders", Order(1, 1.0).price.hex())
-            with pytest.raises(TypeError, match="a payload is str or bytes, not Order"):
-                await bus.publish("orders", Order(1, 1.0))  # type: ignore[call-overload]
-
-    asyncio.run(story())
+async def test_a_payload_of_another_type_is_an_error_for_the_type_checker() -> None:
+    async with opened() as bus:
+        await bus.publish(ORDERS, "text")
+        await bus.publish("orders", Order(1, 1.0).price.hex())
+        with pytest.raises(TypeError, match="a payload is str or bytes, not Order"):
+            await bus.publish("orders", Order(1, 1.0))
 
 
 def test_a_channel_has_a_type_or_two_functions() -> None:

@@ -1,7 +1,4 @@
-"""The client over sockets: the contract, and the weather of a cluster, on a fake server that is told to fail.
-
-It is one file, for all of it tells stories on the same fake cluster.
-"""
+"""The client over sockets: the contract, and the weather of a cluster, on a fake server that is told to fail."""
 
 from __future__ import annotations
 
@@ -418,17 +415,14 @@ def test_a_forbidden_subscription_raises() -> None:
     tell(story)
 
 
-def test_what_is_closed_can_not_be_entered_again() -> None:
-    async def story() -> None:
-        async with asyncio.timeout(20), riverbus.embedded() as bus:
-            for items in (bus.subscribe("c"), bus.group("c", "workers"), bus.hub().subscribe("c")):
+async def test_what_is_closed_can_not_be_entered_again() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
+        for items in (bus.subscribe("c"), bus.group("c", "workers"), bus.hub().subscribe("c")):
+            async with items:
+                pass
+            with pytest.raises(Unreachable, match=r"again"):
                 async with items:
                     pass
-                with pytest.raises(Unreachable, match=r"again"):
-                    async with items:
-                        pass
-
-    asyncio.run(story())
 
 
 def test_a_silent_node_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -499,7 +493,7 @@ def test_what_cannot_be_subscribed_is_a_value_error() -> None:
                 (("c",), {"since": "yesterday"}, "not a message id"),
             ):
                 with pytest.raises(ValueError, match=words):
-                    bus.subscribe(*channels, **options)  # type: ignore[call-overload]
+                    bus.subscribe(*channels, **options)
 
     tell(story)
 

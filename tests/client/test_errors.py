@@ -30,7 +30,6 @@ from riverbus import (
     Unreachable,
 )
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
-from tests.client import virtual_time
 from tests.client.fake_server import Node, fake_cluster, tell, tell_in_virtual_time, url_of
 from tests.runtime.certificates import Authority
 
@@ -165,48 +164,42 @@ async def seconds_until_refused(url: str, words: str, **options: Any) -> float:
     return loop.time() - started_at
 
 
-def test_a_port_where_nobody_listens_is_named_at_once() -> None:
-    async def story() -> None:
-        async with fake_cluster(2) as nodes:
-            url = url_of(nodes)
-        first, second = (f"127.0.0.1:{node.port}: Connection refused" for node in nodes)
-        assert await seconds_until_refused(url, f"{first}; {second}|{second}; {first}") < 0.1
-        for call in (riverbus.connect(url).publish("c", "x"), anext(riverbus.connect(url).subscribe("c"))):
-            with pytest.raises(Unreachable, match="Connection refused"):
-                await call
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_a_port_where_nobody_listens_is_named_at_once() -> None:
+    async with fake_cluster(2) as nodes:
+        url = url_of(nodes)
+    first, second = (f"127.0.0.1:{node.port}: Connection refused" for node in nodes)
+    assert await seconds_until_refused(url, f"{first}; {second}|{second}; {first}") < 0.1
+    for call in (riverbus.connect(url).publish("c", "x"), anext(riverbus.connect(url).subscribe("c"))):
+        with pytest.raises(Unreachable, match="Connection refused"):
+            await call
 
 
-def test_a_program_may_wait_for_its_nodes() -> None:
-    async def story() -> None:
-        async with fake_cluster() as nodes:
-            port = nodes[0].port
-            await nodes[0].stop()
-            connecting = asyncio.create_task(riverbus.connect(url_of(nodes), wait=True).__aenter__())
+@pytest.mark.virtual_time
+async def test_a_program_may_wait_for_its_nodes() -> None:
+    async with fake_cluster() as nodes:
+        port = nodes[0].port
+        await nodes[0].stop()
+        connecting = asyncio.create_task(riverbus.connect(url_of(nodes), wait=True).__aenter__())
+        await asyncio.sleep(5)
+        assert not connecting.done()
+        await nodes[0].start(port)
+        await (await connecting).close()
+
+
+@pytest.mark.virtual_time
+async def test_one_good_node_is_enough_and_later_all_may_be_away_for_a_while() -> None:
+    async with fake_cluster(2) as nodes:
+        port = nodes[1].port
+        await nodes[0].stop()
+        async with riverbus.connect(url_of(nodes)) as bus:
+            await bus.publish("c", "x")
+            await nodes[1].stop()
+            publishing = asyncio.create_task(bus.publish("c", "y"))
             await asyncio.sleep(5)
-            assert not connecting.done()
-            await nodes[0].start(port)
-            await (await connecting).close()
-
-    virtual_time.run(story())
-
-
-def test_one_good_node_is_enough_and_later_all_may_be_away_for_a_while() -> None:
-    async def story() -> None:
-        async with fake_cluster(2) as nodes:
-            port = nodes[1].port
-            await nodes[0].stop()
-            async with riverbus.connect(url_of(nodes)) as bus:
-                await bus.publish("c", "x")
-                await nodes[1].stop()
-                publishing = asyncio.create_task(bus.publish("c", "y"))
-                await asyncio.sleep(5)
-                assert not publishing.done()
-                await nodes[1].start(port)
-                await publishing
-
-    virtual_time.run(story())
+            assert not publishing.done()
+            await nodes[1].start(port)
+            await publishing
 
 
 @pytest.mark.parametrize(
@@ -214,43 +207,35 @@ def test_one_good_node_is_enough_and_later_all_may_be_away_for_a_while() -> None
     [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "redis"), (b"", "redis"), (b"-ERR unknown\r\n", "rediss")],
     ids=["http", "closed", "no tls"],
 )
-def test_a_port_of_something_else_is_found_out_at_once(answer: bytes, scheme: str) -> None:
+async def test_a_port_of_something_else_is_found_out_at_once(answer: bytes, scheme: str) -> None:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1)
         writer.write(answer)
         writer.close()
 
-    async def story() -> None:
-        async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
-            port = server.sockets[0].getsockname()[1]
-            assert await seconds_until_refused(f"{scheme}://127.0.0.1:{port}", f"127.0.0.1:{port}: ") < 5
-
-    asyncio.run(story())
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        assert await seconds_until_refused(f"{scheme}://127.0.0.1:{port}", f"127.0.0.1:{port}: ") < 5
 
 
-def test_a_port_that_says_nothing_is_doubted_after_two_seconds() -> None:
-    async def story() -> None:
-        with socket.create_server(("127.0.0.1", 0)) as silent:
-            url = f"redis://127.0.0.1:{silent.getsockname()[1]}"
-            assert await seconds_until_refused(url, "no answer to the handshake; is this the port for clients") < 3
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_a_port_that_says_nothing_is_doubted_after_two_seconds() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"redis://127.0.0.1:{silent.getsockname()[1]}"
+        assert await seconds_until_refused(url, "no answer to the handshake; is this the port for clients") < 3
 
 
-def test_a_certificate_of_somebody_else_is_named_at_once(tmp_path: Path) -> None:
+async def test_a_certificate_of_somebody_else_is_named_at_once(tmp_path: Path) -> None:
     authority, other = Authority(tmp_path / "one"), Authority(tmp_path / "other", "other")
     certificate, key = authority.issue("server")
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
-    async def story() -> None:
-        server_side = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        server_side.load_cert_chain(certificate, key)
-        async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=server_side) as server:
-            url = f"rediss://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-            words = "certificate verify failed"
-            assert await seconds_until_refused(url, words, tls=other.client()) < 5
-            assert await seconds_until_refused(f"{url}?ssl_ca_certs={other.ca}", words) < 5
-
-    asyncio.run(story())
+    server_side = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    server_side.load_cert_chain(certificate, key)
+    async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=server_side) as server:
+        url = f"rediss://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        words = "certificate verify failed"
+        assert await seconds_until_refused(url, words, tls=other.client()) < 5
+        assert await seconds_until_refused(f"{url}?ssl_ca_certs={other.ca}", words) < 5

@@ -19,7 +19,8 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 import riverbus
-from tests.faults.cluster import Cluster, free_ports, running, until
+from tests.kit.cluster import Cluster, running, until
+from tests.kit.ports import free_ports
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SERVERS = {"chat_fastapi", "worker"}
@@ -48,18 +49,15 @@ def test_there_are_examples() -> None:
 
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("example", ENDING, ids=lambda path: path.stem)
-def test_an_example_runs_to_its_end(example: Path, tmp_path: Path) -> None:
-    async def story() -> None:
-        async with (
-            running(tmp_path, count=1, shards=2) as cluster,
-            started(example.stem, RIVERBUS_URL=cluster.url) as process,
-            asyncio.timeout(30),
-        ):
-            output, _ = await process.communicate()
-            assert process.returncode == 0, output.decode()
-            assert output
-
-    asyncio.run(story())
+async def test_an_example_runs_to_its_end(example: Path, tmp_path: Path) -> None:
+    async with (
+        running(tmp_path, count=1, shards=2) as cluster,
+        started(example.stem, RIVERBUS_URL=cluster.url) as process,
+        asyncio.timeout(30),
+    ):
+        output, _ = await process.communicate()
+        assert process.returncode == 0, output.decode()
+        assert output
 
 
 async def until_it_serves(process: asyncio.subprocess.Process) -> None:
@@ -71,32 +69,29 @@ async def until_it_serves(process: asyncio.subprocess.Process) -> None:
 
 
 @pytest.mark.timeout(60)
-def test_a_chat_server_lets_no_browser_wait_for_what_it_cannot_send(tmp_path: Path) -> None:
-    async def story() -> None:
-        server = f"127.0.0.1:{free_ports(1)[0]}"
-        async with (
-            asyncio.timeout(50),
-            running(tmp_path, count=1, shards=2) as cluster,
-            started("chat_fastapi", RIVERBUS_URL=cluster.url, PORT=server[10:]) as process,
-            riverbus.connect(cluster.url) as bus,
-        ):
-            await until_it_serves(process)
-            async with connect(f"ws://{server}/rooms/lobby/socket") as browser:
-                await bus.publish("room lobby", b"\xff")  # this is no text
-                with pytest.raises(ConnectionClosed):
-                    await browser.recv()
-            with pytest.raises(InvalidStatus, match="400"):
-                await connect(f"ws://{server}/rooms/lobby/socket?since=yesterday")
-            async with httpx.AsyncClient(timeout=20) as web:
-                headers = {"Last-Event-ID": "yesterday"}
-                assert (await web.get(f"http://{server}/rooms/lobby/events", headers=headers)).status_code == 400
-                assert (await web.post(f"http://{server}/rooms/{'x' * 2000}", json="hello")).status_code == 400
-
-    asyncio.run(story())
+async def test_a_chat_server_lets_no_browser_wait_for_what_it_cannot_send(tmp_path: Path) -> None:
+    server = f"127.0.0.1:{free_ports(1)[0]}"
+    async with (
+        asyncio.timeout(50),
+        running(tmp_path, count=1, shards=2) as cluster,
+        started("chat_fastapi", RIVERBUS_URL=cluster.url, PORT=server[10:]) as process,
+        riverbus.connect(cluster.url) as bus,
+    ):
+        await until_it_serves(process)
+        async with connect(f"ws://{server}/rooms/lobby/socket") as browser:
+            await bus.publish("room lobby", b"\xff")  # this is no text
+            with pytest.raises(ConnectionClosed):
+                await browser.recv()
+        with pytest.raises(InvalidStatus, match="400"):
+            await connect(f"ws://{server}/rooms/lobby/socket?since=yesterday")
+        async with httpx.AsyncClient(timeout=20) as web:
+            headers = {"Last-Event-ID": "yesterday"}
+            assert (await web.get(f"http://{server}/rooms/lobby/events", headers=headers)).status_code == 400
+            assert (await web.post(f"http://{server}/rooms/{'x' * 2000}", json="hello")).status_code == 400
 
 
 @pytest.mark.timeout(120)
-def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(tmp_path: Path) -> None:
+async def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(tmp_path: Path) -> None:
     async def say(server: str, text: str) -> None:
         """As a browser does: 503 means that nothing was said."""
         async with httpx.AsyncClient(timeout=20) as browser:
@@ -149,15 +144,12 @@ def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(tmp_pat
             assert [text for text in texts if text != "from a socket"] == [f"message {at}" for at in range(20)]
             assert await by_events(servers[0], 5, heard[0][15][0]) == heard[0][16:]  # a browser that comes back
 
-    async def run() -> None:
-        async with asyncio.timeout(100), running(tmp_path, shards=2) as cluster:
-            await story(cluster)
-
-    asyncio.run(run())
+    async with asyncio.timeout(100), running(tmp_path, shards=2) as cluster:
+        await story(cluster)
 
 
 @pytest.mark.timeout(120)
-def test_workers_bill_each_order_once_though_one_of_them_and_a_node_are_killed(tmp_path: Path) -> None:
+async def test_workers_bill_each_order_once_though_one_of_them_and_a_node_are_killed(tmp_path: Path) -> None:
     orders = [f"order {at}".encode() for at in range(60)]
 
     async def story(cluster: Cluster) -> None:
@@ -187,8 +179,5 @@ def test_workers_bill_each_order_once_though_one_of_them_and_a_node_are_killed(t
 
                 await until(is_swept, "the dead worker is forgotten")
 
-    async def run() -> None:
-        async with asyncio.timeout(100), running(tmp_path, shards=2) as cluster:
-            await story(cluster)
-
-    asyncio.run(run())
+    async with asyncio.timeout(100), running(tmp_path, shards=2) as cluster:
+        await story(cluster)

@@ -46,7 +46,7 @@ def test_a_consumer_that_is_cancelled_while_it_enters_is_closed() -> None:
     tell(story)
 
 
-def test_consumers_share_the_messages() -> None:
+async def test_consumers_share_the_messages() -> None:
     async def story(bus: Bus) -> None:
         await bus.publish_many("orders", [f"{at}" for at in range(50)])
         done: list[bytes] = []
@@ -63,11 +63,8 @@ def test_consumers_share_the_messages() -> None:
         await asyncio.gather(work(1), work(10))
         assert sorted(done, key=int) == [b"%d" % at for at in range(50)]
 
-    async def told() -> None:
-        async with asyncio.timeout(20):
-            await story(riverbus.embedded())
-
-    asyncio.run(told())
+    async with asyncio.timeout(20):
+        await story(riverbus.embedded())
 
 
 def test_what_a_consumer_leaves_undone_goes_to_the_next_at_once() -> None:
@@ -168,26 +165,23 @@ def test_a_group_that_somebody_deletes_is_made_again() -> None:
     tell(story)
 
 
-def test_a_bus_that_is_closed_on_another_loop_ends_its_groups_on_their_own() -> None:
-    async def told() -> None:
-        async with asyncio.timeout(20), EmbeddedCluster(1) as cluster, riverbus.connect(await cluster.listen()) as bus:
-            shared = riverbus.connect(await cluster.listen())
-            has_order = threading.Event()
+async def test_a_bus_that_is_closed_on_another_loop_ends_its_groups_on_their_own() -> None:
+    async with asyncio.timeout(20), EmbeddedCluster(1) as cluster, riverbus.connect(await cluster.listen()) as bus:
+        shared = riverbus.connect(await cluster.listen())
+        has_order = threading.Event()
 
-            async def work() -> None:
-                async with shared.group("orders", "billers") as orders:
-                    async for _ in orders:
-                        has_order.set()
+        async def work() -> None:
+            async with shared.group("orders", "billers") as orders:
+                async for _ in orders:
+                    has_order.set()
 
-            await bus.publish("orders", "1")
-            working = asyncio.create_task(asyncio.to_thread(asyncio.run, work()))
-            await asyncio.to_thread(has_order.wait)
-            await shared.close()
-            await working
-            async with asyncio.timeout(5), bus.group("orders", "billers") as orders:
-                assert (await anext(orders)).tries == 2
-
-    asyncio.run(told())
+        await bus.publish("orders", "1")
+        working = asyncio.create_task(asyncio.to_thread(asyncio.run, work()))
+        await asyncio.to_thread(has_order.wait)
+        await shared.close()
+        await working
+        async with asyncio.timeout(5), bus.group("orders", "billers") as orders:
+            assert (await anext(orders)).tries == 2
 
 
 def test_what_can_not_be_is_refused() -> None:

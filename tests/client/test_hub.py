@@ -235,18 +235,15 @@ def test_after_its_subscription_has_failed_the_hub_begins_anew() -> None:
     tell_in_virtual_time(story)
 
 
-def test_a_channel_without_ids_has_no_history_to_read_on_from(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_channel_without_ids_has_no_history_to_read_on_from(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.client.hub.HUB_WINDOW_COUNT_MAX", 10)
 
-    async def story() -> None:
-        settings = {"channel": [{"match": "*", "durability": "none"}]}
-        async with asyncio.timeout(20), riverbus.embedded(settings=settings) as bus:
-            hub = bus.hub()
-            async with hub.subscribe("c") as quick, hub.subscribe("c", on_gap="yield") as slow:
-                for at in range(30):
-                    await bus.publish("c", f"{at}")
-                    assert payloads(await take(quick, 1)) == [b"%d" % at]
-                assert await anext(slow) == Gap("c", None, None)
-                assert payloads(await take(slow, 10)) == [b"%d" % at for at in range(20, 30)]
-
-    asyncio.run(story())
+    settings = {"channel": [{"match": "*", "durability": "none"}]}
+    async with asyncio.timeout(20), riverbus.embedded(settings=settings) as bus:
+        hub = bus.hub()
+        async with hub.subscribe("c") as quick, hub.subscribe("c", on_gap="yield") as slow:
+            for at in range(30):
+                await bus.publish("c", f"{at}")
+                assert payloads(await take(quick, 1)) == [b"%d" % at]
+            assert await anext(slow) == Gap("c", None, None)
+            assert payloads(await take(slow, 10)) == [b"%d" % at for at in range(20, 30)]

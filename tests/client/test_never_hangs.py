@@ -16,8 +16,8 @@ import riverbus
 from riverbus import BusError, NotAccepted, Unreachable
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, HUB_READS_MAX
-from tests.client import virtual_time
 from tests.client.fake_server import Node, fake_cluster, served, until, url_of
+from tests.kit import virtual_time
 
 DEADLINE_S = 3.0
 COMMANDS = (b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.SUBSCRIBE", b"PSUBSCRIBE", b"XLEN", b"XRANGE", b"PING")
@@ -67,121 +67,107 @@ OUTAGES = (nobody_listens, nobody_shakes_hands, nobody_answers, there_is_no_lead
 
 @pytest.mark.parametrize("call", CALLS)
 @pytest.mark.parametrize("outage", OUTAGES, ids=lambda outage: outage.__name__)
-def test_in_an_outage_every_call_ends_by_its_deadline(
+@pytest.mark.virtual_time
+async def test_in_an_outage_every_call_ends_by_its_deadline(
     outage: Callable[[list[Node]], Awaitable[None]], call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("riverbus.client.commander.CLIENT_INFLIGHT_BYTES_MAX", 1000)
 
-    async def story() -> None:
-        loop = asyncio.get_running_loop()
-        for is_connected in (False, True):
-            async with asyncio.timeout(60), fake_cluster(2) as nodes:
-                bus = riverbus.connect(url_of(nodes), deadline=DEADLINE_S)
-                if is_connected:
-                    await bus.length("c")
-                await outage(nodes)
-                started_at = loop.time()
-                (answer,) = await asyncio.gather(CALLS[call](bus), return_exceptions=True)
-                assert isinstance(answer, BusError) or outage is nobody_shakes_hands or call == "connect", answer
-                assert loop.time() - started_at < DEADLINE_S + 0.01
-                await bus.close()
-                assert loop.time() - started_at < DEADLINE_S + 0.01
-
-    virtual_time.run(story())
+    loop = asyncio.get_running_loop()
+    for is_connected in (False, True):
+        async with asyncio.timeout(60), fake_cluster(2) as nodes:
+            bus = riverbus.connect(url_of(nodes), deadline=DEADLINE_S)
+            if is_connected:
+                await bus.length("c")
+            await outage(nodes)
+            started_at = loop.time()
+            (answer,) = await asyncio.gather(CALLS[call](bus), return_exceptions=True)
+            assert isinstance(answer, BusError) or outage is nobody_shakes_hands or call == "connect", answer
+            assert loop.time() - started_at < DEADLINE_S + 0.01
+            await bus.close()
+            assert loop.time() - started_at < DEADLINE_S + 0.01
 
 
 @pytest.mark.parametrize("call", ["publish", "execute", "length"])
-def test_without_a_majority_a_call_is_refused_and_says_so(call: str) -> None:
+@pytest.mark.virtual_time
+async def test_without_a_majority_a_call_is_refused_and_says_so(call: str) -> None:
     """Each try is answered just before its time is over: the last one was cut off, and reported as unknown."""
 
-    async def story() -> None:
-        async with EmbeddedCluster(3) as cluster:
-            for node in (2, 3):
-                await cluster.kill(node)
-            await asyncio.sleep(5)  # until node 1 has noticed
-            for deadline in range(1, 16):
-                bus = cluster.connect(1, deadline=deadline)
-                with pytest.raises(NotAccepted, match="the cluster has no majority"):
-                    await CALLS[call](bus)
-
-    virtual_time.run(story())
+    async with EmbeddedCluster(3) as cluster:
+        for node in (2, 3):
+            await cluster.kill(node)
+        await asyncio.sleep(5)  # until node 1 has noticed
+        for deadline in range(1, 16):
+            bus = cluster.connect(1, deadline=deadline)
+            with pytest.raises(NotAccepted, match="the cluster has no majority"):
+                await CALLS[call](bus)
 
 
-def test_a_subscription_that_holds_outlasts_any_outage_and_a_new_channel_does_not_wait_for_its_end(
+@pytest.mark.virtual_time
+async def test_a_subscription_that_holds_outlasts_any_outage_and_a_new_channel_does_not_wait_for_its_end(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def story() -> None:
-        async with (
-            fake_cluster() as nodes,
-            riverbus.connect(url_of(nodes), deadline=DEADLINE_S) as bus,
-            bus.subscribe("c") as messages,
-        ):
-            port = nodes[0].port
-            await nodes[0].stop()
-            next_message = asyncio.ensure_future(anext(messages))
-            started_at = asyncio.get_running_loop().time()
-            with pytest.raises(Unreachable, match="no node took the channel"):
-                await messages.add("d")
-            assert asyncio.get_running_loop().time() - started_at < DEADLINE_S + 0.01
-            await asyncio.sleep(20 * DEADLINE_S)
-            assert [record.message[:36] for record in caplog.records] == ["no node serves the subscription to c"]
-            nodes[0].cluster.publish(b"c", b"while away")
-            await nodes[0].start(port)
-            assert (await next_message).payload == b"while away"
+    async with (
+        fake_cluster() as nodes,
+        riverbus.connect(url_of(nodes), deadline=DEADLINE_S) as bus,
+        bus.subscribe("c") as messages,
+    ):
+        port = nodes[0].port
+        await nodes[0].stop()
+        next_message = asyncio.ensure_future(anext(messages))
+        started_at = asyncio.get_running_loop().time()
+        with pytest.raises(Unreachable, match="no node took the channel"):
+            await messages.add("d")
+        assert asyncio.get_running_loop().time() - started_at < DEADLINE_S + 0.01
+        await asyncio.sleep(20 * DEADLINE_S)
+        assert [record.message[:36] for record in caplog.records] == ["no node serves the subscription to c"]
+        nodes[0].cluster.publish(b"c", b"while away")
+        await nodes[0].start(port)
+        assert (await next_message).payload == b"while away"
+        await messages.add("d")
+
+
+@pytest.mark.virtual_time
+async def test_a_full_buffer_does_not_keep_answers_from_a_program_that_waits_for_them() -> None:
+    async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        for _ in range(2 * CLIENT_BUFFER_HIGH_BYTES // 65_536):
+            nodes[0].cluster.publish(b"c", bytes(65_536))
+        async with bus.subscribe("c", "d", since="0-0") as messages:
+            await until(lambda: messages._connection is not None and messages._connection.is_paused)
+            await messages.add("e")
+            await messages.remove("d")
             await messages.add("d")
 
-    virtual_time.run(story())
 
-
-def test_a_full_buffer_does_not_keep_answers_from_a_program_that_waits_for_them() -> None:
-    async def story() -> None:
-        async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
-            for _ in range(2 * CLIENT_BUFFER_HIGH_BYTES // 65_536):
-                nodes[0].cluster.publish(b"c", bytes(65_536))
-            async with bus.subscribe("c", "d", since="0-0") as messages:
-                await until(lambda: messages._connection is not None and messages._connection.is_paused)
-                await messages.add("e")
-                await messages.remove("d")
-                await messages.add("d")
-
-    virtual_time.run(story())
-
-
-def test_publishes_to_a_channel_without_keys_find_room(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_publishes_to_a_channel_without_keys_find_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.client.commander.CLIENT_INFLIGHT_BYTES_MAX", 1000)
 
-    async def story() -> None:
-        async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
-            nodes[0].weather[b"BUS.PUBLISHRUN"] = ["NOKEYS durability none"] * 1000
-            await asyncio.gather(*(bus.publish("c", bytes(100)) for _ in range(50)))
-
-    virtual_time.run(story())
+    async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        nodes[0].weather[b"BUS.PUBLISHRUN"] = ["NOKEYS durability none"] * 1000
+        await asyncio.gather(*(bus.publish("c", bytes(100)) for _ in range(50)))
 
 
-def test_a_subscriber_whose_tasks_were_all_cancelled_is_told() -> None:
-    async def story() -> None:
-        async with fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as messages:
-            for task in asyncio.all_tasks() - {asyncio.current_task()}:
-                task.cancel()
-            with pytest.raises(Unreachable, match="was cancelled"):
-                await anext(messages)
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_a_subscriber_whose_tasks_were_all_cancelled_is_told() -> None:
+    async with fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as messages:
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        with pytest.raises(Unreachable, match="was cancelled"):
+            await anext(messages)
 
 
-def test_readers_of_a_hub_do_not_wait_for_an_entry_that_no_subscriber_gets() -> None:
-    async def story() -> None:
-        async with asyncio.timeout(60), riverbus.embedded() as bus:
-            hub = bus.hub()
-            first = await bus.publish("c", "first")
-            await bus.execute("XADD", "c", "*", "field", "value")
-            waiting = [asyncio.ensure_future(anext(hub.subscribe("c", since=first))) for _ in range(HUB_READS_MAX)]
-            async with hub.subscribe("c", since="0-0") as messages:
-                assert (await anext(messages)).id == first
-            second = await bus.publish("c", "second")
-            assert {message.id for message in await asyncio.gather(*waiting)} == {second}
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_readers_of_a_hub_do_not_wait_for_an_entry_that_no_subscriber_gets() -> None:
+    async with asyncio.timeout(60), riverbus.embedded() as bus:
+        hub = bus.hub()
+        first = await bus.publish("c", "first")
+        await bus.execute("XADD", "c", "*", "field", "value")
+        waiting = [asyncio.ensure_future(anext(hub.subscribe("c", since=first))) for _ in range(HUB_READS_MAX)]
+        async with hub.subscribe("c", since="0-0") as messages:
+            assert (await anext(messages)).id == first
+        second = await bus.publish("c", "second")
+        assert {message.id for message in await asyncio.gather(*waiting)} == {second}
 
 
 def test_a_silent_name_server_keeps_no_program_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -206,15 +192,12 @@ def test_a_silent_name_server_keeps_no_program_from_ending(monkeypatch: pytest.M
     assert has_ended
 
 
-def test_a_host_is_reached_at_the_first_address_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
-        async with asyncio.timeout(20), fake_cluster() as nodes:
-            found = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (place, 0)) for place in ("127.0.0.2", "127.0.0.1")]
-            monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-            async with riverbus.connect(f"redis://bus.example:{nodes[0].port}") as bus:
-                assert await bus.length("c") == 0
-
-    asyncio.run(story())
+async def test_a_host_is_reached_at_the_first_address_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
+        found = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (place, 0)) for place in ("127.0.0.2", "127.0.0.1")]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+        async with riverbus.connect(f"redis://bus.example:{nodes[0].port}") as bus:
+            assert await bus.length("c") == 0
 
 
 # --- several event loops ----------------------------------------------------------------------------------------------
@@ -289,19 +272,17 @@ def test_a_subscription_on_another_event_loop_says_so_at_once() -> None:
         asyncio.run(subscription.close())
 
 
-def test_a_group_on_another_event_loop_says_so_at_once() -> None:
+@pytest.mark.virtual_time
+async def test_a_group_on_another_event_loop_says_so_at_once() -> None:
     async def take(group: riverbus.Group[riverbus.Message]) -> None:
         async with asyncio.timeout(60):
             await anext(group)
 
-    async def story() -> None:
-        async with riverbus.embedded() as bus, bus.group("c", "g") as group:
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(anext(group), 0.1)
-            with ThreadPoolExecutor() as pool, pytest.raises(RuntimeError, match="belongs to another event loop"):
-                pool.submit(lambda: virtual_time.run(take(group))).result()
-
-    virtual_time.run(story())
+    async with riverbus.embedded() as bus, bus.group("c", "g") as group:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(group), 0.1)
+        with ThreadPoolExecutor() as pool, pytest.raises(RuntimeError, match="belongs to another event loop"):
+            pool.submit(lambda: virtual_time.run(take(group))).result()
 
 
 def test_an_embedded_bus_goes_on_in_the_next_event_loop_or_says_that_it_is_gone(tmp_path: Path) -> None:

@@ -9,7 +9,6 @@ import pytest
 
 import riverbus
 from riverbus import Failover, Gap, Message, NotAccepted, Observer
-from tests.client import virtual_time
 from tests.client.contract import take
 from tests.client.fake_server import Node, fake_cluster, push, tell, tell_in_virtual_time, until, url_of
 
@@ -66,31 +65,29 @@ def test_a_hook_that_fails_changes_nothing_but_the_log(caplog: pytest.LogCapture
     tell(story)
 
 
-def test_failovers_are_logged_once_another_node_serves(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
-        recorder = Recorder()
-        async with (
-            fake_cluster(2) as nodes,
-            riverbus.connect(url_of(nodes), observer=recorder) as bus,
-            bus.subscribe("c"),
-        ):
-            await bus.publish("c", "1")
-            for _ in range(2):
-                before = next(each for each in nodes if f"connected to 127.0.0.1:{each.port}" in repr(bus))
-                port = before.port
-                await before.stop()
-                await bus.publish("c", "2")
-                await asyncio.sleep(5)
-                await before.start(port)
-        commands = [each for each in recorder.failovers if each.what == "commands"]
-        assert [each.before == commands[at - 1].after for at, each in enumerate(commands)][1:] == [True]
-        others = [each for each in recorder.failovers if each not in commands]
-        assert {each.what for each in others} == {"subscription to c"}
-        logged = [(record.levelname, record.message) for record in caplog.records]
-        assert sorted(logged) == sorted(("WARNING", str(each)) for each in (*commands, *others))
-        assert str(commands[0]).startswith(f"commands: now at {commands[0].after}, before at {commands[0].before} (")
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_failovers_are_logged_once_another_node_serves(caplog: pytest.LogCaptureFixture) -> None:
+    recorder = Recorder()
+    async with (
+        fake_cluster(2) as nodes,
+        riverbus.connect(url_of(nodes), observer=recorder) as bus,
+        bus.subscribe("c"),
+    ):
+        await bus.publish("c", "1")
+        for _ in range(2):
+            before = next(each for each in nodes if f"connected to 127.0.0.1:{each.port}" in repr(bus))
+            port = before.port
+            await before.stop()
+            await bus.publish("c", "2")
+            await asyncio.sleep(5)
+            await before.start(port)
+    commands = [each for each in recorder.failovers if each.what == "commands"]
+    assert [each.before == commands[at - 1].after for at, each in enumerate(commands)][1:] == [True]
+    others = [each for each in recorder.failovers if each not in commands]
+    assert {each.what for each in others} == {"subscription to c"}
+    logged = [(record.levelname, record.message) for record in caplog.records]
+    assert sorted(logged) == sorted(("WARNING", str(each)) for each in (*commands, *others))
+    assert str(commands[0]).startswith(f"commands: now at {commands[0].after}, before at {commands[0].before} (")
 
 
 def test_a_node_that_said_it_would_stop_is_no_warning(caplog: pytest.LogCaptureFixture) -> None:
@@ -106,19 +103,16 @@ def test_a_node_that_said_it_would_stop_is_no_warning(caplog: pytest.LogCaptureF
     tell(story, nodes=2)
 
 
-def test_an_operator_sees_who_is_connected() -> None:
-    async def story() -> None:
-        async with fake_cluster() as nodes:
-            for name in (None, "billing"):
-                async with riverbus.connect(url_of(nodes), client_name=name) as bus:
-                    await bus.length("c")
-            names = [each[-1].decode() for each in nodes[0].commands if each[0] == b"HELLO"]
-            assert names[1] == "billing"
-            assert names[0].endswith(f":{os.getpid()}")
-            library = [each[2:] for each in nodes[0].commands if each[:2] == [b"CLIENT", b"SETINFO"]]
-            assert library[:2] == [[b"LIB-NAME", b"riverbus"], [b"LIB-VER", riverbus.__version__.encode()]]
-
-    asyncio.run(story())
+async def test_an_operator_sees_who_is_connected() -> None:
+    async with fake_cluster() as nodes:
+        for name in (None, "billing"):
+            async with riverbus.connect(url_of(nodes), client_name=name) as bus:
+                await bus.length("c")
+        names = [each[-1].decode() for each in nodes[0].commands if each[0] == b"HELLO"]
+        assert names[1] == "billing"
+        assert names[0].endswith(f":{os.getpid()}")
+        library = [each[2:] for each in nodes[0].commands if each[:2] == [b"CLIENT", b"SETINFO"]]
+        assert library[:2] == [[b"LIB-NAME", b"riverbus"], [b"LIB-VER", riverbus.__version__.encode()]]
 
 
 def test_a_bus_and_its_subscriptions_say_where_they_are() -> None:

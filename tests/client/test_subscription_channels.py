@@ -8,7 +8,6 @@ import pytest
 
 import riverbus
 from riverbus import Refused
-from tests.client import virtual_time
 from tests.client.contract import take
 from tests.client.fake_server import Node, fake_cluster, tell, until, url_of
 
@@ -88,12 +87,10 @@ def test_a_channel_whose_add_was_cancelled_misses_nothing_when_it_is_added_again
 
 
 @pytest.mark.parametrize("refusal", ["WRONGTYPE a key has this name", "NOPERM this user may only subscribe"])
-def test_a_subscription_goes_on_if_the_length_of_its_channel_is_refused(refusal: str) -> None:
-    async def story() -> None:
-        async with fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as messages:
-            nodes[0].weather[b"XLEN"] = [refusal] * 2
-            asyncio.get_running_loop().call_later(5, nodes[0].cluster.publish, b"c", b"x")
-            assert (await anext(messages)).payload == b"x"
-            assert (nodes[0].weather[b"XLEN"], messages.reconnects) == ([], 0)
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_a_subscription_goes_on_if_the_length_of_its_channel_is_refused(refusal: str) -> None:
+    async with fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as messages:
+        nodes[0].weather[b"XLEN"] = [refusal] * 2
+        asyncio.get_running_loop().call_later(5, nodes[0].cluster.publish, b"c", b"x")
+        assert (await anext(messages)).payload == b"x"
+        assert (nodes[0].weather[b"XLEN"], messages.reconnects) == ([], 0)

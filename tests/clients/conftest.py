@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.cluster import KEEP_EVERYTHING, Cluster, die_with_parent, free_ports, running
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, die_with_parent, running
+from tests.kit.ports import free_ports
 
 
 @pytest.fixture(scope="session")

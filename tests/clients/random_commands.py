@@ -2,7 +2,7 @@
 
 Most are well formed and about few keys, so that they meet; some have arguments dropped, doubled or replaced, so that
 errors are compared too. Ids and times are chosen so that both servers answer alike: small ids that rise by luck, idle
-times of nothing or for ever, expiries far off or past. It is one file, for all makers share the generator.
+times of nothing or for ever, expiries far off or past.
 """
 
 from __future__ import annotations
@@ -394,21 +394,23 @@ _MAKERS, _WEIGHTS = map(
         strict=True,
     ),
 )
-_NOT_IN_MULTI = frozenset(  # what is of no key, or (docs/reference/differences-from-redis.md) carried out behind the rest
-    [
-        b"FLUSHALL",
-        b"FLUSHDB",
-        b"CLIENT",
-        b"CONFIG",
-        b"DISCARD",
-        b"EXEC",
-        b"WAIT",
-        b"UNWATCH",
-        b"NOSUCHCOMMAND",
-        b"PUBLISH",
-        b"KEYS",
-        b"SCAN",
-        b"DBSIZE",
-        b"RANDOMKEY",
-    ]
+_NOT_IN_MULTI = (
+    frozenset(  # what is of no key, or (docs/reference/differences-from-redis.md) carried out behind the rest
+        [
+            b"FLUSHALL",
+            b"FLUSHDB",
+            b"CLIENT",
+            b"CONFIG",
+            b"DISCARD",
+            b"EXEC",
+            b"WAIT",
+            b"UNWATCH",
+            b"NOSUCHCOMMAND",
+            b"PUBLISH",
+            b"KEYS",
+            b"SCAN",
+            b"DBSIZE",
+            b"RANDOMKEY",
+        ]
+    )
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -28,38 +27,32 @@ async def nodes(database: int) -> AsyncIterator[tuple[EmbeddedCluster, list[redi
 
 
 @pytest.mark.timeout(60)
-def test_a_setting_made_at_one_node_holds_on_all_and_after_their_restarts() -> None:
-    async def story() -> None:
-        async with nodes(3) as (cluster, (one, two, three)):
-            await one.config_set("notify-keyspace-events", "Egx$")
-            async with two.pubsub() as listener:
-                await listener.subscribe(CHANNEL)
-                assert (await listener.get_message(timeout=5))["type"] == "subscribe"
-                assert await two.config_get("notify-keyspace-events") == {"notify-keyspace-events": "g$xE"}
-                await three.set("k", "v")
-                message = await listener.get_message(timeout=5)
-                assert (message["channel"], message["data"]) == (CHANNEL.encode(), b"k")
-            for number in (1, 2):
-                await cluster.kill(number)
-                await cluster.restart(number)
-            assert await one.config_get("notify-keyspace-events") == {"notify-keyspace-events": "g$xE"}
-
-    asyncio.run(story())
+async def test_a_setting_made_at_one_node_holds_on_all_and_after_their_restarts() -> None:
+    async with nodes(3) as (cluster, (one, two, three)):
+        await one.config_set("notify-keyspace-events", "Egx$")
+        async with two.pubsub() as listener:
+            await listener.subscribe(CHANNEL)
+            assert (await listener.get_message(timeout=5))["type"] == "subscribe"
+            assert await two.config_get("notify-keyspace-events") == {"notify-keyspace-events": "g$xE"}
+            await three.set("k", "v")
+            message = await listener.get_message(timeout=5)
+            assert (message["channel"], message["data"]) == (CHANNEL.encode(), b"k")
+        for number in (1, 2):
+            await cluster.kill(number)
+            await cluster.restart(number)
+        assert await one.config_get("notify-keyspace-events") == {"notify-keyspace-events": "g$xE"}
 
 
 @pytest.mark.timeout(60)
-def test_keys_of_another_database_are_the_same_at_every_node() -> None:
-    async def story() -> None:
-        async with nodes(1) as (_, (one, two, three)):
-            async with one.pipeline() as pipeline:  # with MULTI, as redis-py does unasked
-                for number in range(20):
-                    pipeline.set(f"price:{number}", number)
-                assert await pipeline.execute() == [True] * 20
-            assert await two.dbsize() == 20
-            assert sorted(await three.keys("price:1?")) == [b"price:%d" % number for number in range(10, 20)]
-            async with redis.Redis(port=two.connection_pool.connection_kwargs["port"]) as other:
-                assert await other.dbsize() == 0
-                await other.flushdb()
-            assert await one.get("price:7") == b"7"
-
-    asyncio.run(story())
+async def test_keys_of_another_database_are_the_same_at_every_node() -> None:
+    async with nodes(1) as (_, (one, two, three)):
+        async with one.pipeline() as pipeline:  # with MULTI, as redis-py does unasked
+            for number in range(20):
+                pipeline.set(f"price:{number}", number)
+            assert await pipeline.execute() == [True] * 20
+        assert await two.dbsize() == 20
+        assert sorted(await three.keys("price:1?")) == [b"price:%d" % number for number in range(10, 20)]
+        async with redis.Redis(port=two.connection_pool.connection_kwargs["port"]) as other:
+            assert await other.dbsize() == 0
+            await other.flushdb()
+        assert await one.get("price:7") == b"7"

@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from riverbus.runtime.admin.alerts import ALERTS, alerts_text
 from riverbus.runtime.admin.dashboard import dashboard
-from tests.faults.cluster import Cluster
+from tests.kit.cluster import Cluster
 
 pytestmark = pytest.mark.skipif(shutil.which("promtool") is None, reason="Debian's package prometheus is not installed")
 

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import pytest
 import redis
 
-from tests.faults.cluster import Cluster
+from tests.kit.cluster import Cluster
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".venv-clients"

@@ -23,7 +23,8 @@ import hiredis
 import pytest
 
 from riverbus.conformance.redis.wire import Words, encode
-from tests.faults.cluster import die_with_parent, free_ports, running
+from tests.kit.cluster import die_with_parent, running
+from tests.kit.ports import free_ports
 
 VALKEY = os.environ.get("RIVERBUS_TEST_VALKEY")
 SERVER = VALKEY or shutil.which("redis-server")

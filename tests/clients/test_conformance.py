@@ -18,7 +18,7 @@ from riverbus.conformance.redis.suite import check_redis
 from riverbus.conformance.verdicts import Result, Verdict
 from tests.clients.conformance_page import EXPLAINED, PAGE, REDIS, RIVERBUS, VALKEY, page
 from tests.clients.conftest import redis_like
-from tests.faults.cluster import Cluster
+from tests.kit.cluster import Cluster
 
 VALKEY_SERVER = Path(__file__).parents[2] / ".venv-peers/bin/valkey-server"
 

@@ -1,8 +1,9 @@
 """Random commands to Riverbus and to a real redis-server at once: the same replies, byte for byte, in RESP2 and RESP3.
 
 The server beside it is Debian's 7.0; what 7.2 changed, and what Riverbus does otherwise on purpose, is listed in
-differences.py, which points to docs/reference/differences-from-redis.md. A failure prints the last commands, and the seed that makes them
-again: RIVERBUS_DIFFERENTIAL_SEED=<seed>. RIVERBUS_DIFFERENTIAL=long sends 100,000 commands to three nodes.
+differences.py, which points to docs/reference/differences-from-redis.md. A failure prints the last commands, and the
+seed that makes them again: RIVERBUS_DIFFERENTIAL_SEED=<seed>. RIVERBUS_DIFFERENTIAL=long sends 100,000 commands to
+three nodes.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ import pytest
 from riverbus.conformance.redis.wire import Tree, Wire
 from tests.clients.differences import Names, normal, reason, show
 from tests.clients.random_commands import Generator, Words
-from tests.faults.cluster import die_with_parent, free_ports, running
+from tests.kit.cluster import die_with_parent, running
+from tests.kit.ports import free_ports
 
 pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="Debian's redis-server is not installed")
 

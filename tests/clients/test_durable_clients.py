@@ -18,7 +18,7 @@ import pytest
 import redis.asyncio
 
 from tests.clients.test_applications import HERE, INSTALLED
-from tests.faults.cluster import Cluster, die_with_parent, running, until
+from tests.kit.cluster import Cluster, die_with_parent, running, until
 
 CHANNELS = ("c", "d.1", "d.2")  # the first by name, the others by pattern
 MESSAGES = 600
@@ -98,15 +98,12 @@ async def story(cluster: Cluster, command: list[str]) -> None:
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("client", list(CLIENTS))
-def test_no_gap_over_reconnections(tmp_path: Path, client: str) -> None:
+async def test_no_gap_over_reconnections(tmp_path: Path, client: str) -> None:
     command = CLIENTS[client]
     if command[0] == "node":
         if not (INSTALLED / "node/node_modules").exists():
             pytest.skip(f"{client} is not installed: make clients")
         shutil.copy(HERE / "node/durable.mjs", INSTALLED / "node")
 
-    async def run() -> None:
-        async with running(tmp_path) as cluster:
-            await story(cluster, command)
-
-    asyncio.run(run())
+    async with running(tmp_path) as cluster:
+        await story(cluster, command)

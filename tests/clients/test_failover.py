@@ -1,8 +1,8 @@
 """Other people's clients know three nodes, and find another one by themselves while nodes are killed and come back.
 
-Each library publishes and subscribes in each of its ways of naming several servers, as docs/use/redis-clients.md has it: as a
-client of Redis Sentinel, of Redis Cluster, or with HAProxy between. Its programs (apps/failover.py and its likes) say
-what happened on lines of their own, and here the time of each line is taken.
+Each library publishes and subscribes in each of its ways of naming several servers, as docs/use/redis-clients.md has
+it: as a client of Redis Sentinel, of Redis Cluster, or with HAProxy between. Its programs (apps/failover.py and its
+likes) say what happened on lines of their own, and here the time of each line is taken.
 
 `make test` kills one node, with all clients at once, and revives it only when all go on without it. `make failover`
 (RIVERBUS_FAILOVER=long) kills a node every 10 s for a minute, with four clients at a time, and writes the table of
@@ -23,7 +23,8 @@ from typing import NamedTuple
 import pytest
 
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
-from tests.faults.cluster import Cluster, die_with_parent, free_ports, running, until
+from tests.kit.cluster import Cluster, die_with_parent, running, until
+from tests.kit.ports import free_ports
 from tests.pace import slowness
 
 IS_LONG = os.environ.get("RIVERBUS_FAILOVER") == "long"

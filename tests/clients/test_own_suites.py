@@ -26,7 +26,7 @@ from tests.clients.own_suites import (
     listed_differences,
     write_result,
 )
-from tests.faults.cluster import Cluster
+from tests.kit.cluster import Cluster
 
 IS_LONG = os.environ.get("RIVERBUS_SUITES") == "long"
 CHOSEN = [suite for suite in SUITES if IS_LONG or suite.short]
@@ -49,7 +49,7 @@ def describe(id_: str, outcomes: Pair) -> str:
     return "\n".join(lines)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(1900 if IS_LONG else 240)
 @pytest.mark.parametrize("suite", CHOSEN, ids=lambda suite: suite.name.replace(" ", "-"))
 def test_a_suite_ends_as_on_redis(suite: Suite, cluster: Cluster, redis_url: str, tmp_path: Path) -> None:

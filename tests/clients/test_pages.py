@@ -15,12 +15,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosedError
 
 from riverbus.edge_messages import Failure
-from tests.faults.cluster import Cluster, running
+from tests.kit.cluster import Cluster, running
 from tests.runtime.edge.edges import serving
 
 HERE = Path(__file__).parent
@@ -91,23 +90,21 @@ def test_laravel_echo_hears_what_laravel_broadcasts_through_redis(cluster: Clust
     }
 
 
-def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_stops() -> None:
-    async def story() -> None:
-        async with serving(pages_max=1) as front:
-            process = await asyncio.create_subprocess_exec(
-                *("node", str(INSTALLED / "pusher_codes.mjs")),
-                env={**os.environ, "CLIENT_URLS": "", "EDGE_URLS": f"http://{front.address}"},
-                stdout=asyncio.subprocess.PIPE,
-            )
-            assert process.stdout is not None
-            assert await process.stdout.readline() == b"stop\n"
-            front.node.turn.enter()
-            for session in list(front.server.edge.sessions.values()):
-                session.fail(Failure(4200, "as if this node stopped"))
-            said, _ = await process.communicate()
-            assert json.loads(said) == {"full": 4100, "isBack": True, "isQuick": True}
-
-    uvloop.run(story())
+@pytest.mark.uvloop
+async def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_stops() -> None:
+    async with serving(pages_max=1) as front:
+        process = await asyncio.create_subprocess_exec(
+            *("node", str(INSTALLED / "pusher_codes.mjs")),
+            env={**os.environ, "CLIENT_URLS": "", "EDGE_URLS": f"http://{front.address}"},
+            stdout=asyncio.subprocess.PIPE,
+        )
+        assert process.stdout is not None
+        assert await process.stdout.readline() == b"stop\n"
+        front.node.turn.enter()
+        for session in list(front.server.edge.sessions.values()):
+            session.fail(Failure(4200, "as if this node stopped"))
+        said, _ = await process.communicate()
+        assert json.loads(said) == {"full": 4100, "isBack": True, "isQuick": True}
 
 
 async def stop_with_a_page(cluster: Cluster) -> None:

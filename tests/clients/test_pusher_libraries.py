@@ -23,7 +23,7 @@ from websockets.exceptions import ConnectionClosedError
 from riverbus.core.edge.signatures import sign
 from riverbus.edge_messages import App, Webhook
 from tests.clients.test_applications import Application, copy_scripts, go, node, php, python, ruby
-from tests.faults.cluster import Cluster, until
+from tests.kit.cluster import Cluster, until
 from tests.runtime.edge.edges import serving
 
 TIMEOUT_S = 60

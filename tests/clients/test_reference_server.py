@@ -1,6 +1,7 @@
 """soketi, a server of the Pusher protocol that many run, beside three nodes: both are asked the same.
 
-docs/reference/differences-from-soketi.md has a table of all answers that differ. This test fails if the table lacks one, or has one too many.
+docs/reference/differences-from-soketi.md has a table of all answers that differ. This test fails if the table lacks
+one, or has one too many.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ from riverbus.conformance.pusher.site import site_of
 from tests.clients.conformance_page import SOKETI
 from tests.clients.test_applications import INSTALLED
 from tests.clients.test_conformance import explained, wrong
-from tests.faults.cluster import Cluster, die_with_parent, free_ports, until
+from tests.kit.cluster import Cluster, die_with_parent, until
+from tests.kit.ports import free_ports
 
 MODULES = INSTALLED / "node/node_modules"
 PAGE = Path(__file__).parents[2] / "docs/reference/differences-from-soketi.md"

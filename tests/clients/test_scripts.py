@@ -10,7 +10,7 @@ import pytest
 
 from riverbus.conformance.redis.wire import Wire
 from riverbus.limits import SCRIPT_CPU_S
-from tests.faults.cluster import Cluster
+from tests.kit.cluster import Cluster
 
 # One in a line. Each gets the key `{s}k`, which is "v", the key `{s}n`, and the arguments 1 and b.
 SCRIPTS = r"""

@@ -127,17 +127,14 @@ def test_a_slow_subscriber_reads_on_from_history_and_the_fast_one_does_not_wait(
     tell(story)
 
 
-def test_over_a_failover_nothing_is_lost() -> None:
-    async def story() -> None:
-        async with asyncio.timeout(30), EmbeddedCluster() as cluster:
-            url = (await cluster.listen()).replace("redis://", "riverbus://")
-            async with Broadcast(url) as broadcast, broadcast.subscribe("a") as subscriber:
-                await broadcast.publish("a", "before")
-                await cluster.failover("a")
-                await broadcast.publish("a", "after")
-                assert [(await subscriber.get()).message for _ in range(2)] == ["before", "after"]
-
-    asyncio.run(story())
+async def test_over_a_failover_nothing_is_lost() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster() as cluster:
+        url = (await cluster.listen()).replace("redis://", "riverbus://")
+        async with Broadcast(url) as broadcast, broadcast.subscribe("a") as subscriber:
+            await broadcast.publish("a", "before")
+            await cluster.failover("a")
+            await broadcast.publish("a", "after")
+            assert [(await subscriber.get()).message for _ in range(2)] == ["before", "after"]
 
 
 def test_other_urls_are_broadcasters_own() -> None:

@@ -9,45 +9,40 @@ import pytest
 import riverbus
 from riverbus.contrib.buses import Buses
 from riverbus.contrib.socketio import RiverbusManager
-from tests.client import virtual_time
 from tests.client.fake_server import fake_cluster, url_of
 
 
-def test_a_wrong_port_is_an_error_at_once_and_each_call_tries_anew() -> None:
-    async def story() -> None:
-        async with fake_cluster() as nodes:
-            port = nodes[0].port
-            await nodes[0].stop()
-            buses = Buses(url_of(nodes), None)
-            started_at = asyncio.get_running_loop().time()
-            with pytest.raises(riverbus.Unreachable, match=f"127.0.0.1:{port}: Connection refused"):
-                await (await buses.here()).publish("c", "x")
-            assert asyncio.get_running_loop().time() - started_at < 1
-            await nodes[0].start(port)
+@pytest.mark.virtual_time
+async def test_a_wrong_port_is_an_error_at_once_and_each_call_tries_anew() -> None:
+    async with fake_cluster() as nodes:
+        port = nodes[0].port
+        await nodes[0].stop()
+        buses = Buses(url_of(nodes), None)
+        started_at = asyncio.get_running_loop().time()
+        with pytest.raises(riverbus.Unreachable, match=f"127.0.0.1:{port}: Connection refused"):
             await (await buses.here()).publish("c", "x")
-            await buses.close()
+        assert asyncio.get_running_loop().time() - started_at < 1
+        await nodes[0].start(port)
+        await (await buses.here()).publish("c", "x")
+        await buses.close()
 
-    virtual_time.run(story())
 
-
-def test_a_socketio_server_says_why_it_does_not_hear_the_others_and_tries_again(
+@pytest.mark.virtual_time
+async def test_a_socketio_server_says_why_it_does_not_hear_the_others_and_tries_again(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def story() -> None:
-        async with fake_cluster() as nodes:
-            port = nodes[0].port
-            await nodes[0].stop()
-            manager = RiverbusManager(url_of(nodes))
-            emits = manager._listen()
-            first = asyncio.ensure_future(anext(emits))
-            await asyncio.sleep(5)
-            assert 4 <= len(caplog.messages) <= 7
-            assert caplog.messages[0].endswith(f"127.0.0.1:{port}: Connection refused")
-            await nodes[0].start(port)
-            await manager.listening()
-            nodes[0].cluster.publish(b"socketio", b"{}")
-            assert await first == b"{}"
-            await emits.aclose()  # type: ignore[attr-defined]
-            await manager.close()
-
-    virtual_time.run(story())
+    async with fake_cluster() as nodes:
+        port = nodes[0].port
+        await nodes[0].stop()
+        manager = RiverbusManager(url_of(nodes))
+        emits = manager._listen()
+        first = asyncio.ensure_future(anext(emits))
+        await asyncio.sleep(5)
+        assert 4 <= len(caplog.messages) <= 7
+        assert caplog.messages[0].endswith(f"127.0.0.1:{port}: Connection refused")
+        await nodes[0].start(port)
+        await manager.listening()
+        nodes[0].cluster.publish(b"socketio", b"{}")
+        assert await first == b"{}"
+        await emits.aclose()
+        await manager.close()

@@ -52,7 +52,7 @@ def test_a_message_sent_is_not_changed_by_its_sender_afterwards() -> None:
         channel = await one.new_channel()
         message = {"type": "x", "list": [1]}
         await one.send(channel, message)
-        message["list"].append(2)  # type: ignore[attr-defined]
+        message["list"].append(2)
         assert await one.receive(channel) == {"type": "x", "list": [1]}
 
     tell(story)
@@ -129,7 +129,7 @@ def test_bad_names_and_messages_are_refused() -> None:
             with pytest.raises(TypeError):
                 await one.group_send(name, {"type": "x"})
         with pytest.raises(AssertionError):
-            await one.send("a", "no dict")  # type: ignore[arg-type]
+            await one.send("a", "no dict")
         with pytest.raises(ValueError, match="another process"):
             await two.receive(await one.new_channel())
 

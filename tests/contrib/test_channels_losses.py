@@ -12,7 +12,6 @@ import riverbus
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.contrib import channels_process
 from riverbus.contrib.channels import ChannelLayer, LayerGap
-from tests.client import virtual_time
 from tests.client.fake_server import fake_cluster, served, until, url_of
 from tests.contrib.layers import is_silent, tell
 
@@ -83,57 +82,51 @@ async def hook(gap: LayerGap) -> None:
     told_of.append(gap)
 
 
-def test_over_a_failover_every_member_gets_every_message_once() -> None:
-    async def story() -> None:
-        async with asyncio.timeout(30), EmbeddedCluster() as cluster:
-            url = await cluster.listen() + "?deadline=20"
-            one, two = ChannelLayer(url), ChannelLayer(url)
-            channel = await one.new_channel()
-            await one.group_add("room", channel)
-            failover = asyncio.create_task(cluster.failover())
-            sent, unknown, i = [], 0, 0
-            while not failover.done() or i < 50:
-                try:
-                    await two.group_send("room", {"type": "n", "n": i})
-                    sent.append(i)
-                except riverbus.OutcomeUnknown:
-                    unknown += 1
-                i += 1
-            await failover
-            await two.group_send("room", {"type": "n", "n": -1})
-            received = []
-            while (number := (await one.receive(channel))["n"]) != -1:
-                received.append(number)
-            assert received == sorted(set(received))
-            assert set(sent) <= set(received)
-            assert len(received) <= len(sent) + unknown
-            await one.close()
-            await two.close()
-
-    asyncio.run(story())
+async def test_over_a_failover_every_member_gets_every_message_once() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster() as cluster:
+        url = await cluster.listen() + "?deadline=20"
+        one, two = ChannelLayer(url), ChannelLayer(url)
+        channel = await one.new_channel()
+        await one.group_add("room", channel)
+        failover = asyncio.create_task(cluster.failover())
+        sent, unknown, i = [], 0, 0
+        while not failover.done() or i < 50:
+            try:
+                await two.group_send("room", {"type": "n", "n": i})
+                sent.append(i)
+            except riverbus.OutcomeUnknown:
+                unknown += 1
+            i += 1
+        await failover
+        await two.group_send("room", {"type": "n", "n": -1})
+        received = []
+        while (number := (await one.receive(channel))["n"]) != -1:
+            received.append(number)
+        assert received == sorted(set(received))
+        assert set(sent) <= set(received)
+        assert len(received) <= len(sent) + unknown
+        await one.close()
+        await two.close()
 
 
 # --- loops and lives --------------------------------------------------------------------------------------------------
 
 
-def test_views_that_are_not_async_send_from_loops_of_their_own() -> None:
-    async def story() -> None:
-        async with asyncio.timeout(30), EmbeddedCluster(nodes=1) as cluster:
-            layer = ChannelLayer(await cluster.listen())
-            channel = await layer.new_channel()
-            await layer.group_add("room", channel)
+async def test_views_that_are_not_async_send_from_loops_of_their_own() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster(nodes=1) as cluster:
+        layer = ChannelLayer(await cluster.listen())
+        channel = await layer.new_channel()
+        await layer.group_add("room", channel)
 
-            def view() -> None:
-                for i in range(3):
-                    async_to_sync(layer.group_send, force_new_loop=True)("room", {"type": "n", "n": i})
+        def view() -> None:
+            for i in range(3):
+                async_to_sync(layer.group_send, force_new_loop=True)("room", {"type": "n", "n": i})
 
-            await asyncio.to_thread(view)
-            assert [(await layer.receive(channel))["n"] for _ in range(3)] == [0, 1, 2]
-            assert len(layer._buses._opened) == 1
-            assert len(layer._processes) == 1
-            await layer.close()
-
-    asyncio.run(story())
+        await asyncio.to_thread(view)
+        assert [(await layer.receive(channel))["n"] for _ in range(3)] == [0, 1, 2]
+        assert len(layer._buses._opened) == 1
+        assert len(layer._processes) == 1
+        await layer.close()
 
 
 def test_a_layer_that_nobody_closed_ends_with_its_loop() -> None:
@@ -165,19 +158,17 @@ def test_a_consumer_that_went_away_leaves_its_groups_and_its_memory(monkeypatch:
 
 
 @pytest.mark.parametrize("is_named", [False, True])
-def test_a_receiver_is_told_when_the_subscription_of_its_process_has_failed(is_named: bool) -> None:
-    async def story() -> None:
-        async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
-            layer = ChannelLayer(bus=bus)
-            channel = "thumbnails" if is_named else await layer.new_channel()
-            nodes[0].weather[b"HELLO"] = []
-            asyncio.get_running_loop().call_later(5, nodes[0].weather[b"HELLO"].append, "WRONGPASS it has changed")
-            asyncio.get_running_loop().call_later(6, nodes[0].cut)
-            for _ in range(2):
-                with pytest.raises(riverbus.Refused, match="WRONGPASS"):
-                    await layer.receive(channel)
-
-    virtual_time.run(story())
+@pytest.mark.virtual_time
+async def test_a_receiver_is_told_when_the_subscription_of_its_process_has_failed(is_named: bool) -> None:
+    async with asyncio.timeout(60), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        layer = ChannelLayer(bus=bus)
+        channel = "thumbnails" if is_named else await layer.new_channel()
+        nodes[0].weather[b"HELLO"] = []
+        asyncio.get_running_loop().call_later(5, nodes[0].weather[b"HELLO"].append, "WRONGPASS it has changed")
+        asyncio.get_running_loop().call_later(6, nodes[0].cut)
+        for _ in range(2):
+            with pytest.raises(riverbus.Refused, match="WRONGPASS"):
+                await layer.receive(channel)
 
 
 def test_a_layer_with_a_given_bus_says_that_it_receives_on_one_event_loop_only() -> None:

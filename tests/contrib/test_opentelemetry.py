@@ -33,7 +33,7 @@ class Meters(metrics.NoOpMeterProvider):
     def get_meter(self, name: str, *_: Any, **__: Any) -> metrics.Meter:
         meter: Any = metrics.NoOpMeter(name)
         meter.create_counter = meter.create_histogram = lambda name, *_: Instrument(name, self.amounts)
-        return meter  # type: ignore[no-any-return]
+        return meter
 
 
 class Tracers(trace.NoOpTracerProvider):
@@ -48,7 +48,7 @@ class Tracers(trace.NoOpTracerProvider):
             return trace.INVALID_SPAN
 
         tracer.start_span = start_span
-        return tracer  # type: ignore[no-any-return]
+        return tracer
 
 
 def test_a_publish_is_a_span_and_all_is_counted() -> None:

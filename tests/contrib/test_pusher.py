@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
@@ -20,17 +19,14 @@ CONFIGURED = Configured(id="1", key="key", secret="secret", prefix=b"1:")
 
 
 @pytest.mark.parametrize("data", ["text", {"a": [1, "é"]}, None, 7])
-def test_an_event_is_what_pages_get(data: Any) -> None:
-    async def story() -> None:
-        async with riverbus.embedded() as bus:
-            first = await APP.trigger(bus, "chat", "news", data, socket_id="1.2", key="once")
-            assert await APP.trigger(bus, "chat", "news", data, key="once") == first
-            (message,) = await bus.history("1:chat")
-            event = read_event(message.payload)
-            assert (event.event, event.socket) == ("news", "1.2")
-            assert (text_of(event) if isinstance(data, str) else json.loads(text_of(event))) == data
-
-    asyncio.run(story())
+async def test_an_event_is_what_pages_get(data: Any) -> None:
+    async with riverbus.embedded() as bus:
+        first = await APP.trigger(bus, "chat", "news", data, socket_id="1.2", key="once")
+        assert await APP.trigger(bus, "chat", "news", data, key="once") == first
+        (message,) = await bus.history("1:chat")
+        event = read_event(message.payload)
+        assert (event.event, event.socket) == ("news", "1.2")
+        assert (text_of(event) if isinstance(data, str) else json.loads(text_of(event))) == data
 
 
 def test_nodes_accept_what_the_backend_has_signed() -> None:
@@ -60,14 +56,11 @@ def test_a_page_cannot_have_something_else_signed(socket_id: str, channel: str) 
         APP.authorize(socket_id, channel)
 
 
-def test_an_event_that_pages_would_not_take_is_refused() -> None:
-    async def story() -> None:
-        async with riverbus.embedded() as bus:
-            names = (("a", "pusher:error"), ("a", ""), ("a", "e" * 201), ("private-encrypted-a", "news"))
-            for channel, event in (*names, ("no name", "news"), ("", "news"), ("1:a", "news"), ("a" * 201, "news")):
-                with pytest.raises(ValueError):
-                    await APP.trigger(bus, channel, event, {"a": 1})
-            await APP.trigger(bus, "#server-to-user-ann", "news", {"a": 1})
-            await APP.trigger(bus, "private-encrypted-a", "news", {"nonce": "n", "ciphertext": "c"})
-
-    asyncio.run(story())
+async def test_an_event_that_pages_would_not_take_is_refused() -> None:
+    async with riverbus.embedded() as bus:
+        names = (("a", "pusher:error"), ("a", ""), ("a", "e" * 201), ("private-encrypted-a", "news"))
+        for channel, event in (*names, ("no name", "news"), ("", "news"), ("1:a", "news"), ("a" * 201, "news")):
+            with pytest.raises(ValueError):
+                await APP.trigger(bus, channel, event, {"a": 1})
+        await APP.trigger(bus, "#server-to-user-ann", "news", {"a": 1})
+        await APP.trigger(bus, "private-encrypted-a", "news", {"nonce": "n", "ciphertext": "c"})

@@ -2,7 +2,7 @@
 
 Publishes wait until `commit`, reads until `release_reads`, questions until `release_questions`: a test decides in which
 order things happen; `settle` lets all of it happen. A `FakeClient` is a session with its output, and reads what it gets
-with hiredis, as clients do. It is one file because the node and its clients are of no use without each other.
+with hiredis, as clients do.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ def test_what_is_due_fires_in_order_of_time_then_of_scheduling(times: list[int],
     timers = Timers()
     fired: list[tuple[int, int]] = []
     for order, at in enumerate(times):
-        timers.schedule(at, lambda key=(at, order): fired.append(key))  # type: ignore[misc]
+        timers.schedule(at, lambda key=(at, order): fired.append(key))
     timers.now = now
     timers.fire()
     assert fired == sorted((at, order) for order, at in enumerate(times) if at <= now)

@@ -70,7 +70,9 @@ def test_a_release_makes_links_that_work_on_the_package_index(tmp_path: Path) ->
     subprocess.run(["bash", "-ec", script], cwd=tmp_path, env={**os.environ, **variables}, check=True)
     links = re.findall(r"\]\(([^)]+)\)", (tmp_path / "README.md").read_text())
     assert "https://forge.example/a/bus/blob/v1/docs/operate/security.md" in links
-    assert "https://forge.example/a/bus/raw/v1/docs/images/chat.png" in links  # the other address is a page about the picture
+    assert (
+        "https://forge.example/a/bus/raw/v1/docs/images/chat.png" in links
+    )  # the other address is a page about the picture
     assert {link.partition("://")[0] for link in links} == {"https"}
     project = tomllib.loads((tmp_path / "pyproject.toml").read_text())["project"]
     assert project["urls"] == {"Repository": "https://forge.example/a/bus"}

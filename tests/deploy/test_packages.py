@@ -16,7 +16,7 @@ from zipfile import ZipFile
 import pytest
 
 import riverbus
-from tests.cli import processes
+from tests.kit import processes
 
 ROOT = Path(__file__).parents[2]
 NAME = f"riverbus-{riverbus.__version__}"
@@ -103,7 +103,7 @@ def test_an_installed_package_runs_a_node_and_a_cluster(
     with processes.node(tmp_path / "data") as (url, _):
         processes.riverbus("pub", "chat", "hello", "--url", url)
         assert processes.riverbus("log", "chat", "--url", url).stdout == b"hello\n"
-    first = processes.free_ports(40)
+    first = processes.free_port_range(40)
     with processes.started("dev", "--nodes=3", f"--base-port={first}", f"--data={tmp_path / 'dev'}") as cluster:
         processes.read_until(cluster, b"ready")
         processes.riverbus("pub", "chat", "hello", "--url", f"redis://127.0.0.1:{first}")

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from riverbus.runtime.config import config
-from tests.faults.cluster import running
+from tests.kit.cluster import running
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -152,27 +152,24 @@ def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
-def test_what_the_readme_has_one_type_does_what_it_says(tmp_path: Path) -> None:
+async def test_what_the_readme_has_one_type_does_what_it_says(tmp_path: Path) -> None:
     """Of its commands the first follows a channel, the second publishes to it, the third reads it."""
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=2) as cluster, asyncio.timeout(60):
-            (block,) = [text for name, text in snippets("sh") if name.startswith("readme")]
-            block = block.replace(".venv/bin/riverbus", f"exec {sys.executable} -m riverbus.cli")
-            follow, publish, read = put_right(block, cluster.nodes[0].resp_port).splitlines()
-            follower = await asyncio.create_subprocess_shell(follow, stdout=asyncio.subprocess.PIPE)
-            assert follower.stdout is not None
-            heard = asyncio.ensure_future(follower.stdout.readline())
-            while not heard.done():
-                publisher = await asyncio.create_subprocess_shell(publish, stdout=asyncio.subprocess.PIPE)
-                assert re.fullmatch(rb"\d+-\d+\n", (await publisher.communicate())[0])
-            assert await heard == b"hello\n"
-            follower.terminate()
-            await follower.communicate()
-            reader = await asyncio.create_subprocess_shell(read, stdout=asyncio.subprocess.PIPE)
-            assert set((await reader.communicate())[0].splitlines()) == {b"hello"}
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=2) as cluster, asyncio.timeout(60):
+        (block,) = [text for name, text in snippets("sh") if name.startswith("readme")]
+        block = block.replace(".venv/bin/riverbus", f"exec {sys.executable} -m riverbus.cli")
+        follow, publish, read = put_right(block, cluster.nodes[0].resp_port).splitlines()
+        follower = await asyncio.create_subprocess_shell(follow, stdout=asyncio.subprocess.PIPE)
+        assert follower.stdout is not None
+        heard = asyncio.ensure_future(follower.stdout.readline())
+        while not heard.done():
+            publisher = await asyncio.create_subprocess_shell(publish, stdout=asyncio.subprocess.PIPE)
+            assert re.fullmatch(rb"\d+-\d+\n", (await publisher.communicate())[0])
+        assert await heard == b"hello\n"
+        follower.terminate()
+        await follower.communicate()
+        reader = await asyncio.create_subprocess_shell(read, stdout=asyncio.subprocess.PIPE)
+        assert set((await reader.communicate())[0].splitlines()) == {b"hello"}
 
 
 @pytest.mark.parametrize(("name", "text"), list(snippets("toml")))

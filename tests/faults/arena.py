@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from tests.faults.cluster import Cluster, Node
 from tests.faults.preload import Control
 from tests.faults.proxy import Network
+from tests.kit.cluster import Cluster, Node
 
 
 @dataclass

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, deque
 
 from riverbus.client.connection import encode_command
-from tests.faults.cluster import Node
+from tests.kit.cluster import Node
 
 STEP_S = 0.1
 

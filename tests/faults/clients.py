@@ -20,8 +20,8 @@ from redis.exceptions import RedisError
 import riverbus
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Event, Result
-from tests.faults.cluster import POLL_S, Cluster, Node, until
 from tests.faults.workload import History, Publisher, client_of, is_refusal, result_of, value_of
+from tests.kit.cluster import POLL_S, Cluster, Node, until
 
 PATIENCE_S = 3.0
 CONNECT_S = 2.0

@@ -17,7 +17,7 @@ from pathlib import Path
 from benchmarks.harness import FULL, processor_time, scratch_directory, steal_since
 from benchmarks.load import Option, Outcome, generate
 from benchmarks.peers import CHANNEL, resp_call
-from tests.faults.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, running, supervised
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, running, supervised
 
 RETAINED = 1 << 20  # messages of 1 KiB
 PERIOD_S = 3  # each has percentiles of its own

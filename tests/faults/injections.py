@@ -16,8 +16,8 @@ from contextlib import ExitStack
 from itertools import combinations
 
 from tests.faults.arena import Arena
-from tests.faults.cluster import POLL_S, Node
 from tests.faults.proxy import CLIENTS, Pair, Weather
+from tests.kit.cluster import POLL_S, Node
 
 REFUSAL_WORDS = "run `riverbus member replace"
 REFUSAL_S = 8.0
@@ -221,7 +221,7 @@ async def _disks(arena: Arena, draw: random.Random, kind: str, lasts_s: float, *
     arena.note(kind, f"nodes {ids} for {lasts_s:.2f} s {wrong}")
     try:
         for node in ids:
-            arena.controls[node].set_disk(**wrong)  # type: ignore[arg-type]
+            arena.controls[node].set_disk(**wrong)
         await arena.rest(lasts_s)
     finally:
         for node in ids:

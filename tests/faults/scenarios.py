@@ -31,11 +31,11 @@ import riverbus
 from tests.faults import injections as do
 from tests.faults.arena import Arena
 from tests.faults.clients import TAIL_EVERY_S, Place, RestlessSubscriber, probe, publishing_raw, read_tail
-from tests.faults.cluster import POLL_S, READY_S, Cluster, Node, make_cluster, until
 from tests.faults.injections import Fault
 from tests.faults.preload import Control, built
 from tests.faults.proxy import CLIENTS, Network
 from tests.faults.workload import History, assert_nothing_lost, reading, subscribing, wait_delivered, watching_hashes
+from tests.kit.cluster import POLL_S, READY_S, Cluster, Node, make_cluster, until
 
 IS_LONG = os.environ.get("RIVERBUS_FAULTS") == "long"
 SEED = int(os.environ.get("RIVERBUS_FAULTS_SEED", "1"))
@@ -355,7 +355,7 @@ async def _assert_at_peace(run: Run) -> None:
         if status["bad_messages"]:
             problems.append(f"node {node.id} got {status['bad_messages']} bad messages: {status['last_bad_message']}")
         await until(
-            lambda node=node, descriptors=descriptors: node.descriptors() <= descriptors + DESCRIPTORS_SLACK,  # type: ignore[misc]
+            lambda node=node, descriptors=descriptors: node.descriptors() <= descriptors + DESCRIPTORS_SLACK,
             f"C16: node {node.id} had {descriptors} descriptors at the start, and has {node.descriptors()}",
         )
         run.descriptors_more = max(run.descriptors_more, node.descriptors() - descriptors)

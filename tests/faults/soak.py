@@ -18,8 +18,8 @@ from typing import Any
 
 from riverbus.limits import MIB
 from tests.faults.churn import Churn
-from tests.faults.cluster import Node, make_cluster, supervised
 from tests.faults.watched_node import LOOK_S
+from tests.kit.cluster import Node, make_cluster, supervised
 
 MINUTES = 15.0
 CONFIG = """

@@ -13,9 +13,9 @@ import pytest
 import riverbus
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import MessageId
-from tests.cli.processes import riverbus as command
-from tests.faults.cluster import KEEP_EVERYTHING, Cluster, make_cluster, running, supervised, until
 from tests.faults.workload import History, publishing, read_everything
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, make_cluster, running, supervised, until
+from tests.kit.processes import riverbus as command
 
 SHARDS = 2
 SIZES = (3, 5) if os.environ.get("RIVERBUS_FAULTS") == "long" else (3,)  # to which a restored cluster grows
@@ -90,73 +90,67 @@ async def assert_torn(cluster: Cluster, old: dict[tuple[str, MessageId], str], c
 
 
 @pytest.mark.timeout(180)
-def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowledged_before(tmp_path: Path) -> None:
+async def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowledged_before(tmp_path: Path) -> None:
     backup, new = tmp_path / "backup", tmp_path / "new"
     new.mkdir()
 
-    async def story() -> None:
-        history = History([f"c{i}" for i in range(4)])
-        async with running(tmp_path, shards=SHARDS) as cluster:
-            async with publishing(history, cluster, burst=50):
-                await published(history, 2000)
-                before = acknowledged(history)
-                leader = await cluster.busiest_leader()
-                follower = next(node for node in cluster.nodes if node is not leader)
-                await leader.kill()
-                said = await run("backup", "save", backup, "--data", follower.data)
-                assert "MiB/s" in said, "it waits for the election"
-                await leader.start()
-                await leader.wait_ready()
-                await published(history, 500)
-            await cluster.wait_converged()
-            old = await contents(cluster, history)
-        async with restored(backup, new) as cluster:
-            found = await contents(cluster, history)
-            assert found.items() <= old.items(), "each message has the id that it had"
-            assert before <= set(found.values())
-            assert len(found) < len(old)
-            await assert_torn(cluster, old, "c0")
-            await assert_torn(cluster, await contents(cluster, history), "c1")
-            for size in SIZES:
-                await grow(cluster, size)
-                assert (await contents(cluster, history, size)).items() >= found.items(), "who joined has them, too"
-                await assert_torn(cluster, old, "c2")
-
-    asyncio.run(story())
+    history = History([f"c{i}" for i in range(4)])
+    async with running(tmp_path, shards=SHARDS) as cluster:
+        async with publishing(history, cluster, burst=50):
+            await published(history, 2000)
+            before = acknowledged(history)
+            leader = await cluster.busiest_leader()
+            follower = next(node for node in cluster.nodes if node is not leader)
+            await leader.kill()
+            said = await run("backup", "save", backup, "--data", follower.data)
+            assert "MiB/s" in said, "it waits for the election"
+            await leader.start()
+            await leader.wait_ready()
+            await published(history, 500)
+        await cluster.wait_converged()
+        old = await contents(cluster, history)
+    async with restored(backup, new) as cluster:
+        found = await contents(cluster, history)
+        assert found.items() <= old.items(), "each message has the id that it had"
+        assert before <= set(found.values())
+        assert len(found) < len(old)
+        await assert_torn(cluster, old, "c0")
+        await assert_torn(cluster, await contents(cluster, history), "c1")
+        for size in SIZES:
+            await grow(cluster, size)
+            assert (await contents(cluster, history, size)).items() >= found.items(), "who joined has them, too"
+            await assert_torn(cluster, old, "c2")
 
 
 @pytest.mark.timeout(180)
-def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
+async def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
     """Two of three nodes have all that was acknowledged. One has what it has, each message with its id."""
     one, two, new = tmp_path / "one", tmp_path / "two", tmp_path / "new"
     new.mkdir()
 
-    async def story() -> None:
-        history = History(["c0", "c1"])
-        async with running(tmp_path, shards=SHARDS) as cluster:
-            first, second, third = cluster.nodes
-            async with publishing(history, cluster, burst=50):
-                await published(history, 1000)
-                await third.kill()
-                await published(history, 1000)
-                said = await run("salvage", two, first.data, third.data, "--yes", "1", code=1)
-                assert "stop it first" in said
-                await second.kill()
-                files = files_of(second.data, third.data)
-                saving = asyncio.create_task(run("backup", "save", one, "--data", first.data, code=1))
-                said = await run("salvage", one, third.data, "--yes", "1", code=1)
-                assert "missing voters: 1, 2 (2 of 3)" in said
-                assert not one.exists()
-                await run("salvage", one, third.data, "--yes", "2")
-                assert "out of this node's reach: node 2, 3" in await saving, "it can't know what was acknowledged"
-                await cluster.close()
-        await run("salvage", two, second.data, one, "--yes", "1")
-        assert files == files_of(second.data, third.data)
-        async with restored(two, new) as cluster:
-            old = await contents(cluster, history)
-            assert acknowledged(history) <= set(old.values())
-            await assert_torn(cluster, old, "c0")
-        with one.open("rb") as file:
-            assert 1000 <= sum(machine.retained_messages for _, machine in states(BackupReader(file))) < len(old)
-
-    asyncio.run(story())
+    history = History(["c0", "c1"])
+    async with running(tmp_path, shards=SHARDS) as cluster:
+        first, second, third = cluster.nodes
+        async with publishing(history, cluster, burst=50):
+            await published(history, 1000)
+            await third.kill()
+            await published(history, 1000)
+            said = await run("salvage", two, first.data, third.data, "--yes", "1", code=1)
+            assert "stop it first" in said
+            await second.kill()
+            files = files_of(second.data, third.data)
+            saving = asyncio.create_task(run("backup", "save", one, "--data", first.data, code=1))
+            said = await run("salvage", one, third.data, "--yes", "1", code=1)
+            assert "missing voters: 1, 2 (2 of 3)" in said
+            assert not one.exists()
+            await run("salvage", one, third.data, "--yes", "2")
+            assert "out of this node's reach: node 2, 3" in await saving, "it can't know what was acknowledged"
+            await cluster.close()
+    await run("salvage", two, second.data, one, "--yes", "1")
+    assert files == files_of(second.data, third.data)
+    async with restored(two, new) as cluster:
+        old = await contents(cluster, history)
+        assert acknowledged(history) <= set(old.values())
+        await assert_torn(cluster, old, "c0")
+    with one.open("rb") as file:
+        assert 1000 <= sum(machine.retained_messages for _, machine in states(BackupReader(file))) < len(old)

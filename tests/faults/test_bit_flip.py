@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
-from tests.faults.cluster import POLL_S, Node, running
 from tests.faults.workload import History, assert_nothing_lost, publishing
+from tests.kit.cluster import POLL_S, Node, running
 
 PLACES = (0.0, 0.2, 0.5, 0.8, 0.999, 0.999)  # where in the used part of the log, the last batch among them
 DAMAGE_WORDS = ("damage", "corrupt", "checksum", "cannot be read")
@@ -49,38 +49,35 @@ async def wait_verdict(node: Node) -> str:
 
 
 @pytest.mark.timeout(180)
-def test_a_flipped_bit_is_found_and_never_served(tmp_path: Path) -> None:
-    async def story() -> None:
-        history = History(["c0", "c1", "c2"])
-        rng = random.Random(7)
-        verdicts: list[str] = []
-        async with running(tmp_path, shards=2) as cluster:
-            async with publishing(history, cluster, burst=50):
-                await asyncio.sleep(3)
-            await assert_nothing_lost(history, cluster)
-            damaged = cluster.nodes[2]
-            await damaged.kill()
-            kept = tmp_path / "kept"
-            shutil.copytree(damaged.data, kept, ignore=shutil.ignore_patterns(SOCKET_NAME))
-            for place in PLACES:
-                where = flip_bit(data_files(damaged)[0], place, rng)
-                damaged.log.write_bytes(b"")
-                await damaged.start()
-                verdict = await wait_verdict(damaged)
-                print(f"{where}: {verdict}")
-                verdicts.append(verdict)
-                if verdict == "refused":
-                    said = damaged.log_text().lower()
-                    assert any(word in said for word in DAMAGE_WORDS), damaged.log_tail()
-                else:
-                    assert verdict == "ready", f"{where}: {verdict}\n{damaged.log_tail()}"
-                    await assert_nothing_lost(history, cluster)
-                await damaged.kill()
-                damaged.wipe()
-                shutil.copytree(kept, damaged.data)
-            assert "refused" in verdicts, f"no flip was found: {verdicts}"
+async def test_a_flipped_bit_is_found_and_never_served(tmp_path: Path) -> None:
+    history = History(["c0", "c1", "c2"])
+    rng = random.Random(7)
+    verdicts: list[str] = []
+    async with running(tmp_path, shards=2) as cluster:
+        async with publishing(history, cluster, burst=50):
+            await asyncio.sleep(3)
+        await assert_nothing_lost(history, cluster)
+        damaged = cluster.nodes[2]
+        await damaged.kill()
+        kept = tmp_path / "kept"
+        shutil.copytree(damaged.data, kept, ignore=shutil.ignore_patterns(SOCKET_NAME))
+        for place in PLACES:
+            where = flip_bit(data_files(damaged)[0], place, rng)
+            damaged.log.write_bytes(b"")
             await damaged.start()
-            await damaged.wait_ready()
-            await assert_nothing_lost(history, cluster)
-
-    asyncio.run(story())
+            verdict = await wait_verdict(damaged)
+            print(f"{where}: {verdict}")
+            verdicts.append(verdict)
+            if verdict == "refused":
+                said = damaged.log_text().lower()
+                assert any(word in said for word in DAMAGE_WORDS), damaged.log_tail()
+            else:
+                assert verdict == "ready", f"{where}: {verdict}\n{damaged.log_tail()}"
+                await assert_nothing_lost(history, cluster)
+            await damaged.kill()
+            damaged.wipe()
+            shutil.copytree(kept, damaged.data)
+        assert "refused" in verdicts, f"no flip was found: {verdicts}"
+        await damaged.start()
+        await damaged.wait_ready()
+        await assert_nothing_lost(history, cluster)

@@ -20,12 +20,12 @@ import riverbus
 from riverbus.cli import admin_client
 from riverbus.console import signs
 from riverbus.runtime.admin.checkup import examined
-from tests.faults.cluster import Cluster, Node, make_cluster, supervised, until
 from tests.faults.preload import Control, built
 from tests.faults.proxy import Network
 from tests.faults.scenarios import put_behind_proxies
 from tests.faults.troubled_node import MINUTE_S
 from tests.faults.workload import come_too_late
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
 from tests.runtime.certificates import Authority
 
 SHARDS, PASSWORD = 3, "a-password-of-this-test"

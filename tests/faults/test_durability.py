@@ -20,8 +20,8 @@ import redis.asyncio
 
 from riverbus import MessageId, __version__
 from riverbus.limits import RAFT_INFLIGHT_MESSAGES_MAX
-from tests.faults.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, make_cluster, running, supervised
 from tests.faults.preload import Control, built
+from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, make_cluster, running, supervised
 
 COUNT = 2000
 MEMORY = """
@@ -33,31 +33,28 @@ history = { count = 10000000, age = "24h", bytes = "2GiB" }
 
 
 @pytest.mark.timeout(180)
-def test_all_nodes_killed_quorum_keeps_every_ack_and_none_keeps_nothing(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path) as cluster:
-            async with cluster.connect() as bus:
-                assert await bus.execute("BUS.RULE", "SET", "fleeting.*", "DURABILITY", "none") == b"OK"
-                names = [f"{kind}.{at}" for kind in ("kept", "fleeting") for at in range(4)]
-                publishes = [bus.publish(names[at % len(names)], f"{at}") for at in range(COUNT)]
-                ids = await asyncio.gather(*publishes)
-            for node in cluster.nodes:
-                await node.kill()
-            await cluster.start()
-            await cluster.wait_ready()
-            async with cluster.connect() as bus:
-                for name in names:
-                    acknowledged = {id_ for at, id_ in enumerate(ids) if names[at % len(names)] == name}
-                    history = {message.id for message in await bus.history(name)}
-                    if name.startswith("kept"):
-                        assert history == acknowledged
-                    else:
-                        assert acknowledged == {MessageId(0, 0)}
-                        assert history == set()
-                assert await bus.execute("BUS.RULE", "GET", "fleeting.*", is_read=True) is not None
-                assert await bus.publish("fleeting.0", "x") == MessageId(0, 0)
-
-    asyncio.run(story())
+async def test_all_nodes_killed_quorum_keeps_every_ack_and_none_keeps_nothing(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        async with cluster.connect() as bus:
+            assert await bus.execute("BUS.RULE", "SET", "fleeting.*", "DURABILITY", "none") == b"OK"
+            names = [f"{kind}.{at}" for kind in ("kept", "fleeting") for at in range(4)]
+            publishes = [bus.publish(names[at % len(names)], f"{at}") for at in range(COUNT)]
+            ids = await asyncio.gather(*publishes)
+        for node in cluster.nodes:
+            await node.kill()
+        await cluster.start()
+        await cluster.wait_ready()
+        async with cluster.connect() as bus:
+            for name in names:
+                acknowledged = {id_ for at, id_ in enumerate(ids) if names[at % len(names)] == name}
+                history = {message.id for message in await bus.history(name)}
+                if name.startswith("kept"):
+                    assert history == acknowledged
+                else:
+                    assert acknowledged == {MessageId(0, 0)}
+                    assert history == set()
+            assert await bus.execute("BUS.RULE", "GET", "fleeting.*", is_read=True) is not None
+            assert await bus.publish("fleeting.0", "x") == MessageId(0, 0)
 
 
 # --- memory -----------------------------------------------------------------------------------------------------------
@@ -105,24 +102,21 @@ async def seconds_of_publish(client: redis.asyncio.Redis, channel: str) -> float
 
 
 @pytest.mark.timeout(180)
-def test_with_slow_disks_memory_is_answered_at_once_and_quorum_waits_on_every_node(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with with_disks(tmp_path) as (cluster, controls):
-            for node in cluster.nodes:
-                async with client_of(node) as client:
-                    await client.publish("ticks.a", "x")  # the mark that the nodes put on disk first is there now
-            for control in controls:
-                control.set_disk(sync_delay_s=0.1)  # a publish may wait for three of them, and has 0.8 s
-            for node in cluster.nodes:
-                async with client_of(node) as client:
-                    memory = [await seconds_of_publish(client, "ticks.a") for _ in range(7)]
-                    quorum = [await seconds_of_publish(client, "kept.a") for _ in range(2)]
-                    assert statistics.median(memory) < 0.075, memory
-                    assert min(quorum) > 0.09, quorum
-                    early = (await node.status())["sessions"]["early_answers"]
-                    assert early >= 4
-
-    asyncio.run(story())
+async def test_with_slow_disks_memory_is_answered_at_once_and_quorum_waits_on_every_node(tmp_path: Path) -> None:
+    async with with_disks(tmp_path) as (cluster, controls):
+        for node in cluster.nodes:
+            async with client_of(node) as client:
+                await client.publish("ticks.a", "x")  # the mark that the nodes put on disk first is there now
+        for control in controls:
+            control.set_disk(sync_delay_s=0.1)  # a publish may wait for three of them, and has 0.8 s
+        for node in cluster.nodes:
+            async with client_of(node) as client:
+                memory = [await seconds_of_publish(client, "ticks.a") for _ in range(7)]
+                quorum = [await seconds_of_publish(client, "kept.a") for _ in range(2)]
+                assert statistics.median(memory) < 0.075, memory
+                assert min(quorum) > 0.09, quorum
+                early = (await node.status())["sessions"]["early_answers"]
+                assert early >= 4
 
 
 async def publish_into_memory(cluster: Cluster, controls: list[Control], node: Node) -> list[bytes]:
@@ -153,38 +147,32 @@ async def history_of(node: Node) -> set[bytes]:
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("victim", ["leader", "follower"])
-def test_memory_survives_the_kill_of_a_node_that_is_back_at_once(tmp_path: Path, victim: str) -> None:
-    async def story() -> None:
-        async with with_disks(tmp_path) as (cluster, controls):
-            leader = await cluster.busiest_leader()
-            killed = leader if victim == "leader" else next(node for node in cluster.nodes if node is not leader)
-            asked = next(node for node in cluster.nodes if node not in (leader, killed))
-            acknowledged = await publish_into_memory(cluster, controls, asked)
-            await killed.kill()
-            for control in controls:
-                control.heal()
-            await killed.start()
-            await cluster.wait_ready()
-            for node in cluster.nodes:
-                assert set(acknowledged) <= await history_of(node)
-
-    asyncio.run(story())
+async def test_memory_survives_the_kill_of_a_node_that_is_back_at_once(tmp_path: Path, victim: str) -> None:
+    async with with_disks(tmp_path) as (cluster, controls):
+        leader = await cluster.busiest_leader()
+        killed = leader if victim == "leader" else next(node for node in cluster.nodes if node is not leader)
+        asked = next(node for node in cluster.nodes if node not in (leader, killed))
+        acknowledged = await publish_into_memory(cluster, controls, asked)
+        await killed.kill()
+        for control in controls:
+            control.heal()
+        await killed.start()
+        await cluster.wait_ready()
+        for node in cluster.nodes:
+            assert set(acknowledged) <= await history_of(node)
 
 
 @pytest.mark.timeout(180)
-def test_memory_may_be_lost_when_all_nodes_are_killed_before_the_flush(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with with_disks(tmp_path) as (cluster, controls):
-            acknowledged = await publish_into_memory(cluster, controls, cluster.nodes[0])
-            await asyncio.gather(*(node.kill() for node in cluster.nodes))
-            for control in controls:
-                control.heal()
-            await cluster.start()
-            await cluster.wait_ready()
-            found = await history_of(cluster.nodes[0])
-            assert b"first" in found
-            assert set(acknowledged) - found
-            async with client_of(cluster.nodes[0]) as client:
-                await client.publish("ticks.a", "goes on")
-
-    asyncio.run(story())
+async def test_memory_may_be_lost_when_all_nodes_are_killed_before_the_flush(tmp_path: Path) -> None:
+    async with with_disks(tmp_path) as (cluster, controls):
+        acknowledged = await publish_into_memory(cluster, controls, cluster.nodes[0])
+        await asyncio.gather(*(node.kill() for node in cluster.nodes))
+        for control in controls:
+            control.heal()
+        await cluster.start()
+        await cluster.wait_ready()
+        found = await history_of(cluster.nodes[0])
+        assert b"first" in found
+        assert set(acknowledged) - found
+        async with client_of(cluster.nodes[0]) as client:
+            await client.publish("ticks.a", "goes on")

@@ -2,7 +2,8 @@
 
 It knows one host name with three addresses, as a DNS name has them, and goes to another node when one is dead. What it
 got is compared with the history: nothing is missing, nothing is out of order but where it went back after a break, and
-what came twice is within the bound of docs/use/durable-subscriptions.md, which is printed. `RIVERBUS_FAULTS=long` is the release form.
+what came twice is within the bound of docs/use/durable-subscriptions.md, which is printed. `RIVERBUS_FAULTS=long` is
+the release form.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ import redis
 from redis.exceptions import RedisError
 
 import riverbus
-from tests.faults.cluster import KEEP_EVERYTHING, READY_S, Cluster, Node, free_ports, make_cluster, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, READY_S, Cluster, Node, make_cluster, supervised, until
+from tests.kit.ports import free_ports
 
 HOST = "riverbus.test"
 CHANNELS = ("c", "d.1", "d.2")  # the first by name, the others by pattern
@@ -67,7 +69,7 @@ class Subscriber(threading.Thread):
     def __init__(self, port: int) -> None:
         super().__init__(daemon=True)
         self.client = redis.Redis(host=HOST, port=port, client_name="durable:billing")
-        self.pubsub: Any = self.client.pubsub()  # type: ignore[no-untyped-call]
+        self.pubsub: Any = self.client.pubsub()
         self.got: list[tuple[str, bytes]] = []
         self.confirmations = 0
         self.is_stopping = False
@@ -201,19 +203,16 @@ async def read_history(port: int, node: Node) -> dict[str, list[bytes]]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(600 if IS_LONG else 90)
-def test_a_durable_subscriber_misses_nothing_over_disconnects_and_node_kills(tmp_path: Path) -> None:
-    async def story() -> None:
-        cluster = make_cluster(tmp_path, 3, 4, KEEP_EVERYTHING)
-        [port] = free_ports(1)
-        for node in cluster.nodes:
-            node.arguments[node.arguments.index("--resp") + 1] = f"127.0.0.{node.id}:{port}"
-        async with supervised(cluster):
-            with one_name_for(port, 3):
-                await follow(cluster, port)
-
-    asyncio.run(story())
+async def test_a_durable_subscriber_misses_nothing_over_disconnects_and_node_kills(tmp_path: Path) -> None:
+    cluster = make_cluster(tmp_path, 3, 4, KEEP_EVERYTHING)
+    [port] = free_ports(1)
+    for node in cluster.nodes:
+        node.arguments[node.arguments.index("--resp") + 1] = f"127.0.0.{node.id}:{port}"
+    async with supervised(cluster):
+        with one_name_for(port, 3):
+            await follow(cluster, port)
 
 
 async def follow(cluster: Cluster, port: int) -> None:

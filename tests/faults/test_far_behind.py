@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 from riverbus.limits import MIB, PEER_FRAME_BYTES_MAX
-from tests.faults.cluster import running
+from tests.kit.cluster import running
 
 
-def test_a_node_that_lacks_many_mebibytes_catches_up_and_its_leader_lives(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path, shards=1) as cluster:
-            away = cluster.node(3)
-            await away.kill()
-            async with cluster.connect() as bus:
-                for _ in range(PEER_FRAME_BYTES_MAX // MIB + 8):
-                    await bus.publish("large", bytes(MIB))
-            await away.start()
-            await away.wait_ready()
-            await cluster.wait_converged()
-            assert "lost the link" not in away.log_text()
-
-    asyncio.run(story())
+async def test_a_node_that_lacks_many_mebibytes_catches_up_and_its_leader_lives(tmp_path: Path) -> None:
+    async with running(tmp_path, shards=1) as cluster:
+        away = cluster.node(3)
+        await away.kill()
+        async with cluster.connect() as bus:
+            for _ in range(PEER_FRAME_BYTES_MAX // MIB + 8):
+                await bus.publish("large", bytes(MIB))
+        await away.start()
+        await away.wait_ready()
+        await cluster.wait_converged()
+        assert "lost the link" not in away.log_text()

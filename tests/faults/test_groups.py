@@ -18,8 +18,8 @@ from redis.exceptions import RedisError
 from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation, check_groups
-from tests.faults.cluster import POLL_S, Cluster, Node, running
 from tests.faults.workload import client_of, result_of
+from tests.kit.cluster import POLL_S, Cluster, Node, running
 
 STREAM, GROUP = "jobs", "workers"
 KILLS = 3
@@ -139,33 +139,30 @@ async def whole_stream(node: Node) -> list[Event]:
 
 
 @pytest.mark.timeout(180)
-def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path) as cluster:
-            work = Work(cluster)
-            client = client_of(cluster.nodes[0])
-            await client.xgroup_create(STREAM, GROUP, "0", mkstream=True)
-            await client.aclose()
-            async with asyncio.TaskGroup() as tasks:
-                for name in ("p0", "p1"):
-                    tasks.create_task(produce(work, name))
-                for name in ("m0", "m1", "m2"):
-                    tasks.create_task(consume(work, name))
-                try:
-                    await kill_in_turn(cluster)
-                finally:
-                    work.is_stopping = True
-            await cluster.wait_ready()
-            await asyncio.wait_for(consume(work, "drainer", drains=True), 30)
-            history = list(work.added)
-            for node in cluster.nodes:
-                history += await whole_stream(node)
-            violations = check_groups(work.events, history, is_drained=True)
-            assert not violations, "\n".join(map(str, violations))
-            given = sum(len(event.entries) for event in work.events if event.operation != "ack")
-            acked = sum(event.counted for event in work.events)
-            lost = sum(event.result == "info" for event in work.events)
-            print(f"\n{KILLS} kills, {len(work.added)} added, {given} handed out, {acked} acknowledged, {lost} unknown")
-            assert acked > 100
-
-    asyncio.run(story())
+async def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        work = Work(cluster)
+        client = client_of(cluster.nodes[0])
+        await client.xgroup_create(STREAM, GROUP, "0", mkstream=True)
+        await client.aclose()
+        async with asyncio.TaskGroup() as tasks:
+            for name in ("p0", "p1"):
+                tasks.create_task(produce(work, name))
+            for name in ("m0", "m1", "m2"):
+                tasks.create_task(consume(work, name))
+            try:
+                await kill_in_turn(cluster)
+            finally:
+                work.is_stopping = True
+        await cluster.wait_ready()
+        await asyncio.wait_for(consume(work, "drainer", drains=True), 30)
+        history = list(work.added)
+        for node in cluster.nodes:
+            history += await whole_stream(node)
+        violations = check_groups(work.events, history, is_drained=True)
+        assert not violations, "\n".join(map(str, violations))
+        given = sum(len(event.entries) for event in work.events if event.operation != "ack")
+        acked = sum(event.counted for event in work.events)
+        lost = sum(event.result == "info" for event in work.events)
+        print(f"\n{KILLS} kills, {len(work.added)} added, {given} handed out, {acked} acknowledged, {lost} unknown")
+        assert acked > 100

@@ -16,8 +16,8 @@ import pytest
 from redis.exceptions import ResponseError
 
 from riverbus.client.connection import encode_command
-from tests.faults.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised, until
 from tests.faults.workload import client_of
+from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised, until
 
 MIB = 1024 * 1024
 PAYLOAD_BYTES = 1024
@@ -124,81 +124,72 @@ async def well_behaved(node: Node, path: Path) -> AsyncIterator[None]:
 
 
 @pytest.mark.timeout(120)
-def test_malformed_input_gets_an_error_and_a_close_and_harms_nobody(tmp_path: Path) -> None:
+async def test_malformed_input_gets_an_error_and_a_close_and_harms_nobody(tmp_path: Path) -> None:
     unharmed = directory_in(tmp_path)
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1) as cluster:
-            (node,) = cluster.nodes
-            async with well_behaved(node, unharmed):
-                for data in MALFORMED:
-                    answer, is_closed = await answer_to(node, data)
-                    assert is_closed, f"the connection stays open after {data[:60]!r}; it said {answer[:100]!r}"
-                    assert answer.startswith(b"-ERR"), f"no clear error to {data[:60]!r} but {answer[:100]!r}"
-                for data in NONSENSE:
-                    answer, _ = await answer_to(node, data, timeout_s=0.5)
-                    assert answer.startswith(b"-ERR"), f"no clear error to {data[:60]!r} but {answer[:100]!r}"
-                rng = random.Random(1)
-                for _ in range(300):
-                    mutated = bytearray(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$5\r\nhello\r\n" * 3)
-                    for _ in range(rng.randrange(1, 5)):
-                        mutated[rng.randrange(len(mutated))] = rng.randrange(256)
-                    await answer_to(node, bytes(mutated[: rng.randrange(1, len(mutated) + 1)]), timeout_s=0.02)
-            assert node.process is not None
-            assert node.process.returncode is None
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1) as cluster:
+        (node,) = cluster.nodes
+        async with well_behaved(node, unharmed):
+            for data in MALFORMED:
+                answer, is_closed = await answer_to(node, data)
+                assert is_closed, f"the connection stays open after {data[:60]!r}; it said {answer[:100]!r}"
+                assert answer.startswith(b"-ERR"), f"no clear error to {data[:60]!r} but {answer[:100]!r}"
+            for data in NONSENSE:
+                answer, _ = await answer_to(node, data, timeout_s=0.5)
+                assert answer.startswith(b"-ERR"), f"no clear error to {data[:60]!r} but {answer[:100]!r}"
+            rng = random.Random(1)
+            for _ in range(300):
+                mutated = bytearray(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$5\r\nhello\r\n" * 3)
+                for _ in range(rng.randrange(1, 5)):
+                    mutated[rng.randrange(len(mutated))] = rng.randrange(256)
+                await answer_to(node, bytes(mutated[: rng.randrange(1, len(mutated) + 1)]), timeout_s=0.02)
+        assert node.process is not None
+        assert node.process.returncode is None
 
 
 @pytest.mark.timeout(120)
-def test_an_oversized_payload_is_refused_before_it_is_buffered(tmp_path: Path) -> None:
+async def test_an_oversized_payload_is_refused_before_it_is_buffered(tmp_path: Path) -> None:
     unharmed = directory_in(tmp_path)
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1) as cluster:
-            (node,) = cluster.nodes
-            before = node.rss_bytes()
-            async with well_behaved(node, unharmed):
-                for _ in range(8):
-                    head = b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$%d\r\n" % (64 * MIB)
-                    answer, is_closed = await answer_to(node, head + bytes(32 * MIB))
-                    assert is_closed
-                    assert answer == b"" or answer.startswith(b"-ERR")  # a reset may overtake the error
-            assert node.rss_bytes() - before < 64 * MIB
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1) as cluster:
+        (node,) = cluster.nodes
+        before = node.rss_bytes()
+        async with well_behaved(node, unharmed):
+            for _ in range(8):
+                head = b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$%d\r\n" % (64 * MIB)
+                answer, is_closed = await answer_to(node, head + bytes(32 * MIB))
+                assert is_closed
+                assert answer == b"" or answer.startswith(b"-ERR")  # a reset may overtake the error
+        assert node.rss_bytes() - before < 64 * MIB
 
 
 @pytest.mark.timeout(120)
-def test_two_thousand_idle_and_half_open_connections_cost_little(tmp_path: Path) -> None:
+async def test_two_thousand_idle_and_half_open_connections_cost_little(tmp_path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
     unharmed = directory_in(tmp_path)
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1) as cluster:
-            (node,) = cluster.nodes
-            before, descriptors = node.rss_bytes(), node.descriptors()
-            writers: list[asyncio.StreamWriter] = []
-            async with well_behaved(node, unharmed):
-                for at in range(2000):
-                    _, writer = await connect(node)
-                    writers.append(writer)
-                    if at % 2:  # half a command, and never the rest
-                        writer.write(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$100\r\nhalf")
-                grown = node.rss_bytes() - before
-                assert grown < 100 * MIB, f"{grown // 2000} bytes a connection"
-                for writer in writers:
-                    writer.transport.abort()
-                deadline = asyncio.get_running_loop().time() + READY_S
-                while node.descriptors() > descriptors + 20:
-                    assert asyncio.get_running_loop().time() < deadline, "descriptors leak"
-                    await asyncio.sleep(POLL_S)
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1) as cluster:
+        (node,) = cluster.nodes
+        before, descriptors = node.rss_bytes(), node.descriptors()
+        writers: list[asyncio.StreamWriter] = []
+        async with well_behaved(node, unharmed):
+            for at in range(2000):
+                _, writer = await connect(node)
+                writers.append(writer)
+                if at % 2:  # half a command, and never the rest
+                    writer.write(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$100\r\nhalf")
+            grown = node.rss_bytes() - before
+            assert grown < 100 * MIB, f"{grown // 2000} bytes a connection"
+            for writer in writers:
+                writer.transport.abort()
+            deadline = asyncio.get_running_loop().time() + READY_S
+            while node.descriptors() > descriptors + 20:
+                assert asyncio.get_running_loop().time() < deadline, "descriptors leak"
+                await asyncio.sleep(POLL_S)
 
 
-def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) -> None:
+async def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) -> None:
     """A node that can open no file for its log stops."""
     files = 160
 
@@ -210,100 +201,91 @@ def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) -> None:
             writers.append(writer)
         return writers
 
-    async def story() -> None:
-        (node,) = (cluster := make_cluster(tmp_path, 1, 1, KEEP_EVERYTHING)).nodes
-        few = tmp_path / "few"
-        few.write_text(f'#!/bin/sh\nulimit -n {files}\nexec {node.python} "$@"\n')
-        few.chmod(0o700)
-        node.python = str(few)
-        async with supervised(cluster):
-            client = client_of(node)
-            await client.ping()
-            writers = await crowd(node.resp_port, b"*1\r\n!\r\n")  # refused, and they stay
-            for port in (node.resp_port, node.http_port, node.admin_port):
-                writers += await crowd(port)
-            answer, is_closed = await answer_to(node, b"")
-            assert (answer, is_closed) == (b"-ERR max number of clients reached\r\n", True)
-            for _ in range(80):  # a new file of the log
-                await client.publish("well-behaved", bytes(MIB))
-            assert node.descriptors() < files - 16
-            assert await node.is_ready()
-            await client.aclose()
-            for writer in writers:
-                writer.transport.abort()
-
-    asyncio.run(story())
+    (node,) = (cluster := make_cluster(tmp_path, 1, 1, KEEP_EVERYTHING)).nodes
+    few = tmp_path / "few"
+    few.write_text(f'#!/bin/sh\nulimit -n {files}\nexec {node.python} "$@"\n')
+    few.chmod(0o700)
+    node.python = str(few)
+    async with supervised(cluster):
+        client = client_of(node)
+        await client.ping()
+        writers = await crowd(node.resp_port, b"*1\r\n!\r\n")  # refused, and they stay
+        for port in (node.resp_port, node.http_port, node.admin_port):
+            writers += await crowd(port)
+        answer, is_closed = await answer_to(node, b"")
+        assert (answer, is_closed) == (b"-ERR max number of clients reached\r\n", True)
+        for _ in range(80):  # a new file of the log
+            await client.publish("well-behaved", bytes(MIB))
+        assert node.descriptors() < files - 16
+        assert await node.is_ready()
+        await client.aclose()
+        for writer in writers:
+            writer.transport.abort()
 
 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("command", ["SUBSCRIBE flood", "BUS.SUBSCRIBE flood", "PSUBSCRIBE fl*"])
-def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(tmp_path: Path, command: str) -> None:
+async def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(tmp_path: Path, command: str) -> None:
     """Four deaf subscribers while 192 MiB go through a window of 16 MiB; one that reads gets all of it."""
     messages = 192 * 1024
     small_window = '[[channel]]\nmatch = "*"\nhistory = { count = 1000000, age = "1h", bytes = "16MiB" }\n'
 
     unharmed = directory_in(tmp_path)
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1, config=small_window) as cluster:
-            (node,) = cluster.nodes
-            deaf = []
-            for _ in range(4):
-                reader, writer = await connect(node)
-                writer.write(b"HELLO 3\r\n" + command.encode() + b"\r\n")
-                await reader.readuntil(b"flood" if "PSUB" not in command else b"fl*")
-                writer.transport.pause_reading()  # type: ignore[attr-defined]
-                deaf.append(writer)
-            before = node.rss_bytes()
-            peak = before
-            async with well_behaved(node, unharmed):
-                publisher = client_of(node)
-                for _ in range(messages // 512):
-                    pipeline = publisher.pipeline(transaction=False)
-                    for _ in range(512):
-                        pipeline.publish("flood", bytes(PAYLOAD_BYTES))
-                    await pipeline.execute()
-                    peak = max(peak, node.rss_bytes())
-                await publisher.aclose()
-            print(f"{command}: {before // MIB} MiB before, at most {peak // MIB} MiB")
-            assert peak - before < 160 * MIB
-            for writer in deaf:
-                writer.transport.abort()
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1, config=small_window) as cluster:
+        (node,) = cluster.nodes
+        deaf = []
+        for _ in range(4):
+            reader, writer = await connect(node)
+            writer.write(b"HELLO 3\r\n" + command.encode() + b"\r\n")
+            await reader.readuntil(b"flood" if "PSUB" not in command else b"fl*")
+            writer.transport.pause_reading()
+            deaf.append(writer)
+        before = node.rss_bytes()
+        peak = before
+        async with well_behaved(node, unharmed):
+            publisher = client_of(node)
+            for _ in range(messages // 512):
+                pipeline = publisher.pipeline(transaction=False)
+                for _ in range(512):
+                    pipeline.publish("flood", bytes(PAYLOAD_BYTES))
+                await pipeline.execute()
+                peak = max(peak, node.rss_bytes())
+            await publisher.aclose()
+        print(f"{command}: {before // MIB} MiB before, at most {peak // MIB} MiB")
+        assert peak - before < 160 * MIB
+        for writer in deaf:
+            writer.transport.abort()
 
 
 @pytest.mark.timeout(120)
-def test_a_client_that_never_reads_its_replies_is_stopped(tmp_path: Path) -> None:
+async def test_a_client_that_never_reads_its_replies_is_stopped(tmp_path: Path) -> None:
     """It asks for a long history again and again: it is not read further, or cut; its replies are not held."""
 
     unharmed = directory_in(tmp_path)
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1) as cluster:
-            (node,) = cluster.nodes
-            client = client_of(node)
-            for _ in range(20):
-                await client.publish("long", bytes(256 * 1024))
-            await client.aclose()
-            before = node.rss_bytes()
-            async with well_behaved(node, unharmed):
-                _, writer = await connect(node)
-                writer.transport.pause_reading()  # type: ignore[attr-defined]
-                asked, deadline = 0, asyncio.get_running_loop().time() + 5
-                try:
-                    while asked < 2000 and asyncio.get_running_loop().time() < deadline:  # 10 GiB of replies
-                        writer.write(b"XRANGE long - +\r\n" * 10)
-                        asked += 10
-                        async with asyncio.timeout(0.1):
-                            await writer.drain()
-                        assert node.rss_bytes() - before < 256 * MIB
-                except (ConnectionError, TimeoutError):
-                    pass
-                assert node.rss_bytes() - before < 256 * MIB
-                writer.transport.abort()
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1) as cluster:
+        (node,) = cluster.nodes
+        client = client_of(node)
+        for _ in range(20):
+            await client.publish("long", bytes(256 * 1024))
+        await client.aclose()
+        before = node.rss_bytes()
+        async with well_behaved(node, unharmed):
+            _, writer = await connect(node)
+            writer.transport.pause_reading()
+            asked, deadline = 0, asyncio.get_running_loop().time() + 5
+            try:
+                while asked < 2000 and asyncio.get_running_loop().time() < deadline:  # 10 GiB of replies
+                    writer.write(b"XRANGE long - +\r\n" * 10)
+                    asked += 10
+                    async with asyncio.timeout(0.1):
+                        await writer.drain()
+                    assert node.rss_bytes() - before < 256 * MIB
+            except (ConnectionError, TimeoutError):
+                pass
+            assert node.rss_bytes() - before < 256 * MIB
+            writer.transport.abort()
 
 
 HOGS = 24
@@ -316,7 +298,7 @@ async def _end_of(node: Node, data: bytes, is_reading: bool) -> bytes:
     """Sends, and then waits: the first error that it is told, or b"" if it is only disconnected."""
     reader, writer = await connect(node)
     if not is_reading:
-        writer.transport.pause_reading()  # type: ignore[attr-defined]
+        writer.transport.pause_reading()
     try:
         for at in range(0, len(data), PIECE_BYTES):  # to copy all at once would hold up the well-behaved client here
             writer.write(data[at : at + PIECE_BYTES])
@@ -335,7 +317,9 @@ async def _end_of(node: Node, data: bytes, is_reading: bool) -> bytes:
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("kind", ["behind MULTI", "unfinished payload", "unread replies"])
-def test_clients_that_together_hold_too_much_are_held_back_and_the_others_are_served(tmp_path: Path, kind: str) -> None:
+async def test_clients_that_together_hold_too_much_are_held_back_and_the_others_are_served(
+    tmp_path: Path, kind: str
+) -> None:
     """24 clients with 6 MiB each, where all of them may hold 64."""
     unharmed = directory_in(tmp_path)
     payload = bytes(HOG_BYTES // 2)
@@ -345,37 +329,34 @@ def test_clients_that_together_hold_too_much_are_held_back_and_the_others_are_se
         "unread replies": encode_command(b"XRANGE", b"long", b"-", b"+"),
     }[kind]
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1, config=CLIENT_MEMORY) as cluster:
-            (node,) = cluster.nodes
-            client = client_of(node)
-            for _ in range(HOG_BYTES // MIB):
-                await client.publish("long", bytes(MIB))
-            await client.aclose()
-            before = peak = node.rss_bytes()
-            async with well_behaved(node, unharmed):
-                hogs = [asyncio.ensure_future(_end_of(node, data, kind != "unread replies")) for _ in range(HOGS)]
+    async with running(tmp_path, count=1, shards=1, config=CLIENT_MEMORY) as cluster:
+        (node,) = cluster.nodes
+        client = client_of(node)
+        for _ in range(HOG_BYTES // MIB):
+            await client.publish("long", bytes(MIB))
+        await client.aclose()
+        before = peak = node.rss_bytes()
+        async with well_behaved(node, unharmed):
+            hogs = [asyncio.ensure_future(_end_of(node, data, kind != "unread replies")) for _ in range(HOGS)]
+            status = await node.status()
+            deadline = asyncio.get_running_loop().time() + READY_S
+            while not status["sessions"]["held_back"] or not status["warnings"]:
+                assert asyncio.get_running_loop().time() < deadline, "nobody is held back"
+                await asyncio.sleep(POLL_S)
                 status = await node.status()
-                deadline = asyncio.get_running_loop().time() + READY_S
-                while not status["sessions"]["held_back"] or not status["warnings"]:
-                    assert asyncio.get_running_loop().time() < deadline, "nobody is held back"
-                    await asyncio.sleep(POLL_S)
-                    status = await node.status()
-                    peak = max(peak, node.rss_bytes())
-                assert status["sessions"]["memory_bytes"] <= 64 * MIB
-                assert "limits.client_memory" in status["warnings"][0]
-                for hog in hogs:
-                    hog.cancel()
-                ends = await asyncio.gather(*hogs, return_exceptions=True)
-            assert {end[:5] for end in ends if isinstance(end, bytes)} <= {b"", b"-OOM "}
-            print(f"{kind}: {before // MIB} MiB before, at most {peak // MIB} MiB")
-            assert peak - before < 128 * MIB
-
-    asyncio.run(story())
+                peak = max(peak, node.rss_bytes())
+            assert status["sessions"]["memory_bytes"] <= 64 * MIB
+            assert "limits.client_memory" in status["warnings"][0]
+            for hog in hogs:
+                hog.cancel()
+            ends = await asyncio.gather(*hogs, return_exceptions=True)
+        assert {end[:5] for end in ends if isinstance(end, bytes)} <= {b"", b"-OOM "}
+        print(f"{kind}: {before // MIB} MiB before, at most {peak // MIB} MiB")
+        assert peak - before < 128 * MIB
 
 
 @pytest.mark.timeout(180)
-def test_large_messages_from_many_clients_at_once_are_all_taken(tmp_path: Path) -> None:
+async def test_large_messages_from_many_clients_at_once_are_all_taken(tmp_path: Path) -> None:
     """Together they are more than clients may hold: they are let in one after the other.
 
     A busy disk may leave the outcome of some unknown; none is refused.
@@ -391,10 +372,7 @@ def test_large_messages_from_many_clients_at_once_are_all_taken(tmp_path: Path) 
         finally:
             await client.aclose()
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1, config=CLIENT_MEMORY) as cluster:
-            (node,) = cluster.nodes
-            assert set(await asyncio.gather(*(publish(node) for _ in range(HOGS // 2)))) <= {0, "UNKNOWN"}
-            assert (await node.status())["sessions"]["dropped"]["clients_memory"] == 0
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1, config=CLIENT_MEMORY) as cluster:
+        (node,) = cluster.nodes
+        assert set(await asyncio.gather(*(publish(node) for _ in range(HOGS // 2)))) <= {0, "UNKNOWN"}
+        assert (await node.status())["sessions"]["dropped"]["clients_memory"] == 0

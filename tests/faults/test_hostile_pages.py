@@ -19,7 +19,7 @@ import pytest
 from riverbus.edge_messages import App
 from riverbus.limits import EDGE_REQUESTS_MAX, MIB
 from riverbus.runtime.config.apps import BUILT_IN
-from tests.faults.cluster import Node, running, until
+from tests.kit.cluster import Node, running, until
 from tests.runtime.edge.serving import Backend
 
 STRANGER = ("127.0.0.2", 0)
@@ -62,7 +62,7 @@ async def dropped(node: Node) -> dict[str, int]:
 
 
 @pytest.mark.timeout(120)
-def test_strangers_with_half_requests_forged_and_repeated_ones_harm_nobody(tmp_path: Path) -> None:
+async def test_strangers_with_half_requests_forged_and_repeated_ones_harm_nobody(tmp_path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
     async def flood(node: Node) -> None:
@@ -96,15 +96,12 @@ def test_strangers_with_half_requests_forged_and_repeated_ones_harm_nobody(tmp_p
             await backend.post("/events", {"name": "end", "channel": "orders", "data": ""})
             assert [json.loads(await page.recv())["event"] for _ in range(2)] == ["pay", "end"]
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=1) as cluster:
-            (node,) = cluster.nodes
-            async with undisturbed(node) as backend:
-                await flood(node)
-                await forge(backend)
-                await repeat(backend)
-            counted = await dropped(node)
-            assert counted["api_crowded"] >= 2 * EACH - EDGE_REQUESTS_MAX
-            assert counted["api_unsigned"] == 300
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=1) as cluster:
+        (node,) = cluster.nodes
+        async with undisturbed(node) as backend:
+            await flood(node)
+            await forge(backend)
+            await repeat(backend)
+        counted = await dropped(node)
+        assert counted["api_crowded"] >= 2 * EACH - EDGE_REQUESTS_MAX
+        assert counted["api_unsigned"] == 300

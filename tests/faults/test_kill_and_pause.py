@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.cluster import Cluster, running
 from tests.faults.workload import (
     History,
     assert_nothing_lost,
@@ -19,6 +18,7 @@ from tests.faults.workload import (
     wait_delivered,
     watching_hashes,
 )
+from tests.kit.cluster import Cluster, running
 
 CHANNELS = [f"orders.{i}" for i in range(8)]
 DURATION_S = 10.0  # one round of faults, which are begun until then; `make storm` takes longer
@@ -49,21 +49,18 @@ async def disturb(cluster: Cluster, until_s: float) -> int:
 
 
 @pytest.mark.timeout(240)
-def test_nothing_is_lost_while_each_node_is_killed_and_the_leader_is_paused(tmp_path: Path) -> None:
-    async def story() -> None:
-        history = History(CHANNELS)
-        async with running(tmp_path) as cluster, cluster.connect() as bus, subscribing(history, bus):
-            async with (
-                watching_hashes(history, cluster),
-                reading(history, cluster, read_everything),
-                publishing(history, cluster),
-            ):
-                faults = await disturb(cluster, asyncio.get_running_loop().time() + DURATION_S)
-            await cluster.wait_ready()
-            await wait_delivered(history, cluster)
-            gaps = [each for events in history.events.values() for each in events if each.operation == "gap"]
-            assert not gaps, f"the subscriber was told of gaps: {gaps[:3]}"
-            await assert_nothing_lost(history, cluster)
-            assert faults >= 4
-
-    asyncio.run(story())
+async def test_nothing_is_lost_while_each_node_is_killed_and_the_leader_is_paused(tmp_path: Path) -> None:
+    history = History(CHANNELS)
+    async with running(tmp_path) as cluster, cluster.connect() as bus, subscribing(history, bus):
+        async with (
+            watching_hashes(history, cluster),
+            reading(history, cluster, read_everything),
+            publishing(history, cluster),
+        ):
+            faults = await disturb(cluster, asyncio.get_running_loop().time() + DURATION_S)
+        await cluster.wait_ready()
+        await wait_delivered(history, cluster)
+        gaps = [each for events in history.events.values() for each in events if each.operation == "gap"]
+        assert not gaps, f"the subscriber was told of gaps: {gaps[:3]}"
+        await assert_nothing_lost(history, cluster)
+        assert faults >= 4

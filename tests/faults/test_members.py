@@ -13,8 +13,9 @@ import pytest
 
 from riverbus.cli import output
 from riverbus.client.connection import encode_command
-from tests.faults.cluster import Cluster, Node, free_ports, operate, running
 from tests.faults.workload import History, assert_nothing_lost, publishing
+from tests.kit.cluster import Cluster, Node, operate, running
+from tests.kit.ports import free_ports
 
 
 async def members(asked: Node) -> dict[str, dict[str, Any]]:
@@ -74,46 +75,40 @@ def publish_until_the_end(port: int) -> list[bytes]:
 
 
 @pytest.mark.timeout(90)
-def test_a_node_that_is_removed_sends_its_clients_away_first(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path, shards=8) as cluster:
-            one, _, three = cluster.nodes
-            clients = [asyncio.create_task(asyncio.to_thread(publish_until_the_end, three.resp_port)) for _ in range(4)]
-            await operate(one, "member", "remove", "3")
-            for client in clients:
-                answers = await client
-                assert set(answers) == {b":0\r\n"}, len(answers)
-            assert await three.wait_exit() == output.REMOVED
-            take_out(cluster, three)
-
-    asyncio.run(story())
+async def test_a_node_that_is_removed_sends_its_clients_away_first(tmp_path: Path) -> None:
+    async with running(tmp_path, shards=8) as cluster:
+        one, _, three = cluster.nodes
+        clients = [asyncio.create_task(asyncio.to_thread(publish_until_the_end, three.resp_port)) for _ in range(4)]
+        await operate(one, "member", "remove", "3")
+        for client in clients:
+            answers = await client
+            assert set(answers) == {b":0\r\n"}, len(answers)
+        assert await three.wait_exit() == output.REMOVED
+        take_out(cluster, three)
 
 
 @pytest.mark.timeout(90)
-def test_an_operator_learns_why_a_node_does_not_get_in(tmp_path: Path) -> None:
+async def test_an_operator_learns_why_a_node_does_not_get_in(tmp_path: Path) -> None:
     """From `member add` and `member list`: the node itself may be on another machine, with another log."""
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=2) as cluster:
-            (member,) = cluster.nodes
-            stranger, small = cluster.newcomer(4), cluster.newcomer(5)
-            (tmp_path / "other").write_text("a secret of another cluster\n")
-            (tmp_path / "other").chmod(0o600)
-            stranger.arguments[stranger.arguments.index("--secret-file") + 1] = str(tmp_path / "other")
-            small.arguments[small.arguments.index("--shards") + 1] = "1"
-            for node in (stranger, small):
-                await node.start()
-            for node in (stranger, small):
-                await node.wait_says("this node is not let into the cluster")
-            listed = await operate(member, "member", "list")
-            secret = "node 4 knocks from 127.0.0.1 and is not let in: it has another cluster secret"
-            assert secret in listed
-            assert "node 5 knocks from 127.0.0.1 and is not let in: the cluster has 2 shards" in listed
-            assert "it has another cluster secret" in await operate(stranger, "member", "add", "4", code=1)
-            said = await operate(member, "member", "add", "4", "--wait", "1s", code=output.GOES_ON)
-            assert f"waiting for node 4 to come up with an empty directory; {secret}" in said
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, shards=2) as cluster:
+        (member,) = cluster.nodes
+        stranger, small = cluster.newcomer(4), cluster.newcomer(5)
+        (tmp_path / "other").write_text("a secret of another cluster\n")
+        (tmp_path / "other").chmod(0o600)
+        stranger.arguments[stranger.arguments.index("--secret-file") + 1] = str(tmp_path / "other")
+        small.arguments[small.arguments.index("--shards") + 1] = "1"
+        for node in (stranger, small):
+            await node.start()
+        for node in (stranger, small):
+            await node.wait_says("this node is not let into the cluster")
+        listed = await operate(member, "member", "list")
+        secret = "node 4 knocks from 127.0.0.1 and is not let in: it has another cluster secret"
+        assert secret in listed
+        assert "node 5 knocks from 127.0.0.1 and is not let in: the cluster has 2 shards" in listed
+        assert "it has another cluster secret" in await operate(stranger, "member", "add", "4", code=1)
+        said = await operate(member, "member", "add", "4", "--wait", "1s", code=output.GOES_ON)
+        assert f"waiting for node 4 to come up with an empty directory; {secret}" in said
 
 
 def move(node: Node, join: int | None = None) -> None:
@@ -127,22 +122,19 @@ def move(node: Node, join: int | None = None) -> None:
 
 
 @pytest.mark.timeout(90)
-def test_nodes_with_new_addresses_find_each_other_without_a_majority(tmp_path: Path) -> None:
+async def test_nodes_with_new_addresses_find_each_other_without_a_majority(tmp_path: Path) -> None:
     """The roster can't tell the addresses: it needs a majority itself. Of two nodes, the lower one dials."""
 
-    async def story() -> None:
-        async with running(tmp_path, shards=2) as cluster:
-            one, two, three = cluster.nodes
-            await asyncio.gather(one.kill(), three.kill())
-            move(three)
-            await three.start()
-            await asyncio.gather(two.wait_ready(), three.wait_ready())
+    async with running(tmp_path, shards=2) as cluster:
+        one, two, three = cluster.nodes
+        await asyncio.gather(one.kill(), three.kill())
+        move(three)
+        await three.start()
+        await asyncio.gather(two.wait_ready(), three.wait_ready())
 
-            await asyncio.gather(two.kill(), three.kill())
-            move(three, join=two.peer_port)  # which is out of date a moment later
-            for node in (one, two):
-                move(node, join=three.peer_port)
-            await cluster.start()
-            await cluster.wait_ready()
-
-    asyncio.run(story())
+        await asyncio.gather(two.kill(), three.kill())
+        move(three, join=two.peer_port)  # which is out of date a moment later
+        for node in (one, two):
+            move(node, join=three.peer_port)
+        await cluster.start()
+        await cluster.wait_ready()

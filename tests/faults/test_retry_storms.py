@@ -18,7 +18,7 @@ import pytest
 
 import riverbus
 from riverbus.client.connection import encode_command
-from tests.faults.cluster import Cluster, running
+from tests.kit.cluster import Cluster, running
 
 IS_LONG = os.environ.get("RIVERBUS_RETRIES") == "long"
 NUMBERED = 980_000 if IS_LONG else 6_000
@@ -153,38 +153,35 @@ async def kill_one(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(3600 if IS_LONG else 180)
-def test_each_publish_has_one_effect_when_acknowledgements_are_eaten(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path) as cluster, eating(cluster) as eaters:
-            url = "redis://" + ",".join(f"127.0.0.1:{eater.port}" for eater in eaters)
-            async with riverbus.connect(url, deadline=60) as bus:
-                begun = asyncio.get_running_loop().time()
-                killing = asyncio.create_task(kill_one(cluster))
-                keyed = asyncio.create_task(publish_keyed([eater.port for eater in eaters], KEYED))
-                acknowledged = await publish_numbered(bus, NUMBERED)
-                answers = await keyed
-                await killing
-                seconds = asyncio.get_running_loop().time() - begun
-            await _send_in_peace(cluster)  # once more: whichever of the keys never arrived
-            found: Counter[bytes] = Counter()
-            async with cluster.connect() as bus:
-                for channel in CHANNELS:
-                    for message in await bus.history(channel):
-                        found[message.payload] += 1
-                        assert acknowledged.get((channel, message.id), message.payload) == message.payload  # type: ignore[arg-type]
-            wanted = {b"n%d" % at for at in range(NUMBERED)} | {b"k%d" % at for at in range(KEYED)}
-            assert found.keys() == wanted
-            twice = {payload: count for payload, count in found.items() if count != 1}
-            assert not twice, f"{len(twice)} had more than one effect, such as {next(iter(twice.items()))}"
-            eaten = sum(eater.eaten for eater in eaters)
-            assert eaten >= 3
-            print(
-                f"\nretry storm: {NUMBERED} numbered and {KEYED} keyed publishes (each key {TRIES} times, {answers}"
-                f" answers seen), {eaten} answers eaten with their connections, 1 node killed, {seconds:.0f} s:"
-                " one effect each"
-            )
-
-    asyncio.run(story())
+async def test_each_publish_has_one_effect_when_acknowledgements_are_eaten(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster, eating(cluster) as eaters:
+        url = "redis://" + ",".join(f"127.0.0.1:{eater.port}" for eater in eaters)
+        async with riverbus.connect(url, deadline=60) as bus:
+            begun = asyncio.get_running_loop().time()
+            killing = asyncio.create_task(kill_one(cluster))
+            keyed = asyncio.create_task(publish_keyed([eater.port for eater in eaters], KEYED))
+            acknowledged = await publish_numbered(bus, NUMBERED)
+            answers = await keyed
+            await killing
+            seconds = asyncio.get_running_loop().time() - begun
+        await _send_in_peace(cluster)  # once more: whichever of the keys never arrived
+        found: Counter[bytes] = Counter()
+        async with cluster.connect() as bus:
+            for channel in CHANNELS:
+                for message in await bus.history(channel):
+                    found[message.payload] += 1
+                    assert acknowledged.get((channel, message.id), message.payload) == message.payload
+        wanted = {b"n%d" % at for at in range(NUMBERED)} | {b"k%d" % at for at in range(KEYED)}
+        assert found.keys() == wanted
+        twice = {payload: count for payload, count in found.items() if count != 1}
+        assert not twice, f"{len(twice)} had more than one effect, such as {next(iter(twice.items()))}"
+        eaten = sum(eater.eaten for eater in eaters)
+        assert eaten >= 3
+        print(
+            f"\nretry storm: {NUMBERED} numbered and {KEYED} keyed publishes (each key {TRIES} times, {answers}"
+            f" answers seen), {eaten} answers eaten with their connections, 1 node killed, {seconds:.0f} s:"
+            " one effect each"
+        )
 
 
 async def _send_in_peace(cluster: Cluster) -> None:

@@ -20,7 +20,7 @@ import pytest
 import redis.asyncio as redis
 
 import riverbus
-from tests.faults.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised, until
 from tests.pace import slowness
 
 IS_LONG = os.environ.get("RIVERBUS_FAULTS") == "long"
@@ -123,23 +123,18 @@ async def assert_all_there(bus: riverbus.Bus, publishers: list[Publisher]) -> No
 
 
 @pytest.mark.timeout(300)
-def test_a_rolling_restart_costs_no_message_no_error_and_no_pause(tmp_path: Path) -> None:
-    async def story() -> None:
-        cluster = on_one_port(tmp_path)
-        url = "redis://" + ",".join(f"{host_of(node.id)}:{cluster.nodes[0].resp_port}" for node in cluster.nodes)
-        async with supervised(cluster), riverbus.connect(url) as bus:
-            async with publishing(cluster, bus) as publishers:
-                first, second = asyncio.as_completed([stop(cluster.node(1)), stop(cluster.node(2))])
-                await restart(first)
-                await (restart(second) if ROUNDS else second)
-                for node in cluster.nodes * ROUNDS:
-                    await restart(stop(node))
-            silences = {
-                each.name + each.channel: (round(each.silence_s, 3), str(each.silent_until)) for each in publishers
-            }
-            count = sum(len(each.acknowledged) for each in publishers)
-            print(f"{count} acknowledged; load {os.getloadavg()[0]:.1f}; longest silences in s: {silences}")
-            await assert_all_there(bus, publishers)
-            assert max(each.silence_s for each in publishers) < SILENCE_S_MAX * slowness()
-
-    asyncio.run(story())
+async def test_a_rolling_restart_costs_no_message_no_error_and_no_pause(tmp_path: Path) -> None:
+    cluster = on_one_port(tmp_path)
+    url = "redis://" + ",".join(f"{host_of(node.id)}:{cluster.nodes[0].resp_port}" for node in cluster.nodes)
+    async with supervised(cluster), riverbus.connect(url) as bus:
+        async with publishing(cluster, bus) as publishers:
+            first, second = asyncio.as_completed([stop(cluster.node(1)), stop(cluster.node(2))])
+            await restart(first)
+            await (restart(second) if ROUNDS else second)
+            for node in cluster.nodes * ROUNDS:
+                await restart(stop(node))
+        silences = {each.name + each.channel: (round(each.silence_s, 3), str(each.silent_until)) for each in publishers}
+        count = sum(len(each.acknowledged) for each in publishers)
+        print(f"{count} acknowledged; load {os.getloadavg()[0]:.1f}; longest silences in s: {silences}")
+        await assert_all_there(bus, publishers)
+        assert max(each.silence_s for each in publishers) < SILENCE_S_MAX * slowness()

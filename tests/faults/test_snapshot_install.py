@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.faults.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, running
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
+from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, running
 
 # A log is cut at its second snapshot. Messages have some ten bytes, so a slow machine needs a short log to get there.
 SMALL_LOG = '[limits]\nsnapshot_log = "64KiB"\n' + KEEP_EVERYTHING
@@ -43,29 +43,26 @@ def _of(status: dict[str, Any], shard: int) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(180)
-def test_a_snapshot_is_installed_under_load_and_restarted_from(tmp_path: Path) -> None:
-    async def story() -> None:
-        history = History([f"c{i}" for i in range(8)])
-        async with (
-            running(tmp_path, shards=2, config=SMALL_LOG) as cluster,
-            cluster.connect() as bus,
-            subscribing(history, bus),
-        ):
-            async with publishing(history, cluster, burst=50):
-                leader = await cluster.busiest_leader()
-                late = next(node for node in cluster.nodes if node is not leader)
-                behind = {shard["shard"]: shard["applied"] for shard in (await late.status())["shards"]}
-                await late.kill()
-                await wait_compacted_past(cluster, behind, [node for node in cluster.nodes if node is not late])
-                await late.start()
-                await late.wait_ready()
-                await wait_installed(late)
-            await wait_delivered(history, cluster)
-            await assert_nothing_lost(history, cluster)
-            await asyncio.gather(*(node.kill() for node in cluster.nodes))
-            await cluster.start()
-            await cluster.wait_ready()
-            assert all(shard["snapshot"] > 0 for shard in (await cluster.nodes[0].status())["shards"])
-            await assert_nothing_lost(history, cluster)
-
-    asyncio.run(story())
+async def test_a_snapshot_is_installed_under_load_and_restarted_from(tmp_path: Path) -> None:
+    history = History([f"c{i}" for i in range(8)])
+    async with (
+        running(tmp_path, shards=2, config=SMALL_LOG) as cluster,
+        cluster.connect() as bus,
+        subscribing(history, bus),
+    ):
+        async with publishing(history, cluster, burst=50):
+            leader = await cluster.busiest_leader()
+            late = next(node for node in cluster.nodes if node is not leader)
+            behind = {shard["shard"]: shard["applied"] for shard in (await late.status())["shards"]}
+            await late.kill()
+            await wait_compacted_past(cluster, behind, [node for node in cluster.nodes if node is not late])
+            await late.start()
+            await late.wait_ready()
+            await wait_installed(late)
+        await wait_delivered(history, cluster)
+        await assert_nothing_lost(history, cluster)
+        await asyncio.gather(*(node.kill() for node in cluster.nodes))
+        await cluster.start()
+        await cluster.wait_ready()
+        assert all(shard["snapshot"] > 0 for shard in (await cluster.nodes[0].status())["shards"])
+        await assert_nothing_lost(history, cluster)

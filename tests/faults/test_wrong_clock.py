@@ -8,45 +8,42 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.cluster import make_cluster, supervised, until
 from tests.faults.preload import Control, built
 from tests.faults.workload import client_of
+from tests.kit.cluster import make_cluster, supervised, until
 
 CHANNELS = [f"c{number}" for number in range(12)]
 
 
 @pytest.mark.timeout(90)
-def test_a_clock_three_hours_ahead_moves_nobody_and_is_named(tmp_path: Path) -> None:
-    async def story() -> None:
-        cluster = make_cluster(tmp_path, 3, 4, "")
-        right, _, wrong = cluster.nodes
-        control = Control(built(tmp_path), tmp_path / "control")
-        wrong.environment = control.environment
-        async with supervised(cluster):
-            async with client_of(right) as client:
-                for channel in CHANNELS:
-                    await client.publish(channel, "young")
-            await wrong.kill()
-            control.set_clock(3 * 3600)
-            await wrong.start()
-            await wrong.wait_ready()
-            async with client_of(wrong) as client:
-                for number, channel in enumerate(CHANNELS):
-                    await client.publish(channel, "younger")
-                    await client.set(f"k{number}", "v", px=500)
-                assert [await client.xlen(channel) for channel in CHANNELS] == [2] * len(CHANNELS)
-                async with asyncio.timeout(20):
-                    while await client.exists(*(f"k{number}" for number in range(len(CHANNELS)))):
-                        pass
-            text = "the clock of node 3 is 3 h ahead of the others' clocks"
-            await until(lambda: all(text in node.log_text() for node in cluster.nodes), "a line in each log")
-            for node in cluster.nodes:
-                code, body = await node.get("/readyz")
-                (warning,) = json.loads(body)["warnings"]
-                assert (code, warning.split(":")[0]) == (200, text)
-            metric = b"riverbus_node_clock_ahead_seconds 10"
-            assert metric in (await wrong.get("/metrics"))[1]
-            assert metric not in (await right.get("/metrics"))[1]
-        control.close()
-
-    asyncio.run(story())
+async def test_a_clock_three_hours_ahead_moves_nobody_and_is_named(tmp_path: Path) -> None:
+    cluster = make_cluster(tmp_path, 3, 4, "")
+    right, _, wrong = cluster.nodes
+    control = Control(built(tmp_path), tmp_path / "control")
+    wrong.environment = control.environment
+    async with supervised(cluster):
+        async with client_of(right) as client:
+            for channel in CHANNELS:
+                await client.publish(channel, "young")
+        await wrong.kill()
+        control.set_clock(3 * 3600)
+        await wrong.start()
+        await wrong.wait_ready()
+        async with client_of(wrong) as client:
+            for number, channel in enumerate(CHANNELS):
+                await client.publish(channel, "younger")
+                await client.set(f"k{number}", "v", px=500)
+            assert [await client.xlen(channel) for channel in CHANNELS] == [2] * len(CHANNELS)
+            async with asyncio.timeout(20):
+                while await client.exists(*(f"k{number}" for number in range(len(CHANNELS)))):
+                    pass
+        text = "the clock of node 3 is 3 h ahead of the others' clocks"
+        await until(lambda: all(text in node.log_text() for node in cluster.nodes), "a line in each log")
+        for node in cluster.nodes:
+            code, body = await node.get("/readyz")
+            (warning,) = json.loads(body)["warnings"]
+            assert (code, warning.split(":")[0]) == (200, text)
+        metric = b"riverbus_node_clock_ahead_seconds 10"
+        assert metric in (await wrong.get("/metrics"))[1]
+        assert metric not in (await right.get("/metrics"))[1]
+    control.close()

@@ -23,7 +23,7 @@ from redis.exceptions import ClusterDownError, RedisError, ResponseError
 import riverbus
 from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event, HashAt, Result, check, check_hashes
-from tests.faults.cluster import POLL_S, Cluster, Node, until
+from tests.kit.cluster import POLL_S, Cluster, Node, until
 
 SOCKET_TIMEOUT_S = 3.0
 PAGE_COUNT = 5000
@@ -242,7 +242,7 @@ async def wait_delivered(history: History, cluster: Cluster, name: str = "subscr
             if newest:
                 last_id = newest[0].id
                 await until(
-                    lambda channel=channel, last_id=last_id: _last_delivered(history, channel, name) == last_id,  # type: ignore[misc]
+                    lambda channel=channel, last_id=last_id: _last_delivered(history, channel, name) == last_id,
                     f"{name} has {last_id} of {channel}, it is at {_last_delivered(history, channel, name)}",
                 )
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import riverbus
 from riverbus.fuzz import assert_equivalent
-from tests.cli.processes import node
 from tests.fuzz.buses import BusChannels, Channels, ListChannels
+from tests.kit.processes import node
 
 
 def embedded() -> BusChannels:

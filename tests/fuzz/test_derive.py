@@ -149,7 +149,7 @@ def test_paths_are_more_than_the_current_directory(kind: type[pathlib.PurePath])
 
 
 class _Handle:
-    def __init__(self, number) -> None:  # type: ignore[no-untyped-def]
+    def __init__(self, number) -> None:
         self.number = number
 
 
@@ -161,7 +161,7 @@ def test_where_no_values_follow_the_place_and_the_remedy_are_said(kind: Any) -> 
 
 def test_a_parameter_without_a_hint_is_named() -> None:
     class Bare(Protocol):
-        def put(self, x): ...  # type: ignore[no-untyped-def]
+        def put(self, x): ...
 
     class Puts:
         def put(self, x: int) -> int:

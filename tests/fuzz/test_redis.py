@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from riverbus.fuzz import assert_equivalent
-from tests.cli.processes import node
-from tests.faults.cluster import die_with_parent, free_ports
 from tests.fuzz.redis_servers import Commands, Server
+from tests.kit.cluster import die_with_parent
+from tests.kit.ports import free_ports
+from tests.kit.processes import node
 
 pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
 START_S = 10

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -164,12 +163,9 @@ def test_what_is_missing_is_said_before_any_call() -> None:
         assert_equivalent(shapes.Tickets, reference=shapes.Tickets, test=shapes.CountedTickets)
 
 
-def test_inside_a_running_loop_it_refuses_instead_of_comparing_nothing() -> None:
-    async def story() -> None:
-        with pytest.raises(Unusable, match="a loop of their own"):
-            assert_equivalent(shapes.Streams, reference=shapes.ListStreams, test=shapes.ListStreams, examples=5)
-
-    asyncio.run(story())
+async def test_inside_a_running_loop_it_refuses_instead_of_comparing_nothing() -> None:
+    with pytest.raises(Unusable, match="a loop of their own"):
+        assert_equivalent(shapes.Streams, reference=shapes.ListStreams, test=shapes.ListStreams, examples=5)
 
 
 def test_how_many_calls_raised_is_counted() -> None:

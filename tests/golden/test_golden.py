@@ -7,7 +7,6 @@ was killed. Exchange two codes or two fields, and this fails.
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from pathlib import Path
 from typing import NamedTuple, get_args
@@ -46,7 +45,7 @@ def meaning_of(data: bytes) -> NamedTuple | Rules:
         case RulesOp():
             return op.rules
         case WriteOp():
-            return op.noun  # type: ignore[no-any-return]
+            return op.noun
 
 
 @each_set
@@ -115,20 +114,17 @@ def decoded(data: bytes) -> Frame:
 
 
 @pytest.mark.parametrize("data", sorted(Path(__file__).parent.glob("*/data.zip")), ids=lambda path: path.parent.name)
-def test_a_node_starts_from_a_stored_directory(data: Path, tmp_path: Path) -> None:
+async def test_a_node_starts_from_a_stored_directory(data: Path, tmp_path: Path) -> None:
     """It had 25 messages in a channel that keeps 15, a stream with a group, and a string; a snapshot, then more."""
     shutil.unpack_archive(data, tmp_path)
 
-    async def story() -> None:
-        settings = {"node": {"shards": 8}, "history": {"age": "36500d"}}
-        async with riverbus.embedded(tmp_path / "data", settings) as machine:
-            chat = [message.payload for message in await machine.history("chat")]
-            assert chat == [b"message %d" % number for number in range(10, 25)]
-            assert [entry[0] for entry in await machine.execute("XRANGE", "orders", "-", "+")] == [b"5-0", b"6-0"]
-            assert await machine.execute("XPENDING", "orders", "g") == [1, b"5-0", b"5-0", [[b"ann", b"1"]]]
-            assert await machine.execute("GET", "key") == b"value"
-
-    asyncio.run(story())
+    settings = {"node": {"shards": 8}, "history": {"age": "36500d"}}
+    async with riverbus.embedded(tmp_path / "data", settings) as machine:
+        chat = [message.payload for message in await machine.history("chat")]
+        assert chat == [b"message %d" % number for number in range(10, 25)]
+        assert [entry[0] for entry in await machine.execute("XRANGE", "orders", "-", "+")] == [b"5-0", b"6-0"]
+        assert await machine.execute("XPENDING", "orders", "g") == [1, b"5-0", b"5-0", [[b"ann", b"1"]]]
+        assert await machine.execute("GET", "key") == b"value"
 
 
 def test_every_operation_and_every_frame_is_stored() -> None:

@@ -109,7 +109,7 @@ class _Node:
         self.handler = _Handler()
         identity = identity_of(HERE, is_bootstrapped)
         if not is_bootstrapped:
-            identity._write = lambda *_: None  # type: ignore[method-assign]
+            identity._write = lambda *_: None
         addresses = dict.fromkeys(MEMBERS, Address("127.0.0.1", 1))
         self.links = peers.PeerLinks(
             cast(Any, _Loop()), identity, SECRET, Address("127.0.0.1", 0), addresses, self.handler, Random(0)

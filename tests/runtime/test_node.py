@@ -14,61 +14,55 @@ from riverbus.runtime.config.config import load
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.node import Node
 from riverbus.runtime.security.tls import Certificates
-from tests.cli.processes import free_ports
+from tests.kit.ports import free_port_range
 
 ANY_PORT = {"listen": "127.0.0.1:0"}
 
 
-def test_a_node_that_can_commit_and_does_not_listen_yet_is_not_ready(
+async def test_a_node_that_can_commit_and_does_not_listen_yet_is_not_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
-        flags = {"node": {"data": tmp_path / "data"}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
-        config = load(flags=flags, environ={})
-        node = Node(config)
-        listen = ClientServer.listen
-        seen: list[object] = []
+    flags = {"node": {"data": tmp_path / "data"}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
+    config = load(flags=flags, environ={})
+    node = Node(config)
+    listen = ClientServer.listen
+    seen: list[object] = []
 
-        async def late(clients: ClientServer, address: Address, certificates: Certificates | None = None) -> Address:
-            async with asyncio.timeout(10):
-                while node.engine is None or node.engine.unready():  # noqa: ASYNC110 - it tells nobody
-                    await asyncio.sleep(0)
-            seen.extend((bool(node.unready()), node.status()["state"]))
-            return await listen(clients, address, certificates)
+    async def late(clients: ClientServer, address: Address, certificates: Certificates | None = None) -> Address:
+        async with asyncio.timeout(10):
+            while node.engine is None or node.engine.unready():  # noqa: ASYNC110 - it tells nobody
+                await asyncio.sleep(0)
+        seen.extend((bool(node.unready()), node.status()["state"]))
+        return await listen(clients, address, certificates)
 
-        monkeypatch.setattr(ClientServer, "listen", late)
-        try:
-            await node.start()
-            assert seen == [True, "starting"]
-            assert (node.unready(), node.status()["state"]) == ([], "running")
-            async with asyncio.timeout(10):
-                told = await node.about("status", {})
-            assert list(told["nodes"]) == ["1"]  # type: ignore[call-overload]
-        finally:
-            await node.close()
-
-    asyncio.run(story())
+    monkeypatch.setattr(ClientServer, "listen", late)
+    try:
+        await node.start()
+        assert seen == [True, "starting"]
+        assert (node.unready(), node.status()["state"]) == ([], "running")
+        async with asyncio.timeout(10):
+            told = await node.about("status", {})
+        assert list(told["nodes"]) == ["1"]
+    finally:
+        await node.close()
 
 
-def test_the_files_of_a_node_give_the_state_that_it_has_after_snapshots_and_compactions(tmp_path: Path) -> None:
+async def test_the_files_of_a_node_give_the_state_that_it_has_after_snapshots_and_compactions(tmp_path: Path) -> None:
     """A node that has applied entries of durability `memory` which are then lost relies on that (`Replica._rewind`)."""
 
-    async def story() -> None:
-        address = f"127.0.0.1:{free_ports(1)}"
-        flags = {"node": {"data": tmp_path / "data"}, "resp": {"listen": address}, "admin": ANY_PORT, "peer": ANY_PORT}
-        node = Node(load(flags={**flags, "limits": {"snapshot_log": "1MiB"}, "history": {"count": 5}}, environ={}))
-        try:
-            await node.start()
-            assert node.engine is not None
-            shard, log = node.engine.shards[0], node.engine.log
-            async with asyncio.timeout(60), riverbus.connect(f"redis://{address}") as bus:
-                while shard.keeper.taken < 3:
-                    await bus.publish("news", bytes(100_000))
-                    await bus.execute("INCR", "count")
-                    replica = shard.replica
-                    assert replica.state_at(replica.applied_index).running_hash == replica.running_hash
-            assert log.first_index(0) > BOOTSTRAP_INDEX + 1
-        finally:
-            await node.close()
-
-    asyncio.run(story())
+    address = f"127.0.0.1:{free_port_range(1)}"
+    flags = {"node": {"data": tmp_path / "data"}, "resp": {"listen": address}, "admin": ANY_PORT, "peer": ANY_PORT}
+    node = Node(load(flags={**flags, "limits": {"snapshot_log": "1MiB"}, "history": {"count": 5}}, environ={}))
+    try:
+        await node.start()
+        assert node.engine is not None
+        shard, log = node.engine.shards[0], node.engine.log
+        async with asyncio.timeout(60), riverbus.connect(f"redis://{address}") as bus:
+            while shard.keeper.taken < 3:
+                await bus.publish("news", bytes(100_000))
+                await bus.execute("INCR", "count")
+                replica = shard.replica
+                assert replica.state_at(replica.applied_index).running_hash == replica.running_hash
+        assert log.first_index(0) > BOOTSTRAP_INDEX + 1
+    finally:
+        await node.close()

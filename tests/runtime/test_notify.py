@@ -13,7 +13,8 @@ from structlog.testing import capture_logs
 
 from riverbus.runtime import notify
 from riverbus.runtime.notify import ServiceManager
-from tests.cli.processes import DEADLINE_S, free_ports, started, stop
+from tests.kit.ports import free_port_range
+from tests.kit.processes import DEADLINE_S, started, stop
 
 
 @contextlib.contextmanager
@@ -32,7 +33,7 @@ def heard(manager: socket.socket) -> list[str]:
 def test_a_node_that_waits_for_the_others_is_ready_for_its_manager_and_says_why_it_takes_no_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = free_ports(4)
+    first = free_port_range(4)
     places = [f"--{name}=127.0.0.1:{first + at}" for at, name in enumerate(("resp", "admin"))]
     cluster = f"--cluster=1=127.0.0.1:{first + 2},2=127.0.0.1:{first + 3}"
     (tmp_path / "secret").write_text("a secret of the tests")

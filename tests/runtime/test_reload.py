@@ -46,16 +46,13 @@ def test_a_file_that_is_empty_for_a_moment_lets_nobody_in() -> None:
         merged(configured({"user": [{"password": "a long one"}]}), configured({}), 8)
 
 
-def test_a_slow_check_that_ends_after_the_password_was_changed_lets_nobody_in() -> None:
-    async def story() -> None:
-        passwords = Passwords({"ann": read_slow(hash_slowly(b"old"))}, lambda: None)
-        first: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
-        again: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
-        passwords.check("ann", b"old", (), first.set_result)
-        passwords.slow = {"ann": read_slow(hash_slowly(b"new"))}
-        assert not await first
-        passwords.check("ann", b"old", (), again.set_result)
-        assert not await again
-        passwords.close()
-
-    asyncio.run(story())
+async def test_a_slow_check_that_ends_after_the_password_was_changed_lets_nobody_in() -> None:
+    passwords = Passwords({"ann": read_slow(hash_slowly(b"old"))}, lambda: None)
+    first: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
+    again: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
+    passwords.check("ann", b"old", (), first.set_result)
+    passwords.slow = {"ann": read_slow(hash_slowly(b"new"))}
+    assert not await first
+    passwords.check("ann", b"old", (), again.set_result)
+    assert not await again
+    passwords.close()

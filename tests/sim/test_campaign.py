@@ -88,4 +88,4 @@ def test_the_command_prints_one_object_with_the_figures_and_the_trace() -> None:
     assert figures["seeds"] == 1
     assert figures["failed"] == 0
     assert figures["acked"] > 0
-    assert figures["trace"] == run_seed(Options(4, nodes=3, chaos_s=3.0)).report.trace  # type: ignore[union-attr]
+    assert figures["trace"] == run_seed(Options(4, nodes=3, chaos_s=3.0)).report.trace

@@ -48,7 +48,7 @@ def without(operation: str, values: set[int], client: str | None = None) -> Call
 def with_changed(operation: str, value: int, **changes: object) -> Callable[[list[Event]], list[Event]]:
     def plant(events: list[Event]) -> list[Event]:
         return [
-            event._replace(**changes) if (event.operation, event.value) == (operation, value) else event  # type: ignore[arg-type]
+            event._replace(**changes) if (event.operation, event.value) == (operation, value) else event
             for event in events
         ]
 

@@ -130,7 +130,7 @@ def test_a_monotonic_clock_that_jumps_moves_nobody() -> None:
     assert abs(lead_ms(story)) < 1000
     engine = engine_of(story)
     begin_turn = engine.begin_turn
-    engine.begin_turn = lambda now, wall_ms: begin_turn(now + 10_800, wall_ms)  # type: ignore[method-assign]
+    engine.begin_turn = lambda now, wall_ms: begin_turn(now + 10_800, wall_ms)
     story.carry_out("wait 0.5")
     assert engine.shards[0].replica.is_leader
     assert abs(lead_ms(story)) < 1000

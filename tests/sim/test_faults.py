@@ -37,7 +37,7 @@ def heard_from(world: World, source: int, target: int) -> list[tuple[float, Peer
         heard.extend((world.clock.now, message) for message in asked if peer == source)
         on_messages(peer, messages)
 
-    node.on_messages = listening  # type: ignore[method-assign]
+    node.on_messages = listening
     return heard
 
 

@@ -24,7 +24,7 @@ def event(at: float, member: str, operation: GroupOperation, *numbers: int, **ch
     counted = len(numbers) if operation == "ack" else 0
     ms = int(at * 1000)
     made = GroupEvent(at, at + 0.5, member, operation, "s", "g", entries(*numbers), began_ms=ms, ended_ms=ms + 500)
-    return made._replace(counted=counted)._replace(**changes)  # type: ignore[arg-type]
+    return made._replace(counted=counted)._replace(**changes)
 
 
 STREAM = [Event(0, 1, "r", "read", "s", number, "ok", id_at(number)) for number in range(COUNT)]

@@ -82,7 +82,7 @@ def test_a_trickle_falls_behind_by_seconds_not_minutes() -> None:
         arrived.append(story.world.clock.now)
         on_messages(peer, messages)
 
-    node.on_messages = noting  # type: ignore[method-assign]
+    node.on_messages = noting
     network.trickle((1, 2))
     for _ in range(1000):
         network.send(1, 2, [Health(True)])
@@ -106,7 +106,7 @@ def test_a_node_whose_disk_has_hung_gets_once_what_it_lacks() -> None:
         sizes.extend(len(message.data) for message in messages if type(message) is RaftMessage)
         on_messages(peer, messages)
 
-    second.on_messages = weighing  # type: ignore[method-assign]
+    second.on_messages = weighing
     story.carry_out("disk 2 stuck")
     first.engine.shards[0].replica.transfer(3)
     for _ in range(10):

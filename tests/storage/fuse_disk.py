@@ -234,7 +234,7 @@ def _is_special(path: str) -> bool:
 
 
 def main() -> None:
-    import mfusepy  # type: ignore[import-untyped]  # here, so that the tests can say what is missing
+    import mfusepy  # here, so that the tests can say what is missing
 
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     mountpoint, trace, *images = sys.argv[1:]

@@ -33,7 +33,7 @@ from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.config import load
 from riverbus.runtime.disk.identity import IdentityError
 from riverbus.runtime.embedded.node import EmbeddedNode
-from tests.faults.cluster import free_ports
+from tests.kit.ports import free_ports
 from tests.storage.disk_model import Op
 from tests.storage.mounted import DEADLINE_S, MountedDisk, die_with_parent
 

@@ -23,8 +23,8 @@ import pytest
 import riverbus
 from benchmarks.harness import processor_time, steal_since
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX
-from tests.faults.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
 from tests.faults.workload import History, assert_nothing_lost, publishing
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
 from tests.upgrade import next_release
 
 IS_LONG = os.environ.get("RIVERBUS_UPGRADE") == "long"
@@ -74,23 +74,20 @@ async def upgrade(cluster: Cluster, old: Release, new: Release, refusal: str) ->
 
 
 @pytest.mark.timeout(300)
-def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(tmp_path: Path) -> None:
+async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(tmp_path: Path) -> None:
     old, new, refusal = THIS, NEXT, f"install Riverbus {next_release.RELEASE}"
     if IS_LONG:
         # In the first second after the end the directory may not know it yet, but the log does.
         old, new, refusal = BEFORE, THIS, "identity.json has format 2; this version|command of code 94"
 
-    async def story() -> None:
-        history = History(["c0", "c1", "c2"])
-        cluster = make_cluster(tmp_path, 3, 2, CONFIG)
-        for node in cluster.nodes:
-            node.program, node.python = old
-        async with supervised(cluster):
-            async with publishing(history, cluster, **LOAD):
-                await upgrade(cluster, old, new, refusal)
-            await assert_nothing_lost(history, cluster)
-
-    asyncio.run(story())
+    history = History(["c0", "c1", "c2"])
+    cluster = make_cluster(tmp_path, 3, 2, CONFIG)
+    for node in cluster.nodes:
+        node.program, node.python = old
+    async with supervised(cluster):
+        async with publishing(history, cluster, **LOAD):
+            await upgrade(cluster, old, new, refusal)
+        await assert_nothing_lost(history, cluster)
 
 
 def payload_of(number: int) -> bytes:
@@ -150,20 +147,17 @@ async def at_rate(bus: riverbus.Bus) -> AsyncIterator[list[float]]:
         pytest.param(BEFORE, THIS, math.inf, id="from_before"),
     ],
 )
-def test_all_nodes_go_up_back_and_up_at_a_set_rate_and_lose_nothing(
+async def test_all_nodes_go_up_back_and_up_at_a_set_rate_and_lose_nothing(
     old: Release, new: Release, gap_s_max: float, tmp_path: Path
 ) -> None:
-    async def story() -> None:
-        cluster = make_cluster(tmp_path, 3, 8, KEEP_EVERYTHING)
-        for node in cluster.nodes:
-            node.program, node.python = old
-        async with supervised(cluster), cluster.connect() as bus:
-            async with at_rate(bus) as gaps_s:
-                for release in (new, old, new):
-                    for node in cluster.nodes:
-                        await install(release, node)
-                assert "no upgrade is under way" in await operate(cluster.nodes[0], "upgrade", "finalize")
-            await cluster.wait_converged()  # the hashes are equal
-        assert max(gaps_s) < gap_s_max
-
-    asyncio.run(story())
+    cluster = make_cluster(tmp_path, 3, 8, KEEP_EVERYTHING)
+    for node in cluster.nodes:
+        node.program, node.python = old
+    async with supervised(cluster), cluster.connect() as bus:
+        async with at_rate(bus) as gaps_s:
+            for release in (new, old, new):
+                for node in cluster.nodes:
+                    await install(release, node)
+            assert "no upgrade is under way" in await operate(cluster.nodes[0], "upgrade", "finalize")
+        await cluster.wait_converged()  # the hashes are equal
+    assert max(gaps_s) < gap_s_max

@@ -2,8 +2,7 @@
 //!
 //! Two-phase sends: what a leader sends goes at once (thesis 10.2.1); everything else waits until the batch with this
 //! and all earlier ready states is durable. A ready state with nothing to make durable counts with the last batch
-//! under way; if there is none, it is done at once and its messages join those to be sent now. It is one file, for
-//! every method works on the same RawNode and the same queue of ready states.
+//! under way; if there is none, it is done at once and its messages join those to be sent now.
 //!
 //! An entry is handed out to be applied once it is committed: a majority has it on disk. This node's own disk may be
 //! late. raft-rs waits for it, and so it is told of applied entries when they are on this disk, too.

@@ -1,7 +1,7 @@
 """Begins the place of a subscriber that will move, while its old process still reads from Redis.
 
-Riverbus remembers a `durable:` name (docs/use/durable-subscriptions.md). So the name can subscribe now, for a moment. The subscriber that
-comes under that name later gets everything since.
+Riverbus remembers a `durable:` name (docs/use/durable-subscriptions.md). So the name can subscribe now, for a moment.
+The subscriber that comes under that name later gets everything since.
 """
 
 from __future__ import annotations

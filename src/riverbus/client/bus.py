@@ -2,8 +2,6 @@
 
 `connect(url)` returns a `Bus` that uses sockets. `embedded()`, in embedded.py, returns one with a node in this process.
 They differ only in their dialer. commander.py says which calls are tried again, and what each error means.
-
-It is one file, because it is one class. Much of it is overloads, for type checkers.
 """
 
 from __future__ import annotations

@@ -6,8 +6,6 @@ Patterns and channels of durability `none` have no positions, so each new connec
 
 If the program reads slowly, the subscription stops reading its socket at CLIENT_BUFFER_HIGH_BYTES. The server then
 keeps a cursor into the channel's history, and no copy of the messages.
-
-It is one file, because the program's calls and the node's messages change the same few fields.
 """
 
 from __future__ import annotations

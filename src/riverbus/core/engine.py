@@ -5,8 +5,6 @@ call `end_turn` when all inputs of a turn are in. The engine calls `touch` when 
 
 `end_turn` works in this order: writes go to their shards' leaders; the shards that this node leads propose what has
 come; the other nodes get their messages; the log is flushed once; and clients get what was applied.
-
-It is one file because the world, the replicas (`Host`) and the sessions (`Backend`) meet here, and only here.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
     from riverbus.fuzz import assert_equivalent
     assert_equivalent(Store, reference=ListStore, test=FastStore)
 
-See docs/develop/fuzzing.md. It needs nothing of a running bus. Searching needs the extra `riverbus[fuzz]` (Hypothesis); the
-hints on an interface, and the tests that a search printed, do not. The names below are loaded at first use.
+See docs/develop/fuzzing.md. It needs nothing of a running bus. Searching needs the extra `riverbus[fuzz]` (Hypothesis);
+the hints on an interface, and the tests that a search printed, do not. The names below are loaded at first use.
 """
 
 from __future__ import annotations

@@ -5,8 +5,6 @@ engine (driver.py) and lets clients in. The admin endpoints answer from the begi
 say what it waits for. A node that is told to stop hands over its shards first, then its clients (`leave`).
 
 An internal error, such as a broken invariant or a failed disk, stops the process. It logs the reason first.
-
-It is one file, because the parts of a node start and end in one order.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Compares what the clients of a bus saw with what the bus promised.
 
 `check(events)` runs the rules C1 to C10 and C22 on one history and returns the violations; `check_hashes` is C12.
-docs/develop/testing.md explains the numbers. Each rule is a function and has a test with a planted violation. The simulator and
-the tests with real processes use the same rules. All are in one file, because each is short and reads the same
-`ChannelHistory`.
+docs/develop/testing.md explains the numbers. Each rule is a function and has a test with a planted violation. The
+simulator and the tests with real processes use the same rules.
 
 A value is unique in its channel, so a message is known wherever it appears. An event without an id (a PUBLISH's reply,
 a plain Redis subscriber) gets the id under which another event saw the value. All events of a history share one clock.

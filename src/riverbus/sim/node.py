@@ -1,4 +1,4 @@
-"""One simulated machine: the production engine with a simulated disk, network and clock. Its whole life is in one file.
+"""One simulated machine: the production engine with a simulated disk, network and clock.
 
 Its process can crash, pause, and start again from what its disk has. If it finds damage, it stops and stays down. A
 turn of the event loop is one event. Inputs that arrive within `turn_s` share it. The engine exists once the cluster is

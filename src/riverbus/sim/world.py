@@ -4,8 +4,7 @@ A run has two phases. First, faults come and go while clients work, and the safe
 Then a majority of the nodes recovers, or all. Within limited time there must be leaders, clients must get answers, and
 replicas must become equal. At the end every node is asked for every channel, and the checkers judge the history.
 
-The trace of a seed is the same in every process. This is one file because its demands at the end are made of all that
-the seed has drawn.
+The trace of a seed is the same in every process.
 """
 
 from __future__ import annotations

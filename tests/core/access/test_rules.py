@@ -207,8 +207,8 @@ def test_command_rules_hold_in_their_order(rules: str, allowed: set[str]) -> Non
 
 
 def denied(who: Rights, command: object) -> tuple[str, bytes] | None:
-    denial = who.denial(command)  # type: ignore[arg-type]
-    return None if denial is None else tuple(denial)  # type: ignore[return-value]
+    denial = who.denial(command)
+    return None if denial is None else tuple(denial)
 
 
 def read_of(key: bytes) -> XRange:

@@ -1,4 +1,4 @@
-"""Route: each publish is told once how it ended, and never wrongly. It is one file, as all tests use the same log."""
+"""Route: each publish is told once how it ended, and never wrongly."""
 
 from __future__ import annotations
 

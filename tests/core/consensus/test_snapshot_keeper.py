@@ -51,12 +51,12 @@ def test_a_snapshot_that_is_asked_for_has_all_that_is_applied_by_then() -> None:
 def test_who_asked_is_told_why_a_snapshot_can_not_be_written() -> None:
     node, shard = node_with_a_message()
     told: list[str | None] = []
-    commit, node.snapshots.commit = node.snapshots.commit, lambda done: done("the disk is full")  # type: ignore[method-assign]
+    commit, node.snapshots.commit = node.snapshots.commit, lambda done: done("the disk is full")
     shard.keeper.take(told.append)
     turn_until_told(node, told)
     assert told == ["the disk is full"]
     assert node.engine.warnings() == {"snapshots": "snapshots can't be written, so the log grows: the disk is full"}
-    node.snapshots.commit = commit  # type: ignore[method-assign]
+    node.snapshots.commit = commit
     told.clear()
     shard.keeper.take(told.append)
     turn_until_told(node, told)

@@ -21,7 +21,7 @@ from tests.core.fakes import FakeNode
 
 
 def runs_of(frame: Any) -> list[tuple[bytes, list[bytes]]]:
-    return [(run.channel, run.payloads()) for run in decode_batch(frame.batch).ops]  # type: ignore[union-attr]
+    return [(run.channel, run.payloads()) for run in decode_batch(frame.batch).ops]
 
 
 def test_a_turns_messages_are_one_frame_to_each_peer_in_their_order() -> None:

@@ -36,7 +36,7 @@ def test_an_event_is_a_message_of_each_of_its_channels(node: FakeNode) -> None:
     told = ask(node, NewEvent("news", "é", ["a", "b", "a"], socket_id="1.2"))
     assert not told, "it is answered when it is in the log"
     node.settle()
-    ((first, second),) = told  # type: ignore[misc]
+    ((first, second),) = told
     event = {"event": "news", "data": "é", "socket": "1.2"}
     assert history(node, b"1:a") == history(node, b"1:b") == [event]
     assert first == node.machine(b"1:a").last_id(b"1:a")
@@ -103,9 +103,9 @@ class ScriptedNode(FakeNode):
     def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: object) -> None:
         outcome = self.outcomes.pop(0)
         if outcome is None:
-            super().publish(channel, kind, payloads, waiter)  # type: ignore[arg-type]
+            super().publish(channel, kind, payloads, waiter)
         else:
-            waiter.failed(outcome)  # type: ignore[attr-defined]
+            waiter.failed(outcome)
 
 
 @given(st.lists(st.sampled_from([None, NotAccepted("no"), OutcomeUnknown("who knows")]), min_size=1, max_size=4))

@@ -58,7 +58,7 @@ def test_the_request_of_the_documentation_is_believed() -> None:
     ],
 )
 def test_a_request_that_was_changed_or_is_old_is_not(changed: dict[str, str], reason: str) -> None:
-    assert str(refusal(**changed)).startswith(reason)  # type: ignore[arg-type]
+    assert str(refusal(**changed)).startswith(reason)
 
 
 def test_a_body_needs_its_digest() -> None:

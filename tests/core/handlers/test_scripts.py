@@ -1,7 +1,4 @@
-"""EVAL on nodes without Lua: here a script is a generator, which yields commands and gets their replies.
-
-It is one file because all tests need the same interpreter.
-"""
+"""EVAL on nodes without Lua: here a script is a generator, which yields commands and gets their replies."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ def node() -> FakeNode:
 
 def hosts(slots: list[list[object]]) -> list[list[object]]:
     """Of CLUSTER SLOTS: the first and the last slot, and the hosts."""
-    return [[first, last, *[place[0].decode() for place in places]] for first, last, *places in slots]  # type: ignore[index]
+    return [[first, last, *[place[0].decode() for place in places]] for first, last, *places in slots]
 
 
 def test_every_slot_is_with_the_node_that_leads_it(node: FakeNode, client: FakeClient) -> None:

@@ -21,7 +21,8 @@ from hypothesis import strategies as st
 from riverbus.core.access.redis_names import ABSENT
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode
-from tests.faults.cluster import die_with_parent, free_ports
+from tests.kit.cluster import die_with_parent
+from tests.kit.ports import free_ports
 
 VALKEY = os.environ.get("RIVERBUS_TEST_VALKEY")
 SERVER = VALKEY or shutil.which("redis-server")
@@ -131,7 +132,7 @@ def theirs(server: redis.Redis, *words: str) -> Any:
     """The reply as hiredis reads it, without redis-py's idea of it."""
     connection = server.connection_pool.get_connection()
     try:
-        connection.send_command(*words)  # type: ignore[no-untyped-call]
+        connection.send_command(*words)
         return connection.read_response()
     except redis.ResponseError as error:
         return error

@@ -57,7 +57,7 @@ def test_a_lost_disk_is_a_new_life_with_another_id() -> None:
     there = entered(replaced, 3)
     assert there.wishes == {1: "voter", 2: "voter", FIRST_LIFE: "voter"}
     assert name_of(FIRST_LIFE) == "3.1"
-    assert there.replace(3).row_of(3).peer == SECOND_LIFE  # type: ignore[union-attr]
+    assert there.replace(3).row_of(3).peer == SECOND_LIFE
 
 
 def test_who_was_removed_comes_back_as_another_life() -> None:
@@ -93,7 +93,7 @@ def test_an_invitation_is_taken_back_without_a_trace() -> None:
 )
 def test_what_cannot_be_done_is_refused_with_the_reason(change: object, reason: str) -> None:
     with pytest.raises(Refusal) as refused:
-        change()  # type: ignore[operator]
+        change()
     assert reason in str(refused.value)
 
 

@@ -60,63 +60,54 @@ def test_a_python_without_optimisations_is_known_by_its_configuration(
     assert is_optimised(arguments, version) is is_fast
 
 
-def test_steal_is_seen_however_long_the_node_has_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_steal_is_seen_however_long_the_node_has_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ticks = ((100 * number, 0, 30 * number) for number in itertools.count(1))
     monkeypatch.setattr("riverbus.runtime.admin.machine._processor_ticks", ticks.__next__)
 
-    async def story() -> None:
-        flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
-        node = Node(load(flags=flags, environ={}))
-        try:
-            await node.start()
-            assert node.engine is not None
-            for _ in range(200):  # a node looks once a second
-                node._machine.look(node.engine)
-            minute = (await facts_of(node.about)).machines["1"].minute
-        finally:
-            await node.close()
-        assert (minute.stolen, minute.idle) == (0.3, 0.0)
-
-    asyncio.run(story())
+    flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
+    node = Node(load(flags=flags, environ={}))
+    try:
+        await node.start()
+        assert node.engine is not None
+        for _ in range(200):  # a node looks once a second
+            node._machine.look(node.engine)
+        minute = (await facts_of(node.about)).machines["1"].minute
+    finally:
+        await node.close()
+    assert (minute.stolen, minute.idle) == (0.3, 0.0)
 
 
-def test_a_node_measures_its_flushes_and_what_it_applies(tmp_path: Path) -> None:
-    async def story() -> None:
-        flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
-        node = Node(load(flags=flags, environ={}))
-        try:
-            await node.start()
-            before = [sum(each.counts) for each in (node.flushes, node.applies)]
-            for _ in range(5):
-                await node.publish(b"news", b"hello", b"")
-            text = (await asyncio.to_thread(ask, tmp_path, "/metrics"))[1]
-        finally:
-            await node.close()
-        for name, earlier in zip(("log_flush", "apply"), before, strict=True):
-            [count] = re.findall(rf"^riverbus_{name}_seconds_count (.*)", text, re.MULTILINE)
-            assert 4 <= float(count) - earlier <= 12
-
-    asyncio.run(story())
+async def test_a_node_measures_its_flushes_and_what_it_applies(tmp_path: Path) -> None:
+    flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
+    node = Node(load(flags=flags, environ={}))
+    try:
+        await node.start()
+        before = [sum(each.counts) for each in (node.flushes, node.applies)]
+        for _ in range(5):
+            await node.publish(b"news", b"hello", b"")
+        text = (await asyncio.to_thread(ask, tmp_path, "/metrics"))[1]
+    finally:
+        await node.close()
+    for name, earlier in zip(("log_flush", "apply"), before, strict=True):
+        [count] = re.findall(rf"^riverbus_{name}_seconds_count (.*)", text, re.MULTILINE)
+        assert 4 <= float(count) - earlier <= 12
 
 
-def test_a_node_tells_of_its_machine(tmp_path: Path) -> None:
+async def test_a_node_tells_of_its_machine(tmp_path: Path) -> None:
     certificate, key = Authority(tmp_path / "ca").issue("node", days=20)
     tls = {"cert": certificate, "key": key}
 
-    async def story() -> None:
-        flags = {"node": {"data": tmp_path / "data"}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT, "tls": tls}
-        node = Node(load(flags=flags, environ={}))
-        try:
-            await node.start()
-            async with asyncio.timeout(10):
-                facts = await facts_of(node.about)
-        finally:
-            await node.close()
-        machine = facts.machines["1"]
-        assert machine.certificates["tls.cert"] == pytest.approx(20 * 86_400, abs=3600)
-        assert 0 < machine.memory_bytes < machine.memory_bytes_max
-        assert 0 < machine.files < machine.files_max
-        assert 0 < machine.disk_free_bytes < machine.disk_bytes
-        assert (machine.unready, machine.open_users, machine.leads, machine.behind_s) == ([], 0, 1, {})
-
-    asyncio.run(story())
+    flags = {"node": {"data": tmp_path / "data"}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT, "tls": tls}
+    node = Node(load(flags=flags, environ={}))
+    try:
+        await node.start()
+        async with asyncio.timeout(10):
+            facts = await facts_of(node.about)
+    finally:
+        await node.close()
+    machine = facts.machines["1"]
+    assert machine.certificates["tls.cert"] == pytest.approx(20 * 86_400, abs=3600)
+    assert 0 < machine.memory_bytes < machine.memory_bytes_max
+    assert 0 < machine.files < machine.files_max
+    assert 0 < machine.disk_free_bytes < machine.disk_bytes
+    assert (machine.unready, machine.open_users, machine.leads, machine.behind_s) == ([], 0, 1, {})

@@ -65,7 +65,7 @@ def test_the_dashboard_has_every_metric_and_no_panel_lies_on_another() -> None:
 def test_every_alert_names_commands_and_settings_that_there_are() -> None:
     [group] = yaml.safe_load(alerts_text())["groups"]
     assert [rule["alert"] for rule in group["rules"]] == [alert.name for alert in ALERTS]
-    commands = get_command(app).commands  # type: ignore[attr-defined]
+    commands = get_command(app).commands
     for rule in group["rules"]:
         summary, cure = rule["annotations"]["summary"], rule["annotations"]["description"]
         assert summary.endswith(".")
@@ -73,4 +73,4 @@ def test_every_alert_names_commands_and_settings_that_there_are() -> None:
         for command in re.findall(r"`riverbus (\w+)", cure):
             assert command in commands
         for section, name in re.findall(r"\b(limits|node|log)\.(\w+)", cure):
-            assert name in Config.model_fields[section].annotation.model_fields  # type: ignore[union-attr]
+            assert name in Config.model_fields[section].annotation.model_fields

@@ -1,7 +1,4 @@
-"""Requests that change something: who may make them, what they may ask, and what is answered.
-
-It is one file, because all its tests ask the same stand-in for a node.
-"""
+"""Requests that change something: who may make them, what they may ask, and what is answered."""
 
 from __future__ import annotations
 
@@ -250,24 +247,21 @@ def test_what_only_reads_needs_no_operator(monkeypatch: pytest.MonkeyPatch) -> N
     assert operating.OPERATIONS
 
 
-def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path: Path) -> None:
+async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path: Path) -> None:
     """In a directory whose name is longer than that of a socket may be, where a killed node has left another one."""
     data = tmp_path / ("d" * 120)
     data.mkdir()
     (data / SOCKET_NAME).write_bytes(b"")
 
-    async def story() -> None:
-        server = AdminServer(Node(), lambda: b"", Door(is_private=True))
-        await server.start_in(data)
-        assert (data / SOCKET_NAME).stat().st_mode & 0o777 == 0o600
-        code, answer = await asyncio.to_thread(ask, data, "/reload", method="POST")
-        assert (code, answer["taken"]) == (200, ["history.count"])
-        await server.close()
-        assert not (data / SOCKET_NAME).exists()
-        with pytest.raises(OSError, match="no node runs with this data directory"):
-            ask(data, "/status")
-
-    asyncio.run(story())
+    server = AdminServer(Node(), lambda: b"", Door(is_private=True))
+    await server.start_in(data)
+    assert (data / SOCKET_NAME).stat().st_mode & 0o777 == 0o600
+    code, answer = await asyncio.to_thread(ask, data, "/reload", method="POST")
+    assert (code, answer["taken"]) == (200, ["history.count"])
+    await server.close()
+    assert not (data / SOCKET_NAME).exists()
+    with pytest.raises(OSError, match="no node runs with this data directory"):
+        ask(data, "/status")
 
 
 @pytest.mark.parametrize(
@@ -371,7 +365,7 @@ def test_strangers_at_the_same_address_do_not_end_a_backup() -> None:
                 await strangers[0][0].read()  # the oldest has had to make room
             yield b"message"
 
-        node.backup = AsyncMock(return_value=parts())  # type: ignore[method-assign]
+        node.backup = AsyncMock(return_value=parts())
         try:
             assert (await client.get("/backup", headers=bearer("to operate"))).content == b"every message"
         finally:

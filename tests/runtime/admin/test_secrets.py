@@ -17,7 +17,7 @@ from riverbus.runtime.admin.operating import OPERATIONS
 from riverbus.runtime.admin.server import application
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
-from tests.faults.cluster import free_ports
+from tests.kit.ports import free_ports
 
 READING, OPERATING, PASSWORD = "token-for-readers", "token-for-operators", "password-of-ann"
 SECRETS = (READING, OPERATING, PASSWORD, sha256(PASSWORD.encode()).hexdigest(), "secret-of-app", "secret-of-cluster")
@@ -80,96 +80,84 @@ def paths(node: Node) -> list[tuple[str, str]]:
     ]
 
 
-def test_nobody_sees_more_than_he_may(tmp_path: Path) -> None:
+async def test_nobody_sees_more_than_he_may(tmp_path: Path) -> None:
     may_read = {operation.path for operation in OPERATIONS if not operation.needs_operator} | {"/status", "/metrics"}
 
-    async def story() -> None:
-        async with running(tmp_path) as (node, client):
-            seen = {"": "", READING: "", OPERATING: ""}
-            for method, path in paths(node):
-                url = re.sub(r"\{.*?\}", "0", path.replace("{name}", "app.js"))
-                for token in seen:
-                    answer = await client.request(method, url, params=QUERY, headers=bearer(token), json={})
-                    is_allowed = answer.status_code not in (401, 403)
-                    allowed = path in FOR_ALL or token == OPERATING or (token == READING and path in may_read)
-                    assert is_allowed == (allowed and (method == "GET" or token == OPERATING)), (method, path, token)
-                    assert answer.status_code != 500, (method, path, token)
-                    seen[token] += answer.content.decode(errors="replace")
-            for token, text in seen.items():
-                assert not [secret for secret in SECRETS if secret in text], token
-            for confidential in CONFIDENTIAL:
-                assert confidential not in seen[""] + seen[READING]
-                assert confidential in seen[OPERATING], "else this test would find nothing"
-
-    asyncio.run(story())
+    async with running(tmp_path) as (node, client):
+        seen = {"": "", READING: "", OPERATING: ""}
+        for method, path in paths(node):
+            url = re.sub(r"\{.*?\}", "0", path.replace("{name}", "app.js"))
+            for token in seen:
+                answer = await client.request(method, url, params=QUERY, headers=bearer(token), json={})
+                is_allowed = answer.status_code not in (401, 403)
+                allowed = path in FOR_ALL or token == OPERATING or (token == READING and path in may_read)
+                assert is_allowed == (allowed and (method == "GET" or token == OPERATING)), (method, path, token)
+                assert answer.status_code != 500, (method, path, token)
+                seen[token] += answer.content.decode(errors="replace")
+        for token, text in seen.items():
+            assert not [secret for secret in SECRETS if secret in text], token
+        for confidential in CONFIDENTIAL:
+            assert confidential not in seen[""] + seen[READING]
+            assert confidential in seen[OPERATING], "else this test would find nothing"
 
 
-def test_no_odd_question_harms_the_node(tmp_path: Path) -> None:
+async def test_no_odd_question_harms_the_node(tmp_path: Path) -> None:
     """A topic that raised anything but a refusal would end the node, and all others."""
 
-    async def story() -> None:
-        async with running(tmp_path) as (node, client):
-            asked = [path for method, path in paths(node) if method == "GET" and path.startswith("/api/")]
-            names = [*QUERY, "before", "after", "limit", "slots", "seconds", "stream", "group"]
-            for odd in ("", "\\xff", "-1", "9" * 30):
-                for path in asked:
-                    answer = await client.get(path, params=dict.fromkeys(names, odd), headers=bearer(OPERATING))
-                    assert answer.status_code in (200, 400), (path, odd, answer.text)
-            assert node.engine is not None
-
-    asyncio.run(story())
+    async with running(tmp_path) as (node, client):
+        asked = [path for method, path in paths(node) if method == "GET" and path.startswith("/api/")]
+        names = [*QUERY, "before", "after", "limit", "slots", "seconds", "stream", "group"]
+        for odd in ("", "\\xff", "-1", "9" * 30):
+            for path in asked:
+                answer = await client.get(path, params=dict.fromkeys(names, odd), headers=bearer(OPERATING))
+                assert answer.status_code in (200, 400), (path, odd, answer.text)
+        assert node.engine is not None
 
 
-def test_an_operator_gives_a_pending_entry_to_another_consumer_in_any_database(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path) as (node, client):
-            client.headers.update(bearer(OPERATING))
-            reader, writer = await asyncio.open_connection(*node.config.resp.listen)
-            writer.write(f"AUTH ann {PASSWORD}\r\nSELECT 2\r\nXADD jobs 5-0 a last\r\n".encode())
-            writer.write(b"XGROUP CREATE jobs mail 0\r\nXREADGROUP GROUP mail one STREAMS jobs >\r\n")
-            await reader.readuntil(b"last\r\n")
-            writer.close()
-            group = {"stream": "jobs", "database": "2", "group": "mail"}
-            claim = {**group, "id": "5-0", "consumer": "two"}
-            for wrong, status, said in (
-                ({"id": "6-0"}, 409, "is not pending"),
-                ({"id": "x"}, 400, "an id is like"),
-                ({"database": "0"}, 400, "No such key"),
-                ({"database": "99"}, 400, "database is a number below"),
-                ({"consumer": "x" * 60_000}, 400, "the limit is"),
-                ({"consumer": ""}, 400, "the consumer that gets it"),
-            ):
-                answer = await client.post("/api/claim", json=claim | wrong)
-                assert (answer.status_code, said in answer.text) == (status, True), answer.text
-            assert (await client.post("/api/claim", json=claim)).json() == {"id": "5-0"}
-            [pending] = (await client.get("/api/group", params=group)).json()["pending"]
-            assert (pending["consumer"], pending["deliveries"]) == ("two", 1)
-
-    asyncio.run(story())
+async def test_an_operator_gives_a_pending_entry_to_another_consumer_in_any_database(tmp_path: Path) -> None:
+    async with running(tmp_path) as (node, client):
+        client.headers.update(bearer(OPERATING))
+        reader, writer = await asyncio.open_connection(*node.config.resp.listen)
+        writer.write(f"AUTH ann {PASSWORD}\r\nSELECT 2\r\nXADD jobs 5-0 a last\r\n".encode())
+        writer.write(b"XGROUP CREATE jobs mail 0\r\nXREADGROUP GROUP mail one STREAMS jobs >\r\n")
+        await reader.readuntil(b"last\r\n")
+        writer.close()
+        group = {"stream": "jobs", "database": "2", "group": "mail"}
+        claim = {**group, "id": "5-0", "consumer": "two"}
+        for wrong, status, said in (
+            ({"id": "6-0"}, 409, "is not pending"),
+            ({"id": "x"}, 400, "an id is like"),
+            ({"database": "0"}, 400, "No such key"),
+            ({"database": "99"}, 400, "database is a number below"),
+            ({"consumer": "x" * 60_000}, 400, "the limit is"),
+            ({"consumer": ""}, 400, "the consumer that gets it"),
+        ):
+            answer = await client.post("/api/claim", json=claim | wrong)
+            assert (answer.status_code, said in answer.text) == (status, True), answer.text
+        assert (await client.post("/api/claim", json=claim)).json() == {"id": "5-0"}
+        [pending] = (await client.get("/api/group", params=group)).json()["pending"]
+        assert (pending["consumer"], pending["deliveries"]) == ("two", 1)
 
 
-def test_the_page_runs_nothing_but_its_own_files(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with running(tmp_path) as (_, client):
-            page = await client.get("/")
-            policy = page.headers["content-security-policy"]
-            assert policy.startswith("default-src 'none'; script-src 'self'; style-src 'self';")
-            assert "require-trusted-types-for 'script'" in policy
-            assert "unsafe" not in policy
-            files = re.findall(r'(?:src|href)="(.*?)"', page.text)
-            files += [
-                f"console/{name}" for name in re.findall(r"from '\./(.*?)'", (await client.get("/console/app.js")).text)
-            ]
-            assert len(files) > 10
-            for file in files:
-                answer = await client.get(f"/{file}")
-                assert (answer.status_code, answer.headers["x-content-type-options"]) == (200, "nosniff")
-                tag = answer.headers["etag"]
-                assert (await client.get(f"/{file}", headers={"if-none-match": tag})).status_code == 304
-                assert not re.search(
-                    r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|https?://(?!www\.w3\.org)", answer.text
-                )
-            for other in ("..%2fpages.py", "nosuch.js", "__init__.py"):
-                assert (await client.get(f"/console/{other}")).status_code == 404
-
-    asyncio.run(story())
+async def test_the_page_runs_nothing_but_its_own_files(tmp_path: Path) -> None:
+    async with running(tmp_path) as (_, client):
+        page = await client.get("/")
+        policy = page.headers["content-security-policy"]
+        assert policy.startswith("default-src 'none'; script-src 'self'; style-src 'self';")
+        assert "require-trusted-types-for 'script'" in policy
+        assert "unsafe" not in policy
+        files = re.findall(r'(?:src|href)="(.*?)"', page.text)
+        files += [
+            f"console/{name}" for name in re.findall(r"from '\./(.*?)'", (await client.get("/console/app.js")).text)
+        ]
+        assert len(files) > 10
+        for file in files:
+            answer = await client.get(f"/{file}")
+            assert (answer.status_code, answer.headers["x-content-type-options"]) == (200, "nosniff")
+            tag = answer.headers["etag"]
+            assert (await client.get(f"/{file}", headers={"if-none-match": tag})).status_code == 304
+            assert not re.search(
+                r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|https?://(?!www\.w3\.org)", answer.text
+            )
+        for other in ("..%2fpages.py", "nosuch.js", "__init__.py"):
+            assert (await client.get(f"/console/{other}")).status_code == 404

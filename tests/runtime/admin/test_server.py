@@ -28,8 +28,8 @@ from riverbus.runtime.config.users import Tls
 from riverbus.runtime.reload import Reloaded
 from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Histogram
-from tests.client import virtual_time
 from tests.core.churn import Node
+from tests.kit import virtual_time
 from tests.runtime.certificates import Authority
 
 STATUS: dict[str, object] = {
@@ -205,7 +205,8 @@ def test_a_probe_gets_through_while_strangers_hold_more_connections_than_there_a
     run(story)
 
 
-def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without_end() -> None:
+@pytest.mark.uvloop
+async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without_end() -> None:
     rendered = 0
 
     def render() -> bytes:
@@ -213,26 +214,24 @@ def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without_end()
         rendered += 1
         return b""
 
-    async def story() -> None:
-        server = AdminServer(Source(), render)
-        address = await server.start(Address("127.0.0.1", 0))
-        held = [await asyncio.open_connection(*address) for _ in range(admin.CONNECTIONS_MAX - 1)]
-        try:
-            for _, writer in held:
-                writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * limits.HTTP_PIPELINE_MAX)
-            async with httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
-                assert await held[0][0].readline() == b"HTTP/1.1 200 OK\r\n"
-                assert (await client.get("/livez")).status_code == 200
-            assert rendered < admin.CONNECTIONS_MAX / 2, "the node had turns without them"
-        finally:
-            for _, writer in held:
-                writer.transport.abort()
-            await server.close()
-
-    uvloop.run(story())
+    server = AdminServer(Source(), render)
+    address = await server.start(Address("127.0.0.1", 0))
+    held = [await asyncio.open_connection(*address) for _ in range(admin.CONNECTIONS_MAX - 1)]
+    try:
+        for _, writer in held:
+            writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * limits.HTTP_PIPELINE_MAX)
+        async with httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
+            assert await held[0][0].readline() == b"HTTP/1.1 200 OK\r\n"
+            assert (await client.get("/livez")).status_code == 200
+        assert rendered < admin.CONNECTIONS_MAX / 2, "the node had turns without them"
+    finally:
+        for _, writer in held:
+            writer.transport.abort()
+        await server.close()
 
 
-def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
+@pytest.mark.uvloop
+async def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "TLS_HANDSHAKES_MAX", 3)
@@ -240,18 +239,15 @@ def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
     certificate, key = authority.issue("server")
     certificates = Certificates("admin.tls", Tls(cert=certificate, key=key))
 
-    async def story() -> None:
-        server = AdminServer(Source(), lambda: b"")
-        address = await server.start(Address("127.0.0.1", 0), certificates)
-        held = [await asyncio.open_connection(*address) for _ in range(5)]
-        assert await held[0][0].read() == b"", "the oldest has made room"
-        async with httpx.AsyncClient(verify=authority.client(), timeout=10) as client:
-            assert (await client.get(f"https://localhost:{address.port}/livez")).json() == {"live": True}
-        for _, writer in held:
-            writer.transport.abort()
-        await server.close()
-
-    uvloop.run(story())
+    server = AdminServer(Source(), lambda: b"")
+    address = await server.start(Address("127.0.0.1", 0), certificates)
+    held = [await asyncio.open_connection(*address) for _ in range(5)]
+    assert await held[0][0].read() == b"", "the oldest has made room"
+    async with httpx.AsyncClient(verify=authority.client(), timeout=10) as client:
+        assert (await client.get(f"https://localhost:{address.port}/livez")).json() == {"live": True}
+    for _, writer in held:
+        writer.transport.abort()
+    await server.close()
 
 
 CHUNKED = b"POST /livez HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-import uvloop
+import pytest
 
 from riverbus.runtime.clients.output import ClientSocket, write_each
 
@@ -20,7 +20,8 @@ async def _all_of(reader: socket.socket) -> bytes:
     return bytes(data)
 
 
-def test_clients_that_read_slowly_or_have_gone_do_not_change_what_the_others_get() -> None:
+@pytest.mark.uvloop
+async def test_clients_that_read_slowly_or_have_gone_do_not_change_what_the_others_get() -> None:
     async def story() -> None:
         loop = asyncio.get_running_loop()
         clients, readers = [], []
@@ -48,8 +49,5 @@ def test_clients_that_read_slowly_or_have_gone_do_not_change_what_the_others_get
             assert await _all_of(readers[number]) == expected[number]
             readers[number].close()
 
-    async def bounded() -> None:
-        async with asyncio.timeout(20):
-            await story()
-
-    uvloop.run(bounded())
+    async with asyncio.timeout(20):
+        await story()

@@ -67,7 +67,7 @@ async def let_save(front: Front) -> None:
         front.node.now += 1
         front.turn.enter()
         before = front.turns
-        await front.until(lambda before=before: front.turns > before and not front.node.is_busy)  # type: ignore[misc]
+        await front.until(lambda before=before: front.turns > before and not front.node.is_busy)
 
 
 @pytest.mark.parametrize("is_secret", [False, True])
@@ -99,7 +99,7 @@ def test_a_client_that_stops_reading_and_is_reset_misses_nothing() -> None:
         async with serving(node) as front:
             publisher, client = await front.connect(), await front.connect()
             await become_durable(client)
-            client.writer.transport.pause_reading()  # type: ignore[attr-defined]
+            client.writer.transport.pause_reading()
             count, size = 600, 20_000  # more than the sockets and the outbox hold
             for at in range(count):
                 await publisher.ask(b"PUBLISH", b"c", b"%d " % at + bytes(size))

@@ -205,7 +205,7 @@ def test_a_subscriber_that_never_reads_costs_bounded_memory_and_gets_the_rest_or
             for _ in range(400):  # 25 MiB
                 assert await publisher.ask(b"PUBLISH", b"chat", payload) == b":1"
             assert session.is_blocked
-            held = session.output.transport.get_write_buffer_size()  # type: ignore[attr-defined]
+            held = session.output.transport.get_write_buffer_size()
             assert held < limits.OUTBOX_HIGH_BYTES + limits.BEHIND_READ_BYTES
             slow_transport.resume_reading()
             assert await publisher.ask(b"PUBLISH", b"chat", b"the last") == b":1"

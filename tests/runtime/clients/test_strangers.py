@@ -94,7 +94,7 @@ def test_a_flood_of_a_stranger_lets_others_pass_and_stops_while_he_does_not_read
             stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             await server.until(lambda: len(server.node.registry.by_id) == 2)
             session = list(server.node.registry.by_id.values())[1]
-            transport = session.output.transport  # type: ignore[attr-defined]
+            transport = session.output.transport
             transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
             _, writer = await asyncio.open_connection(sock=stranger, limit=1)
             writer.write(b"COMMAND\r\n" * 100_000)

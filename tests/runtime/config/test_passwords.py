@@ -34,7 +34,7 @@ def test_what_is_no_hash_is_refused(text: str) -> None:
         read_slow(text.format(s=salt, d=digest))
 
 
-def test_checks_go_on_in_a_thread_and_what_was_right_is_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_checks_go_on_in_a_thread_and_what_was_right_is_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[bytes] = []
     matches = passwords.Slow.matches
 
@@ -44,31 +44,28 @@ def test_checks_go_on_in_a_thread_and_what_was_right_is_remembered(monkeypatch: 
 
     monkeypatch.setattr(passwords.Slow, "matches", counted)
 
-    async def story() -> None:
-        turns: list[None] = []
-        known = Passwords({"ann": read_slow(hash_slowly(b"pw"))}, lambda: turns.append(None))
+    turns: list[None] = []
+    known = Passwords({"ann": read_slow(hash_slowly(b"pw"))}, lambda: turns.append(None))
 
-        async def check(user: str, password: bytes, *hashes: str) -> bool | None:
-            answer: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
-            known.check(user, password, hashes, answer.set_result)
-            return await answer
+    async def check(user: str, password: bytes, *hashes: str) -> bool | None:
+        answer: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
+        known.check(user, password, hashes, answer.set_result)
+        return await answer
 
-        assert await check("ann", b"pw")
-        assert turns == [None]
-        assert await check("ann", b"pw")
-        assert calls == [b"pw"], "remembered"
-        assert not await check("ann", b"no")
-        assert not await check("nobody", b"no"), "as much work as for ann"
-        assert not await check("bob", b"pw", DIGEST)
-        assert not await check("bob", b"pw"), "another's password"
-        assert await check("bob", b"quick", DIGEST)
-        assert calls == [b"pw", b"no", b"no", b"pw"], "nor is a wrong one worked on twice"
-        monkeypatch.setattr(passwords, "PASSWORD_CHECKS_MAX", 0)
-        assert await check("ann", b"another") is None, "not looked at"
-        assert await check("ann", b"pw"), "who was right once does not wait"
-        known.close()
-
-    asyncio.run(story())
+    assert await check("ann", b"pw")
+    assert turns == [None]
+    assert await check("ann", b"pw")
+    assert calls == [b"pw"], "remembered"
+    assert not await check("ann", b"no")
+    assert not await check("nobody", b"no"), "as much work as for ann"
+    assert not await check("bob", b"pw", DIGEST)
+    assert not await check("bob", b"pw"), "another's password"
+    assert await check("bob", b"quick", DIGEST)
+    assert calls == [b"pw", b"no", b"no", b"pw"], "nor is a wrong one worked on twice"
+    monkeypatch.setattr(passwords, "PASSWORD_CHECKS_MAX", 0)
+    assert await check("ann", b"another") is None, "not looked at"
+    assert await check("ann", b"pw"), "who was right once does not wait"
+    known.close()
 
 
 def config(user: str) -> str:
@@ -85,7 +82,7 @@ def config(user: str) -> str:
         ('name = "x"', "give a password"),
     ],
 )
-def test_a_user_that_contradicts_itself_is_refused(tmp_path, user: str, problem: str) -> None:  # type: ignore[no-untyped-def]
+def test_a_user_that_contradicts_itself_is_refused(tmp_path, user: str, problem: str) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text(config(user))
     with pytest.raises(ConfigError, match=problem):

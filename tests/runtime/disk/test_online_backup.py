@@ -22,7 +22,7 @@ from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.config.config import load
 from riverbus.runtime.disk.restore import restore, row_of
 from riverbus.runtime.node import Node
-from tests.faults.cluster import free_ports
+from tests.kit.ports import free_ports
 
 ANY_PORT = {"listen": "127.0.0.1:0"}
 

@@ -22,7 +22,7 @@ from riverbus.runtime.disk.salvage import opened
 from riverbus.runtime.disk.sources import SalvageError
 from riverbus.runtime.node import Node
 from tests.core.state.traffic import visible
-from tests.faults.cluster import free_ports
+from tests.kit.ports import free_ports
 from tests.runtime.disk.backups import backup_of, some_state
 from tests.runtime.disk.test_online_backup import read, run
 

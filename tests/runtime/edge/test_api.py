@@ -355,7 +355,8 @@ def test_requests_leave_nothing_that_only_the_collector_frees(monkeypatch: pytes
     run(story)
 
 
-def test_the_built_in_app_is_for_this_machine_alone() -> None:
+@pytest.mark.uvloop
+async def test_the_built_in_app_is_for_this_machine_alone() -> None:
     """Everybody knows its secret, and any page of the web can send requests to loopback."""
 
     async def story(served: Served, backend: Backend) -> None:
@@ -369,11 +370,8 @@ def test_the_built_in_app_is_for_this_machine_alone() -> None:
         ):
             assert (await backend.post("/events", EVENT, headers)).status_code == 403, headers
 
-    async def served() -> None:
-        async with asyncio.timeout(20), serving() as all_:
-            await story(all_, all_.backends[0])
-
-    uvloop.run(served())
+    async with asyncio.timeout(20), serving() as all_:
+        await story(all_, all_.backends[0])
 
 
 def test_python_s_library_ends_a_user_s_connections_without_naming_the_app() -> None:

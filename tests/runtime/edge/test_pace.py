@@ -48,7 +48,7 @@ def test_a_turn_has_some_milliseconds_for_pages_and_the_rest_waits_in_order(monk
         loop.set_exception_handler(lambda *_: None)
         line, pages = Pace(loop), [Page() for _ in range(12)]
         for number, page in enumerate(pages):
-            line.hear(page, hear, b"%d" % number)  # type: ignore[arg-type]
+            line.hear(page, hear, b"%d" % number)
         counts = [len(heard)]
         assert [page.is_read for page in pages] == [True] * 2 + [False] * 10
         while len(heard) < len(pages):
@@ -90,8 +90,8 @@ def test_what_a_connection_said_is_heard_in_order_and_its_end_comes_last(monkeyp
     async def story() -> None:
         line, loud, other = Pace(asyncio.get_running_loop()), Page(), Page()
         for said in (b"1", b"2", b"end"):
-            line.hear(loud, heard.append, said)  # type: ignore[arg-type]
-        line.hear(other, heard.append, b"other")  # type: ignore[arg-type]
+            line.hear(loud, heard.append, said)
+        line.hear(other, heard.append, b"other")
         while len(heard) < 4:
             assert not loud.is_read
             await asyncio.sleep(0)

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import httpx
 import pytest
-import uvloop
 from websockets.asyncio.client import connect
 
 from riverbus.edge_messages import App
 from riverbus.runtime.config.units import Address
-from tests.faults.cluster import die_with_parent, free_ports, until
+from tests.kit.cluster import die_with_parent, until
+from tests.kit.ports import free_ports
 from tests.runtime.edge.edges import Front, serving
 
 PAGE = Path(__file__).parents[3] / "docs/operate/proxies.md"
@@ -59,7 +59,8 @@ async def proxy(name: str, path: Path, nodes: Sequence[Address]) -> AsyncIterato
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp_path: Path) -> None:
+@pytest.mark.uvloop
+async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp_path: Path) -> None:
     async def story() -> None:
         async with AsyncExitStack() as stack:
             fronts = [await stack.enter_async_context(serving(APP, proxies=("127.0.0.1/32",))) for _ in range(3)]
@@ -115,8 +116,5 @@ def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp_path:
                 while await anext(lines) != "data: hello":
                     pass
 
-    async def bounded() -> None:
-        async with asyncio.timeout(60):
-            await story()
-
-    uvloop.run(bounded())
+    async with asyncio.timeout(60):
+        await story()

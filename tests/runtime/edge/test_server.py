@@ -20,7 +20,7 @@ from riverbus.core.edge.signatures import sign
 from riverbus.edge_messages import App
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.descriptors import descriptor_budget
-from tests.faults.cluster import until
+from tests.kit.cluster import until
 from tests.runtime.edge.edges import Front, serving
 
 CROWD = 1500

@@ -10,7 +10,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.runtime.http_server import Impatient
-from tests.faults.cluster import until
+from tests.kit.cluster import until
 from tests.runtime.edge.edges import serving
 from tests.runtime.edge.test_pace import UPGRADE
 from tests.runtime.edge.test_server import run

@@ -64,63 +64,54 @@ async def answering(
     ],
     ids=("ok", "empty", "long", "unfinished", "redirect", "redirect to no name", "error", "garbage", "silence"),
 )
-def test_only_an_answer_of_success_counts(answer: bytes, is_taken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_an_answer_of_success_counts(answer: bytes, is_taken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "HOOK_ANSWER_S", 2.0 if answer else 0.1)
 
-    async def story() -> None:
-        requests: list[bytes] = []
-        poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
-        async with answering(answer, requests) as url:
+    requests: list[bytes] = []
+    poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
+    async with answering(answer, requests) as url:
+        done = asyncio.get_running_loop().create_future()
+        poster.post(url, {"X-Pusher-Key": "key"}, b"body", done.set_result)
+        assert await done is is_taken
+        await poster.close()
+    [request] = requests
+    assert request.startswith(b"POST /hook HTTP/1.1\r\n")
+    assert b"x-pusher-key: key\r\n" in request.lower()
+    assert request.endswith(b"\r\n\r\nbody")
+
+
+async def test_connections_are_kept_and_cookies_are_not() -> None:
+    requests: list[bytes] = []
+    peers: list[asyncio.StreamWriter] = []
+    poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
+    async with answering(b"HTTP/1.1 204 No Content\r\nset-cookie: a=b; path=/\r\n\r\n", requests, peers) as url:
+        for path in ("", "", "", "/of-another-app"):
             done = asyncio.get_running_loop().create_future()
-            poster.post(url, {"X-Pusher-Key": "key"}, b"body", done.set_result)
-            assert await done is is_taken
-            await poster.close()
-        [request] = requests
-        assert request.startswith(b"POST /hook HTTP/1.1\r\n")
-        assert b"x-pusher-key: key\r\n" in request.lower()
-        assert request.endswith(b"\r\n\r\nbody")
-
-    asyncio.run(story())
+            poster.post(url + path, {}, b"body", done.set_result)
+            assert await done
+        await poster.close()
+    assert len(requests) == 4
+    assert len(peers) == 2
+    assert b"cookie" not in b"".join(requests).lower()
 
 
-def test_connections_are_kept_and_cookies_are_not() -> None:
-    async def story() -> None:
-        requests: list[bytes] = []
-        peers: list[asyncio.StreamWriter] = []
-        poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
-        async with answering(b"HTTP/1.1 204 No Content\r\nset-cookie: a=b; path=/\r\n\r\n", requests, peers) as url:
-            for path in ("", "", "", "/of-another-app"):
-                done = asyncio.get_running_loop().create_future()
-                poster.post(url + path, {}, b"body", done.set_result)
-                assert await done
-            await poster.close()
-        assert len(requests) == 4
-        assert len(peers) == 2
-        assert b"cookie" not in b"".join(requests).lower()
-
-    asyncio.run(story())
-
-
-def test_a_request_has_the_urls_password_and_takes_the_proxy_of_the_environment(
+async def test_a_request_has_the_urls_password_and_takes_the_proxy_of_the_environment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def story() -> None:
-        requests: list[bytes] = []
-        async with answering(b"HTTP/1.1 204 No Content\r\n\r\n", requests) as url:
-            monkeypatch.setenv("http_proxy", url.removeprefix("http://").removesuffix("/hook"))
-            monkeypatch.setenv("no_proxy", "127.0.0.1")
-            poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
-            for place in ("http://ann:p%40ss@shop.invalid/hook", url):
-                done = asyncio.get_running_loop().create_future()
-                poster.post(place, {}, b"body", done.set_result)
-                assert await done
-            await poster.close()
-        by_proxy, direct = requests
-        assert by_proxy.startswith(b"POST http://shop.invalid/hook HTTP/1.1\r\n")
-        assert b"\r\nauthorization: basic " + b64encode(b"ann:p@ss").lower() + b"\r\n" in by_proxy.lower()
-        assert direct.startswith(b"POST /hook HTTP/1.1\r\n")
-
-    asyncio.run(story())
+    requests: list[bytes] = []
+    async with answering(b"HTTP/1.1 204 No Content\r\n\r\n", requests) as url:
+        monkeypatch.setenv("http_proxy", url.removeprefix("http://").removesuffix("/hook"))
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
+        for place in ("http://ann:p%40ss@shop.invalid/hook", url):
+            done = asyncio.get_running_loop().create_future()
+            poster.post(place, {}, b"body", done.set_result)
+            assert await done
+        await poster.close()
+    by_proxy, direct = requests
+    assert by_proxy.startswith(b"POST http://shop.invalid/hook HTTP/1.1\r\n")
+    assert b"\r\nauthorization: basic " + b64encode(b"ann:p@ss").lower() + b"\r\n" in by_proxy.lower()
+    assert direct.startswith(b"POST /hook HTTP/1.1\r\n")
 
 
 def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,24 +141,21 @@ def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, monkeypat
     asyncio.run(story())
 
 
-def test_a_webhook_that_nobody_serves_is_refused_and_a_stop_waits_for_none() -> None:
-    async def story() -> None:
-        poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
-        for url in (
-            "http://127.0.0.1:1/",
-            "http://[",
-            "https://nowhere.invalid/",
-            "http://xn--n3h.example/",
-            f"http://{'a' * 70}/",
-        ):
-            done = asyncio.get_running_loop().create_future()
-            poster.post(url, {}, b"", done.set_result)
-            assert await done is False
-        async with answering(b"", []) as url:
-            poster.post(url, {}, b"body", lambda is_taken: None)
-            await poster.close()
-
-    asyncio.run(story())
+async def test_a_webhook_that_nobody_serves_is_refused_and_a_stop_waits_for_none() -> None:
+    poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
+    for url in (
+        "http://127.0.0.1:1/",
+        "http://[",
+        "https://nowhere.invalid/",
+        "http://xn--n3h.example/",
+        f"http://{'a' * 70}/",
+    ):
+        done = asyncio.get_running_loop().create_future()
+        poster.post(url, {}, b"", done.set_result)
+        assert await done is False
+    async with answering(b"", []) as url:
+        poster.post(url, {}, b"body", lambda is_taken: None)
+        await poster.close()
 
 
 def test_the_configuration_says_where_hooks_go() -> None:

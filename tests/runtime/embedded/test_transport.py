@@ -74,41 +74,32 @@ async def turns(count: int = 20) -> None:
         await asyncio.sleep(0)
 
 
-def test_what_is_written_in_a_turn_arrives_at_once_and_close_flushes_it() -> None:
-    async def story() -> None:
-        here, there = await joined()
-        here.transport.write(b"a")
-        here.transport.writelines([b"b", b"c"])
-        here.transport.close()
-        here.transport.write(b"too late")
-        await turns()
-        assert (there.data, there.events, here.events) == (b"abc", ["data", "lost"], ["lost"])
-
-    asyncio.run(story())
+async def test_what_is_written_in_a_turn_arrives_at_once_and_close_flushes_it() -> None:
+    here, there = await joined()
+    here.transport.write(b"a")
+    here.transport.writelines([b"b", b"c"])
+    here.transport.close()
+    here.transport.write(b"too late")
+    await turns()
+    assert (there.data, there.events, here.events) == (b"abc", ["data", "lost"], ["lost"])
 
 
-def test_a_paused_reader_pauses_the_writer_until_it_reads_again() -> None:
-    async def story() -> None:
-        here, there = await joined()
-        here.transport.set_write_buffer_limits(high=1000, low=10)
-        there.transport.pause_reading()
-        here.transport.write(bytes(2000))
-        await turns()
-        assert (there.data, here.events) == (b"", ["pause"])
-        there.transport.resume_reading()
-        await turns()
-        assert (len(there.data), here.events) == (2000, ["pause", "resume"])
-
-    asyncio.run(story())
+async def test_a_paused_reader_pauses_the_writer_until_it_reads_again() -> None:
+    here, there = await joined()
+    here.transport.set_write_buffer_limits(high=1000, low=10)
+    there.transport.pause_reading()
+    here.transport.write(bytes(2000))
+    await turns()
+    assert (there.data, here.events) == (b"", ["pause"])
+    there.transport.resume_reading()
+    await turns()
+    assert (len(there.data), here.events) == (2000, ["pause", "resume"])
 
 
-def test_abort_drops_what_is_under_way_and_each_end_is_told_once() -> None:
-    async def story() -> None:
-        here, there = await joined()
-        here.transport.write(b"lost")
-        here.transport.abort()
-        there.transport.abort()
-        await turns()
-        assert (there.data, there.events, here.events) == (b"", ["lost"], ["lost"])
-
-    asyncio.run(story())
+async def test_abort_drops_what_is_under_way_and_each_end_is_told_once() -> None:
+    here, there = await joined()
+    here.transport.write(b"lost")
+    here.transport.abort()
+    there.transport.abort()
+    await turns()
+    assert (there.data, there.events, here.events) == (b"", ["lost"], ["lost"])

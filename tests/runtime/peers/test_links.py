@@ -67,7 +67,7 @@ def test_a_peer_that_goes_is_down_once_and_up_again_when_it_returns(tmp_path: Pa
             for gone in (2, 1, 3):
                 others = [node for node in cluster.ids if node != gone]
                 await cluster[gone].stop()
-                await cluster.until(lambda o=others, g=gone: all(g not in cluster[n].up for n in o))  # type: ignore[misc]
+                await cluster.until(lambda o=others, g=gone: all(g not in cluster[n].up for n in o))
                 await cluster[gone].start()
                 await cluster.until(lambda: all(len(node.up) == 2 for node in cluster.nodes.values()))
                 for other in others:

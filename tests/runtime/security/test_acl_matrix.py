@@ -17,9 +17,10 @@ import redis.asyncio as redis
 from redis.exceptions import AuthenticationError, ClusterDownError, NoPermissionError, ResponseError
 
 import riverbus
-from tests.cli.processes import free_ports, read_line, started, stop
-from tests.cli.processes import riverbus as command
-from tests.faults.cluster import Cluster, Node, make_cluster, supervised
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised
+from tests.kit.ports import free_port_range
+from tests.kit.processes import read_line, started, stop
+from tests.kit.processes import riverbus as command
 from tests.runtime.certificates import Authority
 
 ADMIN, WORKER, ALICE = "admin-hunter2", "worker-hunter3", "alice-hunter4"
@@ -43,7 +44,7 @@ class Client(redis.Redis):
     """redis-py, with commands as lines."""
 
     async def line(self, text: str) -> Any:
-        return await self.execute_command(*text.split())  # type: ignore[no-untyped-call]
+        return await self.execute_command(*text.split())
 
 
 @asynccontextmanager
@@ -242,17 +243,14 @@ def no_secret_is_written(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(120)
-def test_the_matrix_on_three_nodes(tmp_path: Path) -> None:
-    async def story() -> None:
-        async with supervised(make_cluster(tmp_path, 3, 4, CONFIG)) as cluster:
-            await nothing_before_auth(cluster)
-            await grants_hold_on_every_node(cluster)
-            await changes_reach_every_node(cluster)
-            await users_outlive_their_nodes(cluster)
-            await operators_show_no_more_than_they_must(cluster)
-            no_secret_is_written(cluster)
-
-    asyncio.run(story())
+async def test_the_matrix_on_three_nodes(tmp_path: Path) -> None:
+    async with supervised(make_cluster(tmp_path, 3, 4, CONFIG)) as cluster:
+        await nothing_before_auth(cluster)
+        await grants_hold_on_every_node(cluster)
+        await changes_reach_every_node(cluster)
+        await users_outlive_their_nodes(cluster)
+        await operators_show_no_more_than_they_must(cluster)
+        no_secret_is_written(cluster)
 
 
 # --- TLS, as users run it ---------------------------------------------------------------------------------------------
@@ -304,8 +302,8 @@ def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) -> None:
 
 @contextlib.contextmanager
 def tls_node(data: Path, authority: Authority, flags: list[str]) -> Any:
-    """As `tests.cli.processes.node`, of a node whose admin endpoint speaks HTTPS."""
-    first = free_ports(3)
+    """As `tests.kit.processes.node`, of a node whose admin endpoint speaks HTTPS."""
+    first = free_port_range(3)
     resp, admin, peer = (f"127.0.0.1:{first + number}" for number in range(3))
     places = ["--data", str(data), "--resp", resp, "--admin", admin, "--peer", peer]
     with started("serve", *places, *flags) as process:

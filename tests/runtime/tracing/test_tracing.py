@@ -36,7 +36,7 @@ def run(data: Path, story: Callable[[Node], Awaitable[None]]) -> None:
 
 async def ask(node: Node, step: str, **given: object) -> Any:
     told = await node.about(f"trace {step}", {name: str(value) for name, value in given.items()})
-    answer = told["nodes"]["1"]  # type: ignore[index]
+    answer = told["nodes"]["1"]
     return msgspec.json.decode(answer)
 
 

@@ -184,7 +184,7 @@ def test_each_command_becomes_its_noun(line: str, expected: Command) -> None:
 
 
 def test_the_cases_above_cover_the_table() -> None:
-    (mark,) = test_each_command_becomes_its_noun.pytestmark  # type: ignore[attr-defined]
+    (mark,) = test_each_command_becomes_its_noun.pytestmark
     tested = {line.lower().replace(" ", "|", 1) for line, _ in mark.args[1]}
     for row in ROWS.values():
         names = [sub.name for sub in row.subcommands.values() if not sub.name.endswith("|help")] or [row.name]

@@ -152,7 +152,7 @@ def test_a_gap_reaches_every_kind_of_subscriber(encoder: ReplyEncoder) -> None:
 
 
 def test_redis_py_shows_a_gap_as_an_ordinary_message() -> None:
-    pubsub = redis.Redis().pubsub()  # type: ignore[no-untyped-call]  # connects to nothing
+    pubsub = redis.Redis().pubsub()  # connects to nothing
     (response,) = read(RESP2.gap("pattern", b"c", b"c*", FIRST, FIRST.plus(3)))
     message = pubsub.handle_message(response)
     assert message == {

@@ -4,8 +4,8 @@ The configuration goes first: a user of it is as it says on this node, and can't
 users, `default` is one of them; it is off unless it is configured itself. Without any there is `default`, who may do
 everything without a password, until ACL SETUSER says otherwise.
 
-Users are known by what this node has applied: a node that is cut off judges by what it last knew (docs/operate/security.md).
-core/sessions/ decides what a change means for connected clients.
+Users are known by what this node has applied: a node that is cut off judges by what it last knew
+(docs/operate/security.md). core/sessions/ decides what a change means for connected clients.
 """
 
 from __future__ import annotations

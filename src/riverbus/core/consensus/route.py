@@ -7,7 +7,7 @@ A leader puts only batches of its own term into the log. So once this node appli
 sent before and has not seen in the log is lost for certain. That goes to the new leader, whatever became of the old
 one, and clients only notice that it takes a moment. Until then the new leader gets nothing from here: later writes
 would overtake earlier ones, and change the order of a client's publishes. If no such entry comes in time, the outcome
-is unknown. This is one file because each of its parts moves the same batches between the same queues.
+is unknown.
 """
 
 from __future__ import annotations

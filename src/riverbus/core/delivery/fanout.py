@@ -9,7 +9,7 @@ A run that nobody here receives costs some dictionary lookups. Which patterns ma
 bounded number of channels, until a pattern comes or goes.
 
 XADD's entries are for readers of history: no subscriber receives them. BUS.SUBSCRIBE receives what PUBLISH and SPUBLISH
-appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. It is one file: all of it reads the same tables.
+appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 `Session` (core/sessions/session.py) is a subscriber that also sends commands. A subscriber keeps up as long as its
 socket does. Else it reads what it missed from the channels' windows, by cursors (catch_up.py).
-
-It is one file, because subscribers and what they share refer to each other.
 """
 
 from __future__ import annotations

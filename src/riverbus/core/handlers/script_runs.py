@@ -6,7 +6,7 @@ them has changed meanwhile, nothing is done, and the script runs again. So nobod
 of anybody else. An EXEC with scripts among its commands is carried out in the same way.
 
 That holds for keys of one shard. A script may use keys of several: then each shard's part is done at once, and only the
-first part depends on whether keys have changed. It is one file: a script is run again from any of its steps.
+first part depends on whether keys have changed.
 """
 
 from __future__ import annotations

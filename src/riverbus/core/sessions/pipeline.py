@@ -7,8 +7,7 @@ state (not authenticated, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is loo
 so that a publish costs little.
 
 Leaves to others: what each command does (core/handlers/), and the line of replies
-(core/delivery/outbox.py). Bounds: `has_room` says when to stop reading the socket. It is one file, for each of its
-parts asks what state the others are in.
+(core/delivery/outbox.py). Bounds: `has_room` says when to stop reading the socket.
 """
 
 from __future__ import annotations

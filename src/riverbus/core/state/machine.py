@@ -5,8 +5,7 @@ the entries. It never goes back, so ids never go back either. A run of messages 
 if the channel's last id is of this time or later, the run continues after that id, as XADD with `*` does in Redis.
 
 An entry is decoded as a whole before anything changes. If it is damaged or unknown, nothing is applied and the node
-stops. This is one file because it is all that others see of a shard's state; most of its methods only pass a question
-on to the store of channels or to the keyspace.
+stops.
 """
 
 from __future__ import annotations

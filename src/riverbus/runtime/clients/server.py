@@ -5,8 +5,6 @@ Received bytes become commands (wire/redis/protocol.py), which the session execu
 
 When the transport's buffer passes OUTBOX_HIGH_BYTES, the session is told `on_blocked`, and keeps a cursor instead of
 bytes. Below OUTBOX_LOW_BYTES it is told `on_writable`.
-
-It is one file, because a connection and its server refer to each other.
 """
 
 from __future__ import annotations

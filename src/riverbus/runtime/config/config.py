@@ -4,8 +4,6 @@ The models below list all keys with their defaults and descriptions. `riverbus c
 Values have units, such as "10m" or "64MiB" (units.py). Secrets are of the type `SecretStr`, which never prints them.
 
 A configuration with which strangers could use the node over a network is an error.
-
-It is one file, because whoever looks for a setting looks here.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ after a crash. Raft runs only after that, and the record is durable before any o
 
 A node may also join later (`join`). What a node knows of the members (core/state/roster.py) is written down, too. While
 there is no roster, the file is of the first format, so that an older release can start again. Only one process at a
-time can use a directory (flock). This is one file, because all of it reads or writes the same record.
+time can use a directory (flock).
 """
 
 from __future__ import annotations

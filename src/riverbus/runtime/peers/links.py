@@ -5,8 +5,6 @@ dropped. A lost link is made again after a short pause. A link that is silent fo
 
 Before the cluster is founded, links serve only to found it (identity.py has the rule). The handler is told `on_up` when
 both ends know the cluster. `on_up` and `on_down` of a peer alternate, and `on_bootstrapped` comes once, before them.
-
-It is one file, because founding and linking share their state.
 """
 
 from __future__ import annotations

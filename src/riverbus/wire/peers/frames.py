@@ -6,7 +6,7 @@ Until the handshake is done, a connection accepts only small frames, so a strang
 HANDSHAKE_FRAME_BYTES_MAX and no more. After that it is a link, or carries a snapshot.
 
 Whatever bytes come, a decoder raises nothing but FrameError. Every noun decodes to an equal one and has one encoding,
-which the proofs of the handshake need. It is one file, because the table of kinds and the decoder belong together.
+which the proofs of the handshake need.
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 RESP2 has no maps, doubles, booleans, sets and pushes, so each protocol has a class. Sessions whose encoders have the
 same `key` share the bytes of a delivery: `deliver` runs once for a run of messages, not once for each subscriber.
 
-docs/reference/protocol-extensions.md describes what subscribers get. A gap is an ordinary message on the channel `__riverbus__:gap`, so a
-library that knows nothing of Riverbus shows it like any other. BUS.SUBSCRIBE has pushes of its own.
+docs/reference/protocol-extensions.md describes what subscribers get. A gap is an ordinary message on the channel
+`__riverbus__:gap`, so a library that knows nothing of Riverbus shows it like any other. BUS.SUBSCRIBE has pushes of its
+own.
 """
 
 from __future__ import annotations

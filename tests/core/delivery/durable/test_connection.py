@@ -301,7 +301,7 @@ def test_a_closed_connection_leaves_nothing_for_a_garbage_collector() -> None:
     gc.collect()
     gc.disable()
     try:
-        gone = [weakref.ref(client.session.durable.catch_up), weakref.ref(named.session.durable.catch_up)]  # type: ignore[union-attr]
+        gone = [weakref.ref(client.session.durable.catch_up), weakref.ref(named.session.durable.catch_up)]
         named.do(ClientSetName(b"plain"))
         client.disconnect()
         node.settle()

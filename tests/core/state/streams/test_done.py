@@ -123,7 +123,7 @@ def test_a_message_that_is_never_acknowledged_is_left_behind_alone() -> None:
     assert read.gap_until > stuck[-1]
     assert not set(stuck) & {first.plus(at) for _, first, found in read.runs for at in range(len(found))}
     again = shard.do(XReadGroup(b"g", b"ann", (KEY,), (ID_MIN,)))
-    assert [id_(name.decode()) for name, _ in again[0][1]] == stuck  # type: ignore[index]
+    assert [id_(name.decode()) for name, _ in again[0][1]] == stuck
     shard.do(BusAck(KEY, b"g", tuple(stuck[:2])))
     shard.do(XAck(KEY, b"g", tuple(stuck[2:])))
     assert [message.id for message in content(shard) if message.id <= stuck[-1]] == stuck[2:]

@@ -271,7 +271,7 @@ class Groups(RuleBasedStateMachine):
     def _nacked(self, name: bytes) -> int:
         info = self.shard.ask(XInfoStream(KEY, full=True, limit=1))
         assert isinstance(info, dict)
-        return next(group.get(b"nacked-count", 0) for group in info[b"groups"] if group[b"name"] == name)  # type: ignore[no-any-return]
+        return next(group.get(b"nacked-count", 0) for group in info[b"groups"] if group[b"name"] == name)
 
     @invariant()
     def pending_is_as_the_model_says(self) -> None:
@@ -288,16 +288,12 @@ class Groups(RuleBasedStateMachine):
             assert found == rows
             assert (
                 self.shard.ask(XPending(KEY, each[b"name"], limit=2, consumer=b"ann", min_idle_ms=50))
-                == [
-                    row
-                    for row in rows
-                    if row[1] == b"ann" and row[2] >= 50  # type: ignore[operator]
-                ][:2]
+                == [row for row in rows if row[1] == b"ann" and row[2] >= 50][:2]
             )
             assert each[b"pending"] == len(rows)
             assert self._nacked(each[b"name"]) == sum(not row[1] for row in rows)
             assert each[b"last-delivered-id"] == b"%d-0" % group.last
-            names = [each[b"name"] for each in self.shard.ask(XInfoConsumers(KEY, each[b"name"]))]  # type: ignore[attr-defined]
+            names = [each[b"name"] for each in self.shard.ask(XInfoConsumers(KEY, each[b"name"]))]
             assert names == sorted(group.consumers)
 
 

@@ -167,7 +167,7 @@ def test_an_entry_given_back_is_pending_for_nobody(shard: Shard) -> None:
     assert says(shard, "XREADGROUP GROUP one consumer-of-one STREAMS s 0") == [[b"s", [[b"2-0", [b"f", b"v"]]]]]
     assert says(shard, "XGROUP DELCONSUMER s one consumer-of-one") == 1
     assert says(shard, "XPENDING s one - + 9") == [[b"1-0", b"", -1, 1]]
-    assert says(shard, "XINFO GROUPS s")[0][b"consumers"] == 0  # type: ignore[index]
+    assert says(shard, "XINFO GROUPS s")[0][b"consumers"] == 0
     assert says(shard, "XACK s one 1-0") == 1
     assert says(shard, "XPENDING s two") == pending_of("two")
 
@@ -213,7 +213,7 @@ def test_what_was_given_back_is_idle_for_as_long_as_asked(shard: Shard) -> None:
 def test_xinfo_counts_what_was_given_back(shard: Shard) -> None:
     says(shard, "XNACK s one FAIL IDS 2 1-0 2-0")
     says(shard, "XACK s one 1-0")
-    one, two = says(shard, "XINFO STREAM s FULL")[b"groups"]  # type: ignore[index]
+    one, two = says(shard, "XINFO STREAM s FULL")[b"groups"]
     assert (one[b"pel-count"], one[b"nacked-count"], one[b"pending"]) == (1, 1, [[b"2-0", b"", 0, 1]])
     assert b"nacked-count" not in two, "as Redis 7.2 answers, until the group has had an XNACK"
 

@@ -7,7 +7,7 @@ heap nothing. A change of rules retires all windows, and later entries move the 
 
 The work of each entry is bounded and depends on the log alone, so that replicas drop the same messages. A limit may be
 exceeded for a moment because of that. An idle, empty channel leaves a tombstone: its last id. The oldest tombstones are
-forgotten; `floor` is the highest id among the forgotten ones. It is one file, as all of this keeps the same counters.
+forgotten; `floor` is the highest id among the forgotten ones.
 """
 
 from __future__ import annotations

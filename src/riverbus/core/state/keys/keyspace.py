@@ -2,7 +2,7 @@
 
 Time is that of the entries. From its `expire_ms` on a key does not exist, though it may still hold memory. The first
 command that names it frees it; otherwise a sweep at the end of an entry does. All replicas free keys in the order of
-(time, name), and tell it as an `expired` event. It is one file because a shard has all this in one state.
+(time, name), and tell it as an `expired` event.
 
 A `version` is the index of the entry that last changed the key. For a name without a key it is that of the last
 deletion in its partition: EXEC may be aborted once too often, but never too seldom.

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import random
 import select
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -16,7 +14,7 @@ from pathlib import Path
 
 from riverbus.cli.admin_client import ask
 from riverbus.runtime.config.units import Address
-from tests.ports import PORTS
+from tests.kit.ports import free_port_range
 
 DEADLINE_S = 60
 PROGRAM = [sys.executable, "-m", "riverbus.cli"]
@@ -90,25 +88,6 @@ def stop(process: subprocess.Popen[bytes], number: int = signal.SIGTERM) -> int:
     return process.wait(DEADLINE_S)
 
 
-def free_ports(count: int) -> int:
-    """The first of `count` consecutive ports that nothing listens on, below those of outgoing connections."""
-    for _ in range(100):
-        first = random.choice(PORTS[:-count])
-        held = []
-        try:
-            for port in range(first, first + count):
-                probe = socket.socket()
-                held.append(probe)
-                probe.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        finally:
-            for probe in held:
-                probe.close()
-        return first
-    raise AssertionError("no free ports")
-
-
 def wait_ready(process: subprocess.Popen[bytes], admin: Address) -> None:
     deadline = time.monotonic() + DEADLINE_S
     pause = select.poll()  # waits for the process' end of output, or a little
@@ -128,7 +107,7 @@ def wait_ready(process: subprocess.Popen[bytes], admin: Address) -> None:
 @contextmanager
 def node(data: Path, *arguments: str) -> Iterator[tuple[str, str]]:
     """A cluster of one: the URL for clients, and the admin address."""
-    first = free_ports(3)
+    first = free_port_range(3)
     resp, admin, peer = (f"127.0.0.1:{first + number}" for number in range(3))
     places = ["--data", str(data), "--resp", resp, "--admin", admin, "--peer", peer]
     with started("serve", *places, *arguments) as process:

@@ -10,10 +10,8 @@ import asyncio
 import ctypes
 import json
 import os
-import random
 import shutil
 import signal
-import socket
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -22,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import riverbus
-from tests.ports import PORTS
+from tests.kit.ports import free_ports
 
 POLL_S = 0.05
 READY_S = 30.0
@@ -34,26 +32,6 @@ KEEP_EVERYTHING = """
 match = "*"
 history = { count = 10000000, age = "24h", bytes = "2GiB" }
 """
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on now. Held together while chosen, so that they differ."""
-    chosen: list[int] = []
-    held: list[socket.socket] = []
-    try:
-        while len(chosen) < count:
-            port = random.choice(PORTS)
-            probe = socket.socket()
-            held.append(probe)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            chosen.append(port)
-    finally:
-        for probe in held:
-            probe.close()
-    return chosen
 
 
 def die_with_parent() -> None:
@@ -316,7 +294,7 @@ async def supervised(cluster: Cluster) -> AsyncIterator[Cluster]:
 
 
 @asynccontextmanager
-async def running(path: Path, count: int = 3, shards: int = 4, config: str = KEEP_EVERYTHING) -> AsyncIterator[Cluster]:
+async def running(path: Path, count: int = 3, shards: int = 1, config: str = KEEP_EVERYTHING) -> AsyncIterator[Cluster]:
     async with supervised(make_cluster(path, count, shards, config)) as cluster:
         yield cluster
 
