@@ -5,17 +5,19 @@
 # make failover  clients in seven languages while nodes are killed: the table of docs/use/redis-clients.md
 # make wheel   the packages of a release, in dist/, tried with each Python of this machine
 # make upgrade a rolling upgrade from the release before this one, which it builds
-# make test    the tests;  make check  format, lint, types and the house's own rules;  make bench  the benchmarks
+# make test    the quick tests, which need nothing else;  make test-full  the others
+# make check   format, lint, types and the house's own rules;  make bench  the benchmarks
 
 VENV := .venv
 BIN := $(VENV)/bin
+PYTEST := $(BIN)/python -m pytest
 # The distribution's Python, where it is new enough, can make environments, and has the library that `cargo test` links: it is
 # built with profile-guided optimisation, which pyenv and others leave out; a publish then takes 1.3 times as long.
 SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
-.PHONY: setup clients peers suites failover run test check wheel bench upgrade sim storm full-size soak storage malformed fuzz lock clean
+.PHONY: setup clients peers suites failover run bytecode test test-full check wheel bench upgrade sim storm full-size soak storage malformed fuzz lock clean
 .DEFAULT_GOAL := setup
 
 setup: $(VENV)/.installed
@@ -93,9 +95,9 @@ $(CLIENTS)/.suites: $(wildcard tests/clients/suites/sources.txt tests/clients/su
 		--requirement tests/clients/suites/tools.lock --target $(CLIENTS)/suites/tools
 	@touch $@
 
-# All of them; `make test` has a part.
+# All of them; `make test-full` has a part.
 suites: setup clients
-	RIVERBUS_SUITES=long $(BIN)/python -m pytest -s tests/clients/test_own_suites.py
+	$(PYTEST) -m long -s tests/clients/test_own_suites.py
 	$(BIN)/python -m tools.compatibility
 
 # Those in PHP and Ruby, and HAProxy, are the distribution's: haproxy php-cli php-redis php-nrk-predis ruby-redis.
@@ -103,17 +105,25 @@ failover: setup clients
 	cargo build --release --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir $(CLIENTS)/rust
 	mvn --quiet --batch-mode --file tests/clients/java dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(CLIENTS)/java
 	javac -nowarn -d $(CLIENTS)/java/classes -cp "$(CLIENTS)/java/*" tests/clients/java/Failover.java
-	RIVERBUS_FAILOVER=long $(BIN)/python -m pytest -s tests/clients/test_failover.py
+	$(PYTEST) -m long -s tests/clients/test_failover.py
 
 run: $(VENV)/.built
 	@$(BIN)/riverbus dev --nodes 3
 
 # Tests start many processes. Where Python may not save its bytecode, each one would compile the package again.
+bytecode: setup
+	@$(BIN)/python -m compileall -q src
+
 # Files run in the order of their names. By the number of their tests, the slowest would come last, and run alone.
-test: setup
-	$(BIN)/python -m compileall -q src
+TIER := $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5 $(PYTEST_FLAGS)
+
+test: bytecode
+	$(TIER) -m 'not full and not long'
+
+# A test is skipped without a program that it needs. .ci/install installs them all.
+test-full: bytecode
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo test --manifest-path native/Cargo.toml --locked --quiet
-	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder --durations 30 --durations-min 5
+	$(TIER) -m 'full and not long'
 
 check: setup
 	$(BIN)/ruff format --check .
@@ -134,7 +144,7 @@ wheel: setup $(VENV)/.zig
 	rm -rf dist
 	PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR="$(CURDIR)/native/target" \
 		maturin build --release --locked --sdist --zig --compatibility manylinux_2_28 --out dist
-	RIVERBUS_PACKAGES=long $(BIN)/python -m pytest -v tests/deploy/test_packages.py
+	$(PYTEST) -m long -v tests/deploy/test_packages.py
 
 # The benchmarks' peers in their current releases; redis-server is the distribution's. Go builds its two in some minutes.
 PEERS := .venv-peers
@@ -174,7 +184,7 @@ $(PREVIOUS)/.built: | $(VENV)/.python
 
 # A rolling upgrade from there to here, and back before it is finished.
 upgrade: setup $(PREVIOUS)/.built
-	RIVERBUS_UPGRADE=long $(BIN)/python -m pytest -s tests/upgrade
+	$(PYTEST) -m long -s tests/upgrade
 
 # Longer than the tests' slices: 2,000 simulated clusters; everything, over an hour on two cores; thousands of power cuts and flipped
 # bits; a million malformed inputs to each edge; the interface fuzzer's own uses.
@@ -184,9 +194,9 @@ sim: setup
 storm: setup
 	$(BIN)/riverbus sim --seed 1 --seeds 100000 --minutes 33 --json
 	$(MAKE) --jobs 2 storage malformed
-	RIVERBUS_FAULTS=long $(BIN)/python -m pytest -s tests/faults/test_scenarios.py tests/faults/test_rolling_restart.py \
+	$(PYTEST) -m long -s tests/faults/test_scenarios.py tests/faults/test_rolling_restart.py \
 		tests/faults/test_backup.py
-	RIVERBUS_MEMBERS=long RIVERBUS_BRIDGE=long RIVERBUS_DOCTOR=long $(BIN)/python -m pytest -s --timeout 1800 \
+	$(PYTEST) -m long -s --timeout 1800 \
 		tests/core/consensus/test_membership.py tests/bridge/test_moving.py tests/cli/test_watching.py
 
 # Members change, and a backup is restored, with a GiB of messages. Up to five nodes hold it in memory.
@@ -199,13 +209,13 @@ soak: setup
 	$(BIN)/python -m tests.faults.soak
 
 storage: setup
-	RIVERBUS_STORAGE=long $(BIN)/python -m pytest -s tests/storage
+	$(PYTEST) -m long -s tests/storage
 
 malformed: setup
 	$(BIN)/python -m tests.malformed
 
 fuzz: setup
-	$(BIN)/python -m pytest tests/fuzz
+	$(PYTEST) tests/fuzz
 	$(BIN)/python -m tests.wire.redis.fuzz_reader 60
 
 # New versions of what pyproject.toml allows; commit the result.

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.trace_picture TRACE.json PICTURE.png`: one round of consensus, as docs/operate/tracing.md shows it."""
+"""`python -m benchmarks.trace_picture TRACE.json PICTURE.png`: the picture of docs/operate/tracing.md."""
 
 from __future__ import annotations
 

@@ -129,7 +129,8 @@ ALERTS = (
         0,
         "warning",
         "Publishes were answered with -UNKNOWN: perhaps accepted, perhaps not.",
-        "Usual when a leader dies. If it goes on, `riverbus status` says why. See docs/reference/protocol-extensions.md for retries.",
+        "Usual when a leader dies. If it goes on, `riverbus status` says why. "
+        "See docs/reference/protocol-extensions.md for retries.",
     ),
     Alert(
         "RiverbusSubscribersLose",

@@ -34,7 +34,7 @@ _TAIL = """\
 
 # Users. If there are any, clients must authenticate (AUTH, HELLO ... AUTH). Clients that give no name are the user
 # "default". A password can also be "sha256:" with the 64 hex digits of its SHA-256, or the text that
-# `riverbus config password` prints. `passwords` takes several. `rules` are Redis ACL rules: see docs/operate/security.md.
+# `riverbus config password` prints. `passwords` takes several. `rules` are Redis ACL rules (docs/operate/security.md).
 # [[user]]
 # name = "default"
 # password = "..."
