@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 import riverbus
 from riverbus.fuzz import assert_equivalent
 from tests.fuzz.buses import BusChannels, Channels, ListChannels
@@ -18,6 +20,7 @@ def test_the_embedded_bus_does_what_lists_do() -> None:
     assert_equivalent(Channels, reference=ListChannels, test=embedded, examples=25, calls_max=30)
 
 
+@pytest.mark.full
 def test_the_clients_bus_does_what_the_embedded_one_does(tmp_path: Path) -> None:
     with node(tmp_path) as (url, _):
 

@@ -36,6 +36,7 @@ def pytest_of(path: Path, code: int) -> str:
     return run("-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", str(path.parent), str(path), code=code)[0]
 
 
+@pytest.mark.full
 def test_it_writes_a_test_file_that_runs(tmp_path: Path) -> None:
     path = tmp_path / "test_store.py"
     fuzz(*STORE, "--test", "tests.fuzz.stores:FastStore", "--examples", "15", "--output", str(path), code=0)
@@ -43,6 +44,7 @@ def test_it_writes_a_test_file_that_runs(tmp_path: Path) -> None:
     assert "1 passed" in pytest_of(path, code=0)
 
 
+@pytest.mark.full
 def test_with_json_a_run_is_one_object() -> None:
     found = json.loads(fuzz(*BROKEN, "--run", "--json", code=1)[0])
     assert found["difference"].startswith("entries_since(after, count): ")
@@ -53,6 +55,7 @@ def test_with_json_a_run_is_one_object() -> None:
     assert found["calls"] > found["runs"] > 0
 
 
+@pytest.mark.full
 def test_with_run_a_difference_is_printed_as_a_test_that_fails(tmp_path: Path) -> None:
     path = tmp_path / "test_store.py"
     stdout, stderr = fuzz(*BROKEN, "--run", "--output", str(path), code=1)
@@ -101,6 +104,7 @@ def test_without_hypothesis_the_extra_is_named_and_printed_tests_still_run() -> 
     assert "pip install 'riverbus[fuzz]'" in stdout
 
 
+@pytest.mark.full
 def test_the_example_prints_its_bug() -> None:
     stdout, _ = run("examples/fuzz_interface.py", code=0)
     assert "        both.push(0)\n        both.newest(0)  # ListStack returned []; SlicingStack returned [0]" in stdout

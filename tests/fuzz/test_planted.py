@@ -1,26 +1,26 @@
-"""Three bugs planted in the fast store: each is found, and shrunk to a few calls, in less than ten seconds."""
+"""Three bugs planted in the fast store: each is found, and shrunk to a few calls, in a bounded number of runs."""
 
 from __future__ import annotations
 
-import time
+from unittest.mock import patch
 
 import pytest
 
 from riverbus.fuzz import Disagreement, assert_equivalent
 from riverbus.fuzz.printing import why_not_reproduced
-from tests.fuzz.stores import EqualIdAccepted, FastStore, ListStore, NewestSinceNewest, OneOverTheLimit, Store
+from tests.fuzz.stores import EqualIdAccepted, ListStore, NewestSinceNewest, OneOverTheLimit, Store
 
-FOUND_S_MAX = 10.0
+RUNS_MAX = 500  # to find it and to shrink it
 CALLS_MAX = 6
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.full)])
 @pytest.mark.parametrize("planted", [OneOverTheLimit, EqualIdAccepted, NewestSinceNewest])
-def test_a_planted_bug_is_found_and_printed_as_a_short_test(planted: type[FastStore], seed: int) -> None:
-    start = time.process_time()
-    with pytest.raises(Disagreement) as caught:
+def test_a_planted_bug_is_found_and_printed_as_a_short_test(planted, seed):
+    counting = patch.object(ListStore, "__init__", autospec=True, side_effect=ListStore.__init__)
+    with counting as made, pytest.raises(Disagreement) as caught:
         assert_equivalent(Store, reference=ListStore, test=planted, seed=seed)
-    assert time.process_time() - start < FOUND_S_MAX
+    assert 0 < made.call_count <= RUNS_MAX
     found = caught.value
     lines = found.source.splitlines()
     assert 1 <= sum("both." in line for line in lines) == found.calls <= CALLS_MAX, found.source

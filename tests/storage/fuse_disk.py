@@ -234,7 +234,7 @@ def _is_special(path: str) -> bool:
 
 
 def main() -> None:
-    import mfusepy  # here, so that the tests can say what is missing
+    import mfusepy  # here: it needs libfuse, and tests import this module without that
 
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     mountpoint, trace, *images = sys.argv[1:]

@@ -1,15 +1,15 @@
 """Our disk, mounted for a test: started, told of faults, read back as a trace, and never left behind.
 
 `mounted(path)` gives a `MountedDisk`. At its end, also after a failure, the daemon is gone and the mount with it; the
-daemon does the same by itself when the test's process is killed. Where FUSE cannot be mounted the test fails and says
-what is missing: a skip would hide that nothing was shown.
+daemon does the same by itself when the test's process is killed. A test that mounts is marked `needs_fuse`. It is
+skipped on a machine without FUSE, except in CI. A mount that fails for any other reason fails the test.
 
 Traces and images live in memory (/dev/shm) if the machine has that: it is not their disk that is tested.
 """
 
 from __future__ import annotations
 
-import ctypes
+import ctypes.util
 import os
 import random
 import select
@@ -24,12 +24,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.kit.programs import MISSING
 from tests.storage.disk_model import Disk, Op, Tree
 from tests.storage.fuse_disk import CONTROL, NOTES, Faults
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 DEADLINE_S = 30
-PACKAGES = "the packages fuse3 (Debian, Ubuntu: apt-get install fuse3) and mfusepy, and /dev/fuse"
+DEVICE = Path("/dev/fuse")
+
+needs_fuse = pytest.mark.needs("fusermount3", DEVICE)
 
 
 @contextmanager
@@ -76,6 +79,7 @@ def _pieces(data: bytes) -> Iterator[bytes]:
 @contextmanager
 def mounted(directory: Path, image: Tree | None = None) -> Iterator[MountedDisk]:
     """A disk that holds `image`. `directory` takes the mount point, the trace and the daemon's words."""
+    _need_usable_fuse()
     directory.mkdir(parents=True, exist_ok=True)
     start, mountpoint, trace = directory / "image", directory / "mnt", directory / "trace"
     for path in (start, mountpoint):
@@ -96,7 +100,7 @@ def mounted(directory: Path, image: Tree | None = None) -> Iterator[MountedDisk]
         if not os.path.ismount(mountpoint):
             daemon.kill()
             daemon.wait()
-            pytest.fail(f"the storage tests mount a FUSE disk: they need {PACKAGES}. {words.read_text()}")
+            pytest.fail(f"the FUSE disk was not mounted: {words.read_text()}")
         yield MountedDisk(mountpoint, trace)
     finally:
         daemon.terminate()
@@ -108,6 +112,16 @@ def mounted(directory: Path, image: Tree | None = None) -> Iterator[MountedDisk]
         if daemon.stdout is not None:
             daemon.stdout.close()
         unmount(mountpoint)
+
+
+def _need_usable_fuse() -> None:
+    """The device may be there but closed to this user or container, and the program may lack its library."""
+    try:
+        os.close(os.open(DEVICE, os.O_RDWR))
+    except OSError as error:
+        pytest.skip(f"{MISSING}a usable {DEVICE} ({error.strerror})")
+    if not any(map(ctypes.util.find_library, ("fuse3", "fuse"))):
+        pytest.skip(f"{MISSING}libfuse")
 
 
 def unmount(path: Path) -> None:
@@ -147,8 +161,3 @@ def cuts(
             disk.apply(op)
         done = moment
         yield moment, disk.cut(draw)
-
-
-def die_with_parent() -> None:
-    """For `preexec_fn`: a process that a killed test started ends with it."""
-    ctypes.CDLL(None).prctl(1, 9)

@@ -12,14 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
-import select
-import subprocess
-import sys
-import urllib.request
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -33,11 +28,10 @@ from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.config import load
 from riverbus.runtime.disk.identity import IdentityError
 from riverbus.runtime.embedded.node import EmbeddedNode
-from tests.kit.ports import free_ports
+from tests.kit.cluster import Node, make_cluster
 from tests.storage.disk_model import Op
-from tests.storage.mounted import DEADLINE_S, MountedDisk, die_with_parent
+from tests.storage.mounted import DEADLINE_S, MountedDisk
 
-SHARDS = 2
 CHANNELS = [f"channel {number}" for number in range(5)]
 BURST = 8
 CONFIG = """
@@ -93,63 +87,16 @@ class Client:
         self._redis.close()
 
 
-class NodeProcess:
-    def __init__(self, process: subprocess.Popen[bytes], port: int, admin: int, log: Path) -> None:
-        self.process, self.port, self._admin, self._log = process, port, admin, log
-
-    def wait_ready(self) -> None:
-        """Raises Refused when it ends instead."""
-        watched = os.pidfd_open(self.process.pid)
-        try:
-            for _ in range(DEADLINE_S * 50):
-                if self._is_ready():
-                    return
-                if select.select([watched], [], [], 0.02)[0]:
-                    raise Refused(f"code {self.process.wait()}: {self.words()}")
-        finally:
-            os.close(watched)
-        raise AssertionError(f"not ready: {self.words()}")
-
-    def _is_ready(self) -> bool:
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._admin}/readyz", timeout=5) as answer:
-                return bool(answer.status == 200)
-        except OSError:
-            return False
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def words(self) -> str:
-        return self._log.read_text(errors="replace")[-3000:]
-
-
-@contextmanager
-def node_process(data: Path, directory: Path) -> Iterator[NodeProcess]:
-    """`riverbus serve`, killed at the end of the block if it has not ended before."""
-    config, log = directory / "riverbus.toml", directory / "node.log"
-    config.write_text(CONFIG)
-    resp, admin, peer, http = free_ports(4)
-    places = {"--resp": resp, "--admin": admin, "--peer": peer, "--http": http}
-    arguments = [word for flag, port in places.items() for word in (flag, f"127.0.0.1:{port}")]
-    with log.open("wb") as words:
-        process = subprocess.Popen(
-            [
-                *(sys.executable, "-m", "riverbus.cli", "serve", "--data", str(data), "--shards", str(SHARDS)),
-                *("--config", str(config), *arguments),
-            ],
-            stdin=subprocess.DEVNULL,
-            stdout=words,
-            stderr=words,
-            env={name: value for name, value in os.environ.items() if not name.startswith("RIVERBUS_")},
-            preexec_fn=die_with_parent,
-        )
-    node = NodeProcess(process, resp, admin, log)
+@asynccontextmanager
+async def node_on(disk: MountedDisk, directory: Path, shards: int) -> AsyncIterator[Node]:
+    """A node with its data on the disk. It may never get ready, and is killed when the block ends."""
+    [node] = make_cluster(directory, 1, shards, CONFIG).nodes
+    node.put_data_at(disk.path / "node")
+    await node.start()
     try:
         yield node
     finally:
-        node.kill()
+        await node.kill()
 
 
 class Told:
@@ -198,13 +145,9 @@ class Told:
             assert content.get(channel, {}).get(id_) == payload, f"{channel} {id_} was read before, and is not the same"
 
 
-def content_of(data: Path) -> Content:
+async def content_of(data: Path, shards: int) -> Content:
     """Everything that a node would serve from this directory. Raises Refused."""
-    return asyncio.run(_content_of(data))
-
-
-async def _content_of(data: Path) -> Content:
-    config = load(flags={"node": {"shards": SHARDS}}, environ={})
+    config = load(flags={"node": {"shards": shards}}, environ={})
     node = EmbeddedNode(config, data)
     try:
         async with asyncio.timeout(DEADLINE_S):

@@ -11,43 +11,32 @@ import asyncio
 import random
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import riverbus
-from tests.storage.budget import by_length
 from tests.storage.disk_model import Disk, Tree
 from tests.storage.fuse_disk import read_image
 from tests.storage.log_verdict import Lost, Promise, judge
-from tests.storage.mounted import memory_directory, write_image
-from tests.storage.node_life import CHANNELS, SHARDS, Content, Refused, content_of
+from tests.storage.mounted import memory_directory, needs_fuse, write_image
+from tests.storage.node_life import CHANNELS, Content, Refused, content_of
 from tests.storage.test_log_power_cuts import write_until_killed
 
-FLIPS = by_length(400, 3000)
-LOG_FLIPS = by_length(600, 3000)
-SETTINGS: dict[str, Any] = {
-    "node": {"shards": SHARDS},
-    "limits": {"snapshot_log": "12KiB", "snapshot_age": "50ms"},
-}
+LIMITS = {"snapshot_log": "12KiB", "snapshot_age": "50ms"}
 MESSAGES = 300
 
 
-def busy_directory(path: Path) -> Tree:
+async def busy_directory(path: Path, shards: int) -> Tree:
     """As SIGKILL leaves it: snapshots, a log behind and beyond them, and room allocated ahead."""
-
-    async def publish() -> Tree:
-        draw = random.Random(50)
-        async with riverbus.embedded(path, SETTINGS) as machine:
-            for number in range(MESSAGES):
-                await machine.publish(draw.choice(CHANNELS), draw.randbytes(draw.choice([10, 300])).hex())
-                if number % 50 == 49:
-                    await asyncio.sleep(0.15)  # a tick, and with it a snapshot
-            for number in range(20):
-                await machine.publish(draw.choice(CHANNELS), f"tail {number}")
-            return read_image(path)
-
-    return asyncio.run(publish())
+    draw = random.Random(50)
+    async with riverbus.embedded(path, {"node": {"shards": shards}, "limits": LIMITS}) as machine:
+        for number in range(MESSAGES):
+            await machine.publish(draw.choice(CHANNELS), draw.randbytes(draw.choice([10, 300])).hex())
+            if number % 50 == 49:
+                await asyncio.sleep(0.15)  # a tick, and with it a snapshot
+        for number in range(20):
+            await machine.publish(draw.choice(CHANNELS), f"tail {number}")
+        return read_image(path)
 
 
 def files_of(image: Tree, prefix: str = "") -> dict[str, bytes]:
@@ -62,7 +51,8 @@ def kind_of(name: str) -> str:
 
 
 @pytest.mark.timeout(1200)
-def test_no_flipped_bit_of_a_log_that_was_rewritten_is_served() -> None:
+@needs_fuse
+def test_no_flipped_bit_of_a_log_that_was_rewritten_is_served(is_long):
     """Small files, many purges: raft-engine's second queue is in use, which a node fills only after gigabytes."""
     draw = random.Random(52)
     with memory_directory() as directory:
@@ -74,7 +64,7 @@ def test_no_flipped_bit_of_a_log_that_was_rewritten_is_served() -> None:
         image = disk.image()
         files = {name: content for name, content in files_of(image).items() if content}
         outcomes: Counter[str] = Counter()
-        for _ in range(LOG_FLIPS):
+        for _ in range(3000 if is_long else 600):
             name = draw.choice(sorted(files)) if draw.random() < 0.5 else draw.choices(*_by_size(files))[0]
             bit = _flip(directory / "flipped", image, name, draw)
             try:
@@ -88,19 +78,21 @@ def test_no_flipped_bit_of_a_log_that_was_rewritten_is_served() -> None:
 
 
 @pytest.mark.timeout(1200)
-def test_no_flipped_bit_is_served() -> None:
+@pytest.mark.full
+async def test_no_flipped_bit_is_served(shards, is_long):
     draw = random.Random(51)
     with memory_directory() as directory:
-        image = busy_directory(directory / "made")
-        expected = content_of(write_image(directory / "whole", image))
+        image = await busy_directory(directory / "made", shards)
+        expected = await content_of(write_image(directory / "whole", image), shards)
         assert sum(map(len, expected.values())) == MESSAGES + 20
         files = {name: content for name, content in files_of(image).items() if content}
         kinds = {kind_of(name) for name in files}
         assert kinds >= {"raftlog", "rewrite", "snap", "log/marker", "identity.json", "lock"}, kinds
         outcomes: Counter[str] = Counter()
-        for _ in range(FLIPS):
+        for _ in range(3000 if is_long else 400):
             name = draw.choice(sorted(files)) if draw.random() < 0.5 else draw.choices(*_by_size(files))[0]
-            outcomes[f"{kind_of(name)}: {_flip_and_read(directory / 'flipped', image, name, draw, expected)}"] += 1
+            outcome = await _flip_and_read(directory / "flipped", shards, image, name, draw, expected)
+            outcomes[f"{kind_of(name)}: {outcome}"] += 1
     print(dict(sorted(outcomes.items())), "served: 0")
     for kind in ("raftlog", "snap", "identity.json"):
         assert outcomes[f"{kind}: refused"], f"no flip in {kind} was found"
@@ -121,10 +113,12 @@ def _flip(path: Path, image: Tree, name: str, draw: random.Random) -> int:
     return bit
 
 
-def _flip_and_read(path: Path, image: Tree, name: str, draw: random.Random, expected: Content) -> str:
+async def _flip_and_read(
+    path: Path, shards: int, image: Tree, name: str, draw: random.Random, expected: Content
+) -> str:
     bit = _flip(path, image, name, draw)
     try:
-        found = content_of(path)
+        found = await content_of(path, shards)
     except Refused as error:
         refusal = str(error)
     else:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.storage.disk_model import ROOT, Disk, Op, Tree
 from tests.storage.fuse_disk import Faults, read_image
-from tests.storage.mounted import cuts, is_mounted, memory_directory, mounted
+from tests.storage.mounted import cuts, is_mounted, memory_directory, mounted, needs_fuse
 
 OLD, NEW = b"o" * 2048, b"n" * 2048
 
@@ -66,6 +66,7 @@ def test_after_a_failed_sync_a_second_one_brings_nothing_back() -> None:
     assert len({str(outcome) for outcome in outcomes({"file": OLD}, *ops)}) == 1
 
 
+@needs_fuse
 def test_the_mounted_disk_does_and_records_what_programs_do() -> None:
     with memory_directory() as directory:
         with mounted(directory, {"kept": OLD, "sub": {"inner": b"x"}}) as disk:
@@ -92,6 +93,7 @@ def test_the_mounted_disk_does_and_records_what_programs_do() -> None:
     assert len(list(cuts({"kept": OLD}, [], [0, 0], random.Random(1)))) == 2
 
 
+@needs_fuse
 def test_the_mounted_disk_fails_as_it_is_told() -> None:
     def error_of(path: Path) -> int:
         try:

@@ -12,30 +12,37 @@ import os
 import random
 import subprocess
 import sys
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 import redis
 
-from tests.storage.budget import by_length
+from tests.kit.cluster import die_with_parent, until
 from tests.storage.disk_model import ROOT, Disk, File, Op, Tree
 from tests.storage.fuse_disk import Faults
 from tests.storage.log_verdict import Promise, judge
 from tests.storage.log_writer import CODE_FAILED
-from tests.storage.mounted import REPOSITORY, die_with_parent, memory_directory, mounted, write_image
-from tests.storage.node_life import Client, Refused, Told, content_of, node_process
+from tests.storage.mounted import REPOSITORY, memory_directory, mounted, needs_fuse, write_image
+from tests.storage.node_life import Client, Told, content_of, node_on
 
-POSITIONS = by_length([1, 2, 3, 4, 5, 6, 7, 8, 12, 20, 40, 70, 110, 200], list(range(1, 201)))
-NODE_POSITIONS = by_length([5, 40], [*range(1, 16), *range(20, 100, 8)])
+pytestmark = needs_fuse
+
+NODE_POSITIONS = [
+    5,
+    40,
+    *(pytest.param(at, marks=pytest.mark.long) for at in (*range(1, 16), *range(20, 100, 8)) if at != 5),
+]
 BURSTS_MAX = 2000
 
 
 @pytest.mark.timeout(1200)
-def test_a_log_whose_fsync_fails_stops_and_keeps_what_it_acknowledged() -> None:
+def test_a_log_whose_fsync_fails_stops_and_keeps_what_it_acknowledged(is_long):
+    positions = range(1, 201) if is_long else [1, 2, 3, 4, 5, 6, 7, 8, 12, 20, 40, 70, 110, 200]
     with memory_directory() as directory:
         with mounted(directory / "disk") as disk:
             done = subprocess.run(
-                [sys.executable, "-m", "tests.storage.failing_syncs", str(disk.path), *map(str, POSITIONS)],
+                [sys.executable, "-m", "tests.storage.failing_syncs", str(disk.path), *map(str, positions)],
                 env=os.environ | {"PYTHONPATH": f"{REPOSITORY / 'src'}:{REPOSITORY}"},
                 preexec_fn=die_with_parent,
                 capture_output=True,
@@ -43,7 +50,7 @@ def test_a_log_whose_fsync_fails_stops_and_keeps_what_it_acknowledged() -> None:
             )
             trace = disk.trace()
         results = {position: (code, text) for position, code, text in map(json.loads, done.stdout.splitlines())}
-        assert sorted(results) == sorted(POSITIONS)
+        assert sorted(results) == sorted(positions)
         for position, (code, text) in results.items():
             assert code == CODE_FAILED, f"fsync {position} failed: code {code}, {text!r}"
             assert "os error 5" in text, f"fsync {position}: {text!r}"
@@ -94,39 +101,39 @@ def _judge(directory: Path, position: int, ops: list[Op]) -> int:
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("position", NODE_POSITIONS)
-def test_a_node_whose_fsync_fails_stops(position: int) -> None:
+async def test_a_node_whose_fsync_fails_stops(position, shards):
     """The log's, the identity's or a snapshot's: with a message."""
     image: Tree = {}
     draw = random.Random(position)
     told = Told()
     with memory_directory() as directory, mounted(directory / "disk", image) as disk:
         disk.control(Faults(fail_sync=position, seed=position))
-        with node_process(disk.path / "node", directory) as node:
-            try:
-                node.wait_ready()
-                client = Client(node.port, "only", draw)
+        async with node_on(disk, directory, shards) as node:
+
+            async def is_ready_or_ended():
+                return node.process.returncode is not None or await node.is_ready()
+
+            await until(is_ready_or_ended, "the node is ready, or has ended")
+            with suppress(redis.RedisError), closing(Client(node.resp_port, "only", draw)) as client:
                 for _ in range(BURSTS_MAX):
-                    told.note_acked(disk, client.publish())
-                    if node.process.poll() is not None or _failed_at(disk.trace()) is not None:
+                    if _failed_at(disk.trace()) is not None:
                         break
-                client.close()
-            except (Refused, redis.RedisError):
-                pass
+                    told.note_acked(disk, client.publish())
             trace = disk.trace()
             failed = _failed_at(trace)
             assert failed is not None, f"there was no fsync {position}"
-            assert node.process.wait(30) == 1, node.words()
-            assert "Input/output error" in node.words() or "os error 5" in node.words(), node.words()
-            assert "Traceback" not in node.words().splitlines()[-1]
+            assert await node.wait_exit() == 1, node.log_tail()
+            assert "Input/output error" in node.log_tail() or "os error 5" in node.log_tail(), node.log_tail()
+            assert "Traceback" not in node.log_tail().splitlines()[-1]
             if _is_of_snapshot(trace, failed):
-                assert "cannot sync snapshot" in node.words(), node.words()
+                assert "cannot sync snapshot" in node.log_tail(), node.log_tail()
         trace = disk.trace()
         replayed = Disk(image)
         for op in trace:
             replayed.apply(op)
         told.read(trace)
         for found in (replayed.image(), replayed.cut(draw), replayed.cut(draw)):
-            told.check(content_of(write_image(directory / "cut", found) / "node"))
+            told.check(await content_of(write_image(directory / "cut", found) / "node", shards))
 
 
 def _failed_at(trace: list[Op]) -> int | None:

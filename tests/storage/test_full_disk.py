@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import random
 import select
-from pathlib import Path
+import signal
 
 import pytest
 import redis
 
-from tests.storage.budget import by_length
+from tests.kit.cluster import Node
 from tests.storage.disk_model import Disk, Op, Tree
 from tests.storage.fuse_disk import Faults
 from tests.storage.log_verdict import Promise, judge
 from tests.storage.log_writer import Writer
-from tests.storage.mounted import MountedDisk, memory_directory, mounted, write_image
-from tests.storage.node_life import Client, NodeProcess, Told, content_of, node_process
+from tests.storage.mounted import MountedDisk, memory_directory, mounted, needs_fuse, write_image
+from tests.storage.node_life import Client, Told, content_of, node_on
 
-ROUNDS = by_length(4, 40)
+pytestmark = needs_fuse
+
 ROOM_BYTES = 30_000
 
 
@@ -62,12 +63,12 @@ def wait_until_going(writer: Writer) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_a_log_on_a_full_disk_waits_loses_nothing_and_goes_on() -> None:
+def test_a_log_on_a_full_disk_waits_loses_nothing_and_goes_on(is_long):
     draw = random.Random(60)
     with memory_directory() as directory, mounted(directory / "disk") as disk:
         disk.control(Faults(short_writes=0.3))
         writer = Writer(disk.path, 60)
-        for number in range(ROUNDS):
+        for number in range(40 if is_long else 4):
             for _ in range(20):
                 writer.batch()
             disk.control(room_left(disk, draw.randrange(ROOM_BYTES), number))
@@ -91,15 +92,15 @@ def test_a_log_on_a_full_disk_waits_loses_nothing_and_goes_on() -> None:
 
 
 @pytest.mark.timeout(600)
-def test_a_node_on_a_full_disk_acknowledges_nothing_that_is_lost_and_recovers(tmp_path: Path) -> None:
+async def test_a_node_on_a_full_disk_acknowledges_nothing_that_is_lost_and_recovers(shards, is_long):
     told = Told()
     draw = random.Random(61)
     image: Tree = {}
     with memory_directory() as directory, mounted(directory / "disk", image) as disk:
-        with node_process(disk.path / "node", directory) as node:
-            node.wait_ready()
-            for number in range(by_length(2, 10)):
-                client = Client(node.port, f"before {number}", draw)
+        async with node_on(disk, directory, shards) as node:
+            await node.wait_ready()
+            for number in range(10 if is_long else 2):
+                client = Client(node.resp_port, f"before {number}", draw)
                 for _ in range(20):
                     told.note_acked(disk, client.publish())
                 disk.control(room_left(disk, draw.randrange(ROOM_BYTES), number))
@@ -108,11 +109,11 @@ def test_a_node_on_a_full_disk_acknowledges_nothing_that_is_lost_and_recovers(tm
                 disk.control(Faults())
                 client.close()
                 _publish_until_taken(disk, told, node, f"after {number}", draw)
-            assert node.process.poll() is None, node.words()
+            assert await node.stop(signal.SIGKILL) == -signal.SIGKILL, f"it ended by itself\n{node.log_tail()}"
         replayed = replay(disk.trace())
         told.read(disk.trace())
         for found in (replayed.image(), replayed.cut(draw)):
-            told.check(content_of(write_image(directory / "cut", found) / "node"))
+            told.check(await content_of(write_image(directory / "cut", found) / "node", shards))
 
 
 def _publish_until_refused(disk: MountedDisk, told: Told, client: Client) -> bool:
@@ -129,10 +130,10 @@ def _publish_until_refused(disk: MountedDisk, told: Told, client: Client) -> boo
     return True
 
 
-def _wait_for_misconf(node: NodeProcess) -> None:
+def _wait_for_misconf(node: Node) -> None:
     """What the log can't take is refused at once, and may be sent again. Only what came before that is unknown."""
     answer = ""
-    with redis.Redis(port=node.port, socket_timeout=3) as client:
+    with redis.Redis(port=node.resp_port, socket_timeout=3) as client:
         for _ in range(100):
             try:
                 client.publish("probe", "x")
@@ -144,10 +145,10 @@ def _wait_for_misconf(node: NodeProcess) -> None:
     raise AssertionError(f"the last publish was answered with {answer or 'a count'}")
 
 
-def _publish_until_taken(disk: MountedDisk, told: Told, node: NodeProcess, name: str, draw: random.Random) -> None:
+def _publish_until_taken(disk: MountedDisk, told: Told, node: Node, name: str, draw: random.Random) -> None:
     failure = ""
     for number in range(100):
-        client = Client(node.port, f"{name} {number}", draw)
+        client = Client(node.resp_port, f"{name} {number}", draw)
         try:
             acked = client.publish()
             told.note_acked(disk, acked)
@@ -158,4 +159,4 @@ def _publish_until_taken(disk: MountedDisk, told: Told, node: NodeProcess, name:
         finally:
             client.close()
         select.select([], [], [], 0.1)
-    raise AssertionError(f"publishes are not taken again although there is room: {failure}\n{node.words()}")
+    raise AssertionError(f"publishes are not taken again although there is room: {failure}\n{node.log_tail()}")

@@ -17,23 +17,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.budget import by_length
+from tests.kit.cluster import die_with_parent
 from tests.storage.disk_model import Op, Tree
 from tests.storage.fuse_disk import Faults
 from tests.storage.log_verdict import Lost, Promise, judge
 from tests.storage.log_writer import FILE_BYTES
-from tests.storage.mounted import (
-    DEADLINE_S,
-    REPOSITORY,
-    cuts,
-    die_with_parent,
-    memory_directory,
-    mounted,
-    write_image,
-)
+from tests.storage.mounted import DEADLINE_S, REPOSITORY, cuts, memory_directory, mounted, needs_fuse, write_image
+
+pytestmark = needs_fuse
 
 CUTS_A_LIFE = 40
-LIVES = by_length(5, 60)
 BATCHES = 300
 
 
@@ -63,13 +56,14 @@ def judge_image(path: Path, image: Tree, promise: Promise) -> str | None:
 
 
 @pytest.mark.timeout(1200)
-def test_no_power_cut_loses_what_was_reported_durable() -> None:
+def test_no_power_cut_loses_what_was_reported_durable(is_long):
+    lives = 60 if is_long else 5
     draw = random.Random(20)
     image: Tree = {}
     promise = Promise()
     tally: Counter[str] = Counter()
     with memory_directory() as directory:
-        for life in range(LIVES):
+        for life in range(lives):
             trace = write_until_killed(directory / "disk", image, draw.randrange(1 << 30))
             tally["operations"] += len(trace)
             moments = sorted(draw.randint(0, len(trace)) for _ in range(CUTS_A_LIFE))
@@ -84,8 +78,8 @@ def test_no_power_cut_loses_what_was_reported_durable() -> None:
             promise = _as_found(directory / "again", image, promise)
             tally["batches"] = promise.done
     print(dict(tally), "lost: 0, refused: 0")
-    assert tally["cuts"] == LIVES * CUTS_A_LIFE
-    assert promise.done > LIVES * BATCHES / 4
+    assert tally["cuts"] == lives * CUTS_A_LIFE
+    assert promise.done > lives * BATCHES / 4
 
 
 def _as_found(path: Path, image: Tree, promise: Promise) -> Promise:

@@ -11,6 +11,7 @@ import asyncio
 import copy
 import random
 from collections import Counter
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -18,22 +19,21 @@ import pytest
 from riverbus.runtime.disk.identity import make_directory
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from tests.runtime.disk.snapshot_files import put, slices
-from tests.storage.budget import by_length
 from tests.storage.disk_model import Op, Tree
-from tests.storage.mounted import cuts, memory_directory, mounted, write_image
-from tests.storage.node_life import Client, Told, content_of, node_process
+from tests.storage.mounted import cuts, memory_directory, mounted, needs_fuse, write_image
+from tests.storage.node_life import Client, Told, content_of, node_on
 
-LIVES = by_length(4, 25)
-CUTS_A_LIFE = by_length(20, 40)
+pytestmark = needs_fuse
+
 BURSTS = 150
 
 
-def live(directory: Path, image: Tree, told: Told, name: str, draw: random.Random) -> list[Op]:
+async def live(directory: Path, shards: int, image: Tree, told: Told, name: str, draw: random.Random) -> list[Op]:
     """One process on a disk that holds `image`: reads all, publishes, is killed. The disk's record."""
     with mounted(directory, image) as disk:
-        with node_process(disk.path / "node", directory) as node:
-            node.wait_ready()
-            client = Client(node.port, name, draw)
+        async with node_on(disk, directory, shards) as node:
+            await node.wait_ready()
+            client = Client(node.resp_port, name, draw)
             content = client.content()
             told.check(content)
             told.note_seen(disk, content)
@@ -44,16 +44,17 @@ def live(directory: Path, image: Tree, told: Told, name: str, draw: random.Rando
 
 
 @pytest.mark.timeout(1200)
-def test_no_power_cut_loses_what_a_node_acknowledged() -> None:
+async def test_no_power_cut_loses_what_a_node_acknowledged(shards, is_long):
+    lives, cuts_a_life = (25, 40) if is_long else (4, 20)
     draw = random.Random(31)
     image: Tree = {}
     told = Told()
     tally: Counter[str] = Counter()
     with memory_directory() as directory:
-        for number in range(LIVES):
-            trace = live(directory / "disk", image, told, f"life{number}", draw)
-            moments = sorted(draw.randint(0, len(trace)) for _ in range(CUTS_A_LIFE))
-            next_life = draw.randrange(CUTS_A_LIFE)
+        for number in range(lives):
+            trace = await live(directory / "disk", shards, image, told, f"life{number}", draw)
+            moments = sorted(draw.randint(0, len(trace)) for _ in range(cuts_a_life))
+            next_life = draw.randrange(cuts_a_life)
             read = 0
             for at, (moment, found) in enumerate(cuts(image, trace, moments, draw)):
                 told.read(trace[read:moment])
@@ -61,7 +62,7 @@ def test_no_power_cut_loses_what_a_node_acknowledged() -> None:
                 tally["cuts"] += 1
                 write_image(directory / "cut", found)
                 try:
-                    told.check(content_of(directory / "cut" / "node"))
+                    told.check(await content_of(directory / "cut" / "node", shards))
                 except BaseException:
                     print(f"life {number}, operation {moment} of {len(trace)}: {_names(found)}")
                     raise
@@ -72,22 +73,15 @@ def test_no_power_cut_loses_what_a_node_acknowledged() -> None:
             tally["lives"] += 1
             tally["snapshots"] += sum(op[0] == "rename" and str(op[3]).endswith(".snap") for op in trace)
     print(dict(tally), "lost: 0, refused: 0")
-    assert tally["snapshots"] >= LIVES
+    assert tally["snapshots"] >= lives
 
 
-def test_no_power_cut_loses_the_first_snapshot_of_a_new_directory() -> None:
+async def test_no_power_cut_loses_the_first_snapshot_of_a_new_directory():
     """The log is cut behind a snapshot, so the name of its folder has to be on the disk too."""
-
-    async def commit(data: Path) -> None:
-        store = SnapshotStore(asyncio.get_running_loop(), data)
-        try:
-            await put(store, 0, 7, slices(3))
-        finally:
-            store.close()
-
     with memory_directory() as directory, mounted(directory / "disk", {}) as disk:
         make_directory(disk.path / "node")
-        asyncio.run(commit(disk.path / "node"))
+        with closing(SnapshotStore(asyncio.get_running_loop(), disk.path / "node")) as store:
+            await put(store, 0, 7, slices(3))
         trace = disk.trace()
     for _, found in cuts({}, trace, [len(trace)] * 20, random.Random(7)):
         assert any(name.startswith("node/snapshots/shard-0-7.snap ") for name in _names(found)), _names(found)
