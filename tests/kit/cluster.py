@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import json
-import os
 import shutil
 import signal
 import sys
@@ -20,9 +19,10 @@ from pathlib import Path
 from typing import Any
 
 import riverbus
+from tests.kit import processes
 from tests.kit.ports import free_ports
+from tests.kit.processes import POLL_S
 
-POLL_S = 0.05
 READY_S = 30.0
 LOG_TAIL_BYTES = 6000
 PR_SET_PDEATHSIG = 1
@@ -56,8 +56,6 @@ class Node:
 
     async def start(self) -> None:
         assert self.process is None, "a node is started once until it is killed"
-        # A variable of the tests, such as RIVERBUS_FAULTS, would be an unknown key of the node's configuration.
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("RIVERBUS_")}
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
                 *(self.python, "-m", *self.program, "serve"),
@@ -65,7 +63,7 @@ class Node:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=inherited | self.environment,
+                env=processes.environment() | self.environment,
                 preexec_fn=die_with_parent,
             )
 
@@ -133,10 +131,7 @@ class Node:
         return int(head.split(b" ", 2)[1]), body
 
     async def is_ready(self) -> bool:
-        try:
-            return (await self.get("/readyz"))[0] == 200
-        except (OSError, TimeoutError):
-            return False
+        return await asyncio.to_thread(processes.is_ready, self.admin_port)
 
     async def status(self) -> dict[str, Any]:
         """Raises OSError or TimeoutError when the node does not answer."""
@@ -146,13 +141,10 @@ class Node:
         return found
 
     async def wait_ready(self, timeout_s: float = READY_S) -> None:
-        deadline = asyncio.get_running_loop().time() + timeout_s
-        while not await self.is_ready():
-            if self.process is not None and self.process.returncode is not None:
-                raise AssertionError(f"node {self.id} ended with code {self.process.returncode}\n{self.log_tail()}")
-            if asyncio.get_running_loop().time() > deadline:
-                raise AssertionError(f"node {self.id} is not ready after {timeout_s} s\n{self.log_tail()}")
-            await asyncio.sleep(POLL_S)
+        process = self.process
+        await asyncio.to_thread(
+            processes.wait_ready, self.admin_port, lambda: process and process.returncode, self.log_tail, timeout_s
+        )
 
     def log_text(self) -> str:
         return self.log.read_text(errors="replace") if self.log.exists() else ""
@@ -225,27 +217,11 @@ class Cluster:
     def newcomer(self, node_id: int) -> Node:
         """A node with an empty disk that joins the others. It is not started yet."""
         first = self.nodes[0]
-        resp, http, admin, peer = free_ports(4)
-        node = Node(
-            node_id,
-            first.data.with_name(f"node{node_id}"),
-            first.log.with_name(f"node{node_id}.log"),
-            resp,
-            http,
-            admin,
-            peer,
-        )
-        given = dict(zip(first.arguments[::2], first.arguments[1::2], strict=True))
+        node = _new_node(first.log.parent, node_id)
+        words = [*first.arguments, *node.arguments]
+        given = dict(zip(words[::2], words[1::2], strict=True))
         del given["--cluster"]
-        given |= {
-            "--data": str(node.data),
-            "--node-id": str(node_id),
-            "--resp": f"127.0.0.1:{resp}",
-            "--http": f"127.0.0.1:{http}",
-            "--admin": f"127.0.0.1:{admin}",
-            "--peer": f"127.0.0.1:{peer}",
-            "--join": ",".join(f"127.0.0.1:{each.peer_port}" for each in self.nodes),
-        }
+        given["--join"] = ",".join(f"127.0.0.1:{each.peer_port}" for each in self.nodes)
         node.arguments = [word for option in given.items() for word in option]
         self.nodes.append(node)
         return node
@@ -255,26 +231,25 @@ class Cluster:
             await node.kill()
 
 
-def make_cluster(path: Path, count: int, shards: int, config: str) -> Cluster:
+def _new_node(path: Path, node_id: int) -> Node:
+    data = path / f"node{node_id}"
+    ports = dict(zip(("resp", "http", "admin", "peer"), free_ports(4), strict=True))
+    arguments = [*processes.serve_arguments(data, ports), "--node-id", str(node_id)]
+    return Node(node_id, data, data.with_suffix(".log"), *ports.values(), arguments)
+
+
+def make_cluster(path: Path, count: int = 3, shards: int = 1, config: str = KEEP_EVERYTHING) -> Cluster:
     """Directories, ports and arguments of a cluster whose processes are not started yet."""
-    ports = iter(free_ports(count * 4))
     secret = path / "secret"
     secret.write_text("a secret of this test only\n")
     secret.chmod(0o600)
     config_file = path / "riverbus.toml"
     config_file.write_text(config)
-    nodes = [
-        Node(i, path / f"node{i}", path / f"node{i}.log", next(ports), next(ports), next(ports), next(ports))
-        for i in range(1, count + 1)
-    ]
+    nodes = [_new_node(path, node_id) for node_id in range(1, count + 1)]
     members = ",".join(f"{node.id}=127.0.0.1:{node.peer_port}" for node in nodes)
     for node in nodes:
-        node.arguments = [
-            *("--data", str(node.data), "--resp", f"127.0.0.1:{node.resp_port}"),
-            *("--http", f"127.0.0.1:{node.http_port}", "--admin", f"127.0.0.1:{node.admin_port}"),
-            *("--peer", f"127.0.0.1:{node.peer_port}", "--node-id", str(node.id), "--cluster", members),
-            *("--secret-file", str(secret), "--shards", str(shards), "--config", str(config_file)),
-        ]
+        node.arguments += ["--cluster", members, "--secret-file", str(secret)]
+        node.arguments += ["--shards", str(shards), "--config", str(config_file)]
     return Cluster(nodes)
 
 
@@ -302,7 +277,7 @@ async def running(path: Path, count: int = 3, shards: int = 1, config: str = KEE
 async def operate(asked: Node, *words: str, code: int = 0) -> str:
     """What a `riverbus` command prints that changes the cluster through this node's socket."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "riverbus.cli", *words, "--data", str(asked.data)),
+        *(*processes.PROGRAM, *words, "--data", str(asked.data)),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )

@@ -1,56 +1,47 @@
-"""The ports that this process of pytest may take: below those of outgoing connections, and not the other worker's.
+"""Ports for tests: below those of outgoing connections, and from a range that this process has for itself.
 
-A node that a test kills leaves its ports free until it is started again; nobody may take them meanwhile.
+A node that a test kills leaves its ports free until it starts again, and no other run of pytest may take them
+meanwhile. So a process locks a range by binding its first port. The kernel releases that when the process ends.
 """
 
-from __future__ import annotations
-
-import os
-import random
+import functools
+import itertools
 import socket
 
-WORKERS_MAX = 4
-_FIRST, _END = 20_000, 32_000
-_SHARE = (_END - _FIRST) // WORKERS_MAX
-_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % WORKERS_MAX
-
-PORTS = range(_FIRST + _WORKER * _SHARE, _FIRST + (_WORKER + 1) * _SHARE)
+FIRST, END, RANGE_SIZE = 12_000, 32_000, 1000
 
 
-def free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on now. Held together while chosen, so that they differ."""
-    chosen: list[int] = []
-    held: list[socket.socket] = []
+def free_ports(count):
+    """Different ports that are not in use."""
+    return [free_port_range(1) for _ in range(count)]
+
+
+def free_port_range(count):
+    """The first of `count` consecutive ports that are not in use."""
+    found = []
+    for port in itertools.islice(_own_ports(), RANGE_SIZE + count):
+        with socket.socket() as probe:
+            if _binds(probe, port):
+                found = [*found, port] if port - 1 in found else [port]
+        if len(found) == count:
+            return found[0]
+    raise AssertionError(f"no {count} consecutive ports are free")
+
+
+@functools.cache
+def _own_ports():
+    """In a cycle, so that a port is given out again as late as possible."""
+    for first in range(FIRST, END, RANGE_SIZE):
+        with socket.socket() as lock:
+            if _binds(lock, first):
+                lock.detach()
+                return itertools.cycle(range(first + 1, first + RANGE_SIZE))
+    raise AssertionError("other processes hold all ranges of ports")
+
+
+def _binds(probe, port):
     try:
-        while len(chosen) < count:
-            port = random.choice(PORTS)
-            probe = socket.socket()
-            held.append(probe)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            chosen.append(port)
-    finally:
-        for probe in held:
-            probe.close()
-    return chosen
-
-
-def free_port_range(count: int) -> int:
-    """The first of `count` consecutive ports that nothing listens on, below those of outgoing connections."""
-    for _ in range(100):
-        first = random.choice(PORTS[:-count])
-        held = []
-        try:
-            for port in range(first, first + count):
-                probe = socket.socket()
-                held.append(probe)
-                probe.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        finally:
-            for probe in held:
-                probe.close()
-        return first
-    raise AssertionError("no free ports")
+        probe.bind(("127.0.0.1", port))
+    except OSError:
+        return False
+    return True

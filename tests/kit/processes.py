@@ -1,22 +1,28 @@
-"""`riverbus` as its users run it: a process, its output, its exit code; and a node for the commands that need one."""
+"""`riverbus` as a process: any command, a single node (`serving`, `node`), and `riverbus dev` (`dev`).
+
+Every node of the tests gets its arguments, environment and readiness check from here. cluster.py builds on them.
+"""
 
 from __future__ import annotations
 
+import http.client
 import os
 import select
 import signal
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
-from riverbus.cli.admin_client import ask
-from riverbus.runtime.config.units import Address
-from tests.kit.ports import free_port_range
+from tests.kit.ports import free_port_range, free_ports
 
 DEADLINE_S = 60
+POLL_S = 0.05
+DEV_PORTS = 40  # from --base-port on
 PROGRAM = [sys.executable, "-m", "riverbus.cli"]
 
 
@@ -88,29 +94,80 @@ def stop(process: subprocess.Popen[bytes], number: int = signal.SIGTERM) -> int:
     return process.wait(DEADLINE_S)
 
 
-def wait_ready(process: subprocess.Popen[bytes], admin: Address) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    pause = select.poll()  # waits for the process' end of output, or a little
-    assert process.stdout is not None
-    pause.register(process.stdout, select.POLLHUP)
-    while True:
+def free_listeners() -> dict[str, int]:
+    """Ports for the listeners that every node has."""
+    return dict(zip(("resp", "admin", "peer"), free_ports(3), strict=True))
+
+
+def serve_arguments(data: Path, ports: dict[str, int]) -> list[str]:
+    """The flags of `serve` for this directory and these listeners."""
+    return ["--data", str(data), *(word for name, port in ports.items() for word in (f"--{name}", f"127.0.0.1:{port}"))]
+
+
+def is_ready(admin_port: int, tls: ssl.SSLContext | None = None) -> bool:
+    if tls:
+        connection = http.client.HTTPSConnection("127.0.0.1", admin_port, timeout=2, context=tls)
+    else:
+        connection = http.client.HTTPConnection("127.0.0.1", admin_port, timeout=2)
+    with closing(connection):
         try:
-            if ask(admin, "/readyz")[0] == 200:
-                return
-        except OSError:
-            pass
-        assert process.poll() is None, process.stdout.read()
-        assert time.monotonic() < deadline
-        pause.poll(50)
+            connection.request("GET", "/readyz")
+            with connection.getresponse() as response:
+                response.read()
+                return response.status == 200
+        except (OSError, http.client.HTTPException):
+            return False
+
+
+def wait_ready(admin_port, exit_code, log, timeout_s=DEADLINE_S, tls=None) -> None:
+    """Until the node takes writes. Fails with `log()` at the deadline, or when `exit_code()` is not None."""
+    deadline = time.monotonic() + timeout_s
+    while not is_ready(admin_port, tls):
+        assert exit_code() is None, f"the node ended with code {exit_code()}\n{log()}"
+        assert time.monotonic() < deadline, f"the node is not ready after {timeout_s} s\n{log()}"
+        time.sleep(POLL_S)
+
+
+class Served(NamedTuple):
+    url: str
+    admin: str
+    process: subprocess.Popen[bytes]
+
+
+@contextmanager
+def serving(data: Path, *arguments: str, ports=None, tls=None, wait=True) -> Iterator[Served]:
+    """A node that is killed when the block ends. `tls` is a client's context, for an admin endpoint with HTTPS."""
+    ports = ports or free_listeners()
+    with started("serve", *serve_arguments(data, ports), *arguments) as process:
+        if wait:
+            wait_ready(ports["admin"], process.poll, lambda: _final_output(process), tls=tls)
+        yield Served(f"redis://127.0.0.1:{ports['resp']}", f"127.0.0.1:{ports['admin']}", process)
+
+
+def _final_output(process: subprocess.Popen[bytes]) -> str:
+    process.kill()
+    return process.stdout.read().decode(errors="replace")
 
 
 @contextmanager
 def node(data: Path, *arguments: str) -> Iterator[tuple[str, str]]:
-    """A cluster of one: the URL for clients, and the admin address."""
-    first = free_port_range(3)
-    resp, admin, peer = (f"127.0.0.1:{first + number}" for number in range(3))
-    places = ["--data", str(data), "--resp", resp, "--admin", admin, "--peer", peer]
-    with started("serve", *places, *arguments) as process:
-        wait_ready(process, Address("127.0.0.1", first + 1))
-        yield f"redis://{resp}", admin
+    """A cluster of one, which must stop cleanly: the URL for clients, and the admin address."""
+    with serving(data, *arguments) as (url, admin, process):
+        yield url, admin
         assert stop(process) == 0
+
+
+class Dev(NamedTuple):
+    url: str  # of all nodes
+    base_port: int
+    lines: list[str]  # its output up to "ready"
+    process: subprocess.Popen[bytes]
+
+
+@contextmanager
+def dev(data: Path, *arguments: str, nodes: int = 3) -> Iterator[Dev]:
+    """`riverbus dev`, ready. It is killed when the block ends."""
+    first = free_port_range(DEV_PORTS)
+    url = "redis://" + ",".join(f"127.0.0.1:{first + number}" for number in range(nodes))
+    with started("dev", f"--nodes={nodes}", f"--base-port={first}", f"--data={data}", *arguments) as process:
+        yield Dev(url, first, [line.decode() for line in read_until(process, b"ready")], process)
