@@ -13,8 +13,10 @@ from riverbus.cli.admin_client import TlsFiles, ask
 from riverbus.runtime.config.units import Address
 from tests.deploy import image
 from tests.kit.ports import free_port_range
-from tests.kit.processes import read_line, riverbus, started
+from tests.kit.processes import free_listeners, riverbus, serving
 from tests.runtime.certificates import Authority
+
+pytestmark = pytest.mark.needs("openssl")
 
 
 @pytest.fixture(scope="module")
@@ -30,16 +32,13 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def places(authority: Authority, folder: Path) -> Iterator[tuple[Address, Address]]:
     """The port for clients, which speaks no TLS, and the admin port of a node that wants certificates there."""
-    first = free_port_range(4)
+    ports = free_listeners() | {"http": free_port_range(1)}
     cert, key = authority.issue("server")
     config = folder / "riverbus.toml"
     config.write_text(f'[admin.tls]\ncert = "{cert}"\nkey = "{key}"\nca = "{authority.ca}"\n')
-    names = ("--resp", "--admin", "--peer", "--http")
-    listen = [part for number, name in enumerate(names) for part in (name, f"127.0.0.1:{first + number}")]
-    with started("serve", "--data", str(folder / "data"), "--config", str(config), *listen) as process:
-        while b"node started" not in read_line(process):
-            pass
-        yield Address("127.0.0.1", first), Address("127.0.0.1", first + 1)
+    tls = authority.client(authority.issue("probe"))
+    with serving(folder / "data", "--config", str(config), ports=ports, tls=tls):
+        yield Address("127.0.0.1", ports["resp"]), Address("127.0.0.1", ports["admin"])
 
 
 def test_a_command_shows_its_certificate(authority: Authority, places: tuple[Address, Address]) -> None:

@@ -21,6 +21,8 @@ from riverbus.runtime.disk.restore import row_of
 from tests.kit.processes import DEADLINE_S, PROGRAM, environment, node, riverbus
 from tests.runtime.disk.backups import small_backup
 
+pytestmark = pytest.mark.full
+
 
 def test_a_backup_goes_through_pipes_into_a_new_node(tmp_path: Path) -> None:
     data, new = tmp_path / "data", tmp_path / "new"

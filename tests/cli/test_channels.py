@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from tests.kit.processes import node, riverbus
+
+pytestmark = pytest.mark.full
 
 
 def on_disk(data: Path, text: bytes) -> list[Path]:

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import riverbus as riverbus_client
-from riverbus.cli.client_options import DEADLINE_S
-from riverbus.runtime.config.units import Address
+from tests.kit import processes
 from tests.kit.ports import free_port_range
-from tests.kit.processes import node, read_line, read_until, riverbus, started, stop, wait_ready
+from tests.kit.processes import (
+    free_listeners,
+    node,
+    read_line,
+    read_until,
+    riverbus,
+    serving,
+    started,
+    stop,
+)
+from tests.kit.redis_server import redis_server
 
 
 @pytest.fixture(scope="module")
@@ -52,6 +58,7 @@ def test_json_has_ids_and_payloads_as_text_or_base64(url: str) -> None:
     assert found[1]["payload_base64"] == "/wA="
 
 
+@pytest.mark.full
 def test_names_and_messages_that_are_no_text_go_in_and_come_out(url: str) -> None:
     name, message = os.fsdecode(b"raw\xff"), os.fsdecode(b"\xfe")
     riverbus("pub", name, message, "--url", url)
@@ -77,23 +84,23 @@ def test_sub_since_goes_from_history_to_live(url: str) -> None:
         assert stop(process, signal.SIGINT) == 0
 
 
+@pytest.mark.full
 def test_sub_says_when_no_node_is_in_reach(tmp_path: Path) -> None:
-    first = free_port_range(3)
-    places = [f"--{name}=127.0.0.1:{first + at}" for at, name in enumerate(("resp", "admin", "peer"))]
-    admin = Address("127.0.0.1", first + 1)
-    with started("serve", "--data", str(tmp_path), *places) as server:
-        wait_ready(server, admin)
-        with started("sub", "c", "--since", "0-0", "--url", f"redis://127.0.0.1:{first}") as process:
-            riverbus("pub", "c", "before", "--url", f"redis://127.0.0.1:{first}")
-            assert read_line(process) == b"before"
-            assert stop(server) == 0
-            assert read_line(process) == b"no node is in reach: trying again"
-            with started("serve", "--data", str(tmp_path), *places) as server_again:
-                wait_ready(server_again, admin)
-                assert read_line(process) == b"a node is in reach again"
-                assert stop(server_again) == 0
+    ports = free_listeners()
+    with (
+        serving(tmp_path, ports=ports) as (url, _, server),
+        started("sub", "c", "--since", "0-0", "--url", url) as process,
+    ):
+        riverbus("pub", "c", "before", "--url", url)
+        assert read_line(process) == b"before"
+        assert stop(server) == 0
+        assert read_line(process) == b"no node is in reach: trying again"
+        with serving(tmp_path, ports=ports) as (_, _, server_again):
+            assert read_line(process) == b"a node is in reach again"
+            assert stop(server_again) == 0
 
 
+@pytest.mark.full
 def test_sub_pattern_gets_all_channels_that_match_and_count_ends_it(url: str) -> None:
     with started("sub", "news.*", "--pattern", "--count", "1", "--json", "--url", url) as process:
         with started("pub", "news.uk", "--url", url, stdin=subprocess.PIPE) as publisher:
@@ -110,6 +117,7 @@ def test_sub_pattern_gets_all_channels_that_match_and_count_ends_it(url: str) ->
         assert process.wait() == 0
 
 
+@pytest.mark.full
 def test_lines_of_a_slow_pipe_are_published_as_they_come(url: str) -> None:
     with started("pub", "slow", "--url", url, stdin=subprocess.PIPE) as process:
         assert process.stdin is not None
@@ -122,6 +130,7 @@ def test_lines_of_a_slow_pipe_are_published_as_they_come(url: str) -> None:
         assert process.wait() == 0
 
 
+@pytest.mark.full
 def test_a_reader_that_has_enough_ends_the_command_quietly(url: str) -> None:
     riverbus("pub", "pipe", "x" * 1000, "--count", "500", "--url", url)
     with started("log", "pipe", "--url", url) as process:
@@ -141,6 +150,7 @@ def test_status_shows_each_shard_as_lines_or_json(addresses: tuple[str, str]) ->
     assert [each["node"] for each in both] == [1, 1]
 
 
+@pytest.mark.full
 def test_status_of_several_nodes_shows_those_that_answer(addresses: tuple[str, str]) -> None:
     _, admin = addresses
     done = riverbus("status", "--admin", f"127.0.0.1:1,{admin}", code=1)
@@ -151,19 +161,15 @@ def test_status_of_several_nodes_shows_those_that_answer(addresses: tuple[str, s
     assert alive["ready"] is True
 
 
-def test_info_names_the_version_and_the_process(addresses: tuple[str, str], url: str) -> None:
-    async def info() -> bytes:
-        async with riverbus_client.connect(url) as bus:
-            found = await bus.execute("INFO", "server")
-            assert isinstance(found, bytes)
-            return found
-
-    lines = asyncio.run(info()).split(b"\r\n")
+async def test_info_names_the_version_and_the_process(addresses: tuple[str, str], url: str) -> None:
+    async with riverbus_client.connect(url) as bus:
+        lines = (await bus.execute("INFO", "server")).split(b"\r\n")
     state = json.loads(riverbus("status", "--json", "--admin", addresses[1]).stdout)
     assert f"riverbus_version:{riverbus_client.__version__}".encode() in lines
     assert f"process_id:{state['process']}".encode() in lines
 
 
+@pytest.mark.full
 def test_bench_prints_figures_and_their_ratio_to_a_peer(url: str) -> None:
     work = ["--msgs", "2000", "--size", "50", "--clients", "2", "--subscribers", "2"]
     found = json.loads(riverbus("bench", *work, "--url", url, "--peer", url, "--json").stdout)
@@ -173,10 +179,11 @@ def test_bench_prints_figures_and_their_ratio_to_a_peer(url: str) -> None:
     assert 0 < found["riverbus"]["p50_ms"] <= found["riverbus"]["max_ms"]
 
 
-def test_bench_at_a_rate_keeps_it(url: str) -> None:
-    """It runs for so long that a stall of a second at its end is within the tolerance."""
+@pytest.mark.full
+def test_bench_at_a_rate_keeps_it(is_long: bool, url: str) -> None:
+    """It is never faster. Whether it reaches the rate depends on the machine, which the long form checks."""
     found = json.loads(riverbus("bench", "--msgs", "3000", "--rate", "1000", "--url", url, "--json").stdout)
-    assert found["riverbus"]["msgs_per_s"] == pytest.approx(1000, rel=0.3)
+    assert (700 if is_long else 0) < found["riverbus"]["msgs_per_s"] < 1300
 
 
 @pytest.mark.parametrize(
@@ -196,6 +203,7 @@ def test_bench_at_a_rate_keeps_it(url: str) -> None:
         (["nonsense"], 2, "No such command"),
     ],
 )
+@pytest.mark.full
 def test_an_error_is_words_on_standard_error_and_a_code(arguments: list[str], code: int, words: str, url: str) -> None:
     if "--url" not in arguments and arguments[0] in ("sub", "log"):
         arguments = [*arguments, "--url", url]
@@ -206,24 +214,20 @@ def test_an_error_is_words_on_standard_error_and_a_code(arguments: list[str], co
 
 @pytest.mark.parametrize("words", [["pub", "a", "x"], ["sub", "a"], ["log", "a"]], ids=lambda words: words[0])
 def test_a_port_where_nobody_listens_is_named_at_once(words: list[str]) -> None:
-    started_at = time.monotonic()
-    done = riverbus(*words, "--url", "redis://127.0.0.1:1", code=1)
-    assert done.stderr == b"riverbus: no node was reached: 127.0.0.1:1: Connection refused\n"
-    assert time.monotonic() - started_at < DEADLINE_S
-
-
-@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
-def test_a_redis_is_told_from_a_node(tmp_path: Path) -> None:
+    """The command gets an hour to find a node, so it would hang if it tried again."""
     port = free_port_range(1)
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(tmp_path), "--save", ""]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
-        try:
-            assert server.stdout is not None
-            assert any(b"Ready to accept connections" in line for line in server.stdout)
-            done = riverbus("pub", "a", "x", "--url", f"redis://127.0.0.1:{port}", code=1)
-            assert done.stderr == b"riverbus: the server at this URL is not a Riverbus node, but perhaps a Redis\n"
-        finally:
-            server.kill()
+    script = "import riverbus.cli.client_options as o; o.DEADLINE_S += 3600; from riverbus.cli.main import main; main()"
+    command = [sys.executable, "-c", script, *words, "--url", f"redis://127.0.0.1:{port}"]
+    done = subprocess.run(command, capture_output=True, timeout=processes.DEADLINE_S, env=processes.environment())
+    assert done.stderr == b"riverbus: no node was reached: 127.0.0.1:%d: Connection refused\n" % port
+    assert done.returncode == 1
+
+
+@pytest.mark.needs("redis-server")
+def test_a_redis_is_told_from_a_node(tmp_path: Path) -> None:
+    with redis_server(tmp_path) as port:
+        done = riverbus("pub", "a", "x", "--url", f"redis://127.0.0.1:{port}", code=1)
+    assert done.stderr == b"riverbus: the server at this URL is not a Riverbus node, but perhaps a Redis\n"
 
 
 def test_version() -> None:

@@ -9,7 +9,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.kit.processes import node, riverbus
+
+pytestmark = pytest.mark.full
 
 
 @contextmanager

@@ -7,8 +7,11 @@ import signal
 from pathlib import Path
 
 import httpx
+import pytest
 
 from tests.kit.processes import node, read_line, riverbus, started, stop
+
+pytestmark = pytest.mark.full
 
 
 def test_the_console_has_all_rights_for_who_has_its_address_and_nobody_else(tmp_path: Path) -> None:

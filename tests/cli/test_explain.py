@@ -6,8 +6,12 @@ import json
 import socket
 from pathlib import Path
 
+import pytest
+
 from riverbus.runtime.config.units import parse_address
 from tests.kit.processes import node, riverbus
+
+pytestmark = pytest.mark.full
 
 
 def say(client: socket.socket, text: str, end: bytes) -> bytes:

@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.kit.ports import free_port_range
-from tests.kit.processes import read_line, riverbus, started
+from tests.kit.processes import free_listeners, read_line, riverbus, serving
 
 OLD = '[history]\ncount = 20\n[[user]]\npassword = "one"\n[[user]]\nname = "eve"\npassword = "three"\n'
 NEW = (
@@ -20,14 +19,10 @@ NEW = (
 def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text(OLD)
-    first = free_port_range(3)
-    resp, admin, peer = (f"127.0.0.1:{first + number}" for number in range(3))
-    places = ["--data", str(tmp_path / "data"), "--resp", resp, "--admin", admin, "--peer", peer]
-    with started("serve", *places, "--config", str(file)) as process:
-        while b"node started" not in read_line(process):
-            pass
-        default = redis.Redis(port=first, password="one")
-        eve = redis.Redis(port=first, username="eve", password="three")
+    ports = free_listeners()
+    with serving(tmp_path / "data", "--config", str(file), ports=ports) as (_, _, process):
+        default = redis.Redis(port=ports["resp"], password="one")
+        eve = redis.Redis(port=ports["resp"], username="eve", password="three")
         for number in range(20):
             assert eve.publish("news", number) == 0
 
@@ -36,11 +31,11 @@ def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) ->
         while b"the configuration was read again" not in (line := read_line(process)):
             pass
         assert all(name in line for name in (b"history.count", b"[[user]]", b"node.leave"))
-        assert redis.Redis(port=first, username="ann", password="two").ping()
+        assert redis.Redis(port=ports["resp"], username="ann", password="two").ping()
         assert default.publish("news", "more") == 0
         assert default.xlen("news") == 5
         with pytest.raises(redis.AuthenticationError):
-            redis.Redis(port=first, username="eve", password="three").ping()
+            redis.Redis(port=ports["resp"], username="eve", password="three").ping()
 
         file.write_text(NEW.replace("count", "cuont"))
         refused = riverbus("config", "reload", "--data", str(tmp_path / "data"), code=1)

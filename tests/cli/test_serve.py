@@ -19,7 +19,17 @@ from riverbus.cli.main import app
 from riverbus.limits import SHARDS_DEFAULT
 from riverbus.runtime.config.units import Address, parse_address
 from tests.kit.ports import free_port_range
-from tests.kit.processes import DEADLINE_S, node, read_line, read_until, riverbus, started, stop
+from tests.kit.processes import (
+    DEADLINE_S,
+    DEV_PORTS,
+    dev,
+    free_listeners,
+    node,
+    read_line,
+    riverbus,
+    serve_arguments,
+    stop,
+)
 
 
 def test_config_default_is_accepted_by_config_check(tmp_path: Path) -> None:
@@ -53,13 +63,14 @@ def last_line(done: subprocess.CompletedProcess[bytes]) -> tuple[str, str]:
 
 
 def test_serve_says_which_address_is_taken(tmp_path: Path) -> None:
-    first = free_port_range(3)
-    with socket.create_server(("127.0.0.1", first)):
-        places = ["--resp", f"127.0.0.1:{first}", "--admin", f"127.0.0.1:{first + 1}"]
-        done = riverbus("serve", "--data", str(tmp_path), *places, "--peer", f"127.0.0.1:{first + 2}", code=1)
-    assert last_line(done) == ("the node stops", f"cannot listen on 127.0.0.1:{first}: Address already in use")
+    ports = free_listeners()
+    taken = ports["resp"]
+    with socket.create_server(("127.0.0.1", taken)):
+        done = riverbus("serve", *serve_arguments(tmp_path, ports), code=1)
+    assert last_line(done) == ("the node stops", f"cannot listen on 127.0.0.1:{taken}: Address already in use")
 
 
+@pytest.mark.full
 def test_what_was_published_is_there_after_a_stop_and_a_start(tmp_path: Path) -> None:
     with node(tmp_path / "data") as (url, _):
         (id_,) = riverbus("pub", "chat", "hi", "--url", url).stdout.split()
@@ -70,6 +81,7 @@ def test_what_was_published_is_there_after_a_stop_and_a_start(tmp_path: Path) ->
     assert [path for path in data if path.stat().st_mode & 0o077] == [], "others can't read it"
 
 
+@pytest.mark.full
 def test_a_damaged_log_is_named_by_its_directory(tmp_path: Path) -> None:
     with node(tmp_path) as (url, _):
         riverbus("pub", "chat", "hi", "--url", url)
@@ -77,28 +89,24 @@ def test_a_damaged_log_is_named_by_its_directory(tmp_path: Path) -> None:
     data = bytearray(log.read_bytes())
     data[len(data.rstrip(b"\0")) // 2] ^= 1
     log.write_bytes(data)
-    first = free_port_range(3)
-    places = [f"--{name}=127.0.0.1:{first + at}" for at, name in enumerate(("resp", "admin", "peer"))]
-    done = riverbus("serve", "--data", str(tmp_path), *places, code=1)
+    done = riverbus("serve", *serve_arguments(tmp_path, free_listeners()), code=1)
     event, reason = last_line(done)
     assert event == "the node stops"
     assert reason.startswith(f"the log in {tmp_path}: ")
 
 
+@pytest.mark.full
 def test_dev_runs_a_cluster_suggests_what_works_revives_nodes_and_stops_it_all(tmp_path: Path) -> None:
-    first = free_port_range(40)
-    places = ["--base-port", str(first), "--data", str(tmp_path / "dev")]
-    with started("dev", "--nodes", "3", *places, "--revive", "0.5") as process:
-        lines = read_until(process, b"ready")
-        introduced = [re.findall(rb"redis://(\S+)  http://(\S+?)/metrics  process (\d+)", line) for line in lines]
+    with dev(tmp_path / "dev", "--revive", "0.5") as (_, first, lines, process):
+        introduced = [re.findall(r"redis://(\S+)  http://(\S+?)/metrics  process (\d+)", line) for line in lines]
         nodes = [match[0] for match in introduced if match]
-        assert [parse_address(resp.decode()).port for resp, _, _ in nodes] == [first, first + 1, first + 2]
-        assert all(ask(parse_address(admin.decode()), "/readyz")[0] == 200 for _, admin, _ in nodes)
-        riverbus("pub", "chat", "hi", "--url", f"redis://{nodes[0][0].decode()}")
-        assert riverbus("log", "chat", "--url", f"redis://{nodes[2][0].decode()}").stdout == b"hi\n"
+        assert [parse_address(resp).port for resp, _, _ in nodes] == [first, first + 1, first + 2]
+        assert all(ask(parse_address(admin), "/readyz")[0] == 200 for _, admin, _ in nodes)
+        riverbus("pub", "chat", "hi", "--url", f"redis://{nodes[0][0]}")
+        assert riverbus("log", "chat", "--url", f"redis://{nodes[2][0]}").stdout == b"hi\n"
         assert (tmp_path / "dev" / "secret").stat().st_mode & 0o777 == 0o600
 
-        commands = [line[len("try: ") :].decode() for line in lines if line.startswith(b"try: ")]
+        commands = [line[len("try: ") :] for line in lines if line.startswith("try: ")]
         assert len(commands) >= 4
         for command in commands:
             if " sub " not in command:  # which goes on for ever
@@ -108,21 +116,20 @@ def test_dev_runs_a_cluster_suggests_what_works_revives_nodes_and_stops_it_all(t
         assert read_line(process) == b"node 2 was killed by signal 9: it comes back in 0.5 s"
         assert read_line(process).startswith(b"node 2 starts again")
         assert read_line(process) == b"node 2 is back, and has what it missed"
-        assert riverbus("log", "chat", "--url", f"redis://{nodes[1][0].decode()}").stdout.startswith(b"hi\n")
+        assert riverbus("log", "chat", "--url", f"redis://{nodes[1][0]}").stdout.startswith(b"hi\n")
         os.kill(int(nodes[2][2]), signal.SIGKILL)
         assert read_line(process).startswith(b"node 3 was killed")
         assert read_line(process).startswith(b"node 3 starts again")
         assert stop(process, signal.SIGINT) == 0  # with a node that is not up yet
     for resp, _, _ in nodes:
         with pytest.raises(OSError):
-            socket.create_connection(parse_address(resp.decode()))
+            socket.create_connection(parse_address(resp))
 
 
+@pytest.mark.full
 def test_no_node_outlives_a_dev_that_is_killed(tmp_path: Path) -> None:
-    first = free_port_range(40)
-    with started("dev", "--nodes", "2", "--base-port", str(first), "--data", str(tmp_path)) as process:
-        lines = read_until(process, b"ready")
-        pids = [int(number) for line in lines for number in re.findall(rb"process (\d+)", line)]
+    with dev(tmp_path, nodes=2) as (_, _, lines, process):
+        pids = [int(number) for line in lines for number in re.findall(r"process (\d+)", line)]
         assert len(pids) == 2
         watched = [os.pidfd_open(pid) for pid in pids]
         process.kill()
@@ -135,8 +142,9 @@ def _ends(process_descriptor: int) -> bool:
     return bool(select.select([process_descriptor], [], [], DEADLINE_S)[0])
 
 
+@pytest.mark.full
 def test_a_node_of_dev_that_cannot_start_ends_it_with_its_words(tmp_path: Path) -> None:
-    first = free_port_range(40)
+    first = free_port_range(DEV_PORTS)
     with socket.create_server(("127.0.0.1", first + 1)):
         done = riverbus("dev", "--nodes", "2", "--base-port", str(first), "--data", str(tmp_path), code=1)
     assert b"node 2 ended with code 1" in done.stderr
@@ -149,10 +157,9 @@ def test_a_node_of_dev_that_cannot_start_ends_it_with_its_words(tmp_path: Path) 
         ask(Address("127.0.0.1", first + 20), "/livez")
 
 
+@pytest.mark.full
 def test_dev_is_not_ready_because_another_cluster_is(tmp_path: Path) -> None:
-    first = free_port_range(40)
-    with started("dev", "--nodes", "1", "--base-port", str(first), "--data", str(tmp_path / "one")) as process:
-        read_until(process, b"ready")
+    with dev(tmp_path / "one", nodes=1) as (_, first, _, process):
         done = riverbus("dev", "--nodes", "1", "--base-port", str(first), "--data", str(tmp_path / "two"), code=1)
         assert b"ready" not in done.stdout.splitlines()
         assert b"node 1 ended with code 1\n" in done.stderr
@@ -160,18 +167,17 @@ def test_dev_is_not_ready_because_another_cluster_is(tmp_path: Path) -> None:
         assert stop(process) == 0
 
 
+@pytest.mark.full
 def test_dev_asks_its_nodes_with_the_token_that_the_configuration_gives_them(tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text('[admin]\ntoken = "a token for operators"\n')
-    first = free_port_range(40)
-    places = ["--base-port", str(first), "--data", str(tmp_path / "data")]
-    with started("dev", "--nodes", "1", *places, "--config", str(file)) as process:
-        assert read_until(process, b"ready")[0].startswith(b"node 1: redis://")
+    with dev(tmp_path / "data", "--config", str(file), nodes=1) as (_, first, lines, process):
+        assert lines[0].startswith("node 1: redis://")
         admin = Address("127.0.0.1", first + 20)
         assert ask(admin, "/status")[0] == 401
         assert stop(process) == 0
     file.write_text("[limits]\nsesions = 3\n")
-    done = riverbus("dev", "--nodes", "1", *places, "--config", str(file), code=2)
+    done = riverbus("dev", "--nodes", "1", f"--base-port={first}", f"--data={tmp_path}", "--config", str(file), code=2)
     assert done.stderr.startswith(f"riverbus: {file}: limits.sesions: unknown key; did you mean".encode())
 
 

@@ -14,8 +14,7 @@ from riverbus.cli.trace_records import NodeTrace, align, trips
 from riverbus.cli.trace_summary import tail
 from riverbus.runtime.tracing.records import PACKED, Record, Step
 from tests.cli.trace_format import check
-from tests.kit.ports import free_port_range
-from tests.kit.processes import read_until, riverbus, started
+from tests.kit.processes import dev, riverbus
 
 SECOND = 10**9
 
@@ -33,20 +32,17 @@ async def publish_until(done: asyncio.Future[Any], urls: list[str]) -> None:
         await anext(messages)
 
 
-def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
-    first, file = free_port_range(40), tmp_path / "trace.json"
+@pytest.mark.full
+async def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
+    file = tmp_path / "trace.json"
     data = tmp_path / "dev" / "node-2"
 
-    async def story() -> bytes:
+    with dev(tmp_path / "dev", "--shards", "2") as cluster:
         tracing = asyncio.ensure_future(
             asyncio.to_thread(riverbus, "trace", "--seconds", "1.5", "-o", str(file), "--data", str(data))
         )
-        await publish_until(tracing, [f"redis://127.0.0.1:{first + number}" for number in range(3)])
-        return (await tracing).stdout
-
-    with started("dev", "--base-port", str(first), "--data", str(tmp_path / "dev"), "--shards", "2") as cluster:
-        read_until(cluster, b"ready")
-        said = asyncio.run(story()).decode()
+        await publish_until(tracing, [f"redis://127.0.0.1:{cluster.base_port + number}" for number in range(3)])
+        said = (await tracing).stdout.decode()
     assert file.stat().st_mode & 0o077 == 0
     events = json.loads(file.read_text())["traceEvents"]
     check(events)

@@ -1,6 +1,6 @@
 """`riverbus doctor` and `riverbus top` on a cluster of three processes that has load, and then loses a node.
 
-RIVERBUS_DOCTOR=long has ten minutes of load, in which nothing may be named but what other programs do to this machine.
+The long form has ten minutes of load, in which nothing may be named but what other programs do to this machine.
 """
 
 from __future__ import annotations
@@ -21,12 +21,20 @@ from typing import NamedTuple
 import pytest
 
 from riverbus.cli.admin_client import ask
-from tests.kit.ports import free_port_range
-from tests.kit.processes import DEADLINE_S, PROGRAM, environment, read_until, riverbus, started
+from tests.kit.processes import (
+    DEADLINE_S,
+    PROGRAM,
+    dev,
+    environment,
+    riverbus,
+    started,
+)
 
-LOAD_S = 600 if os.environ.get("RIVERBUS_DOCTOR") == "long" else 3
+pytestmark = pytest.mark.full
+
 RATE = 1000
 OF_OTHERS = {"stolen", "crowded"}  # a machine that has other work, too
+OF_SPEED = {"flush_slow", "flush_stalled", "loop_held", "loop_full", "behind"}  # only the long form rules them out
 
 
 class Cluster(NamedTuple):
@@ -38,28 +46,48 @@ class Cluster(NamedTuple):
         return ["--data", str(self.data / f"node-{number}")]
 
 
+@contextmanager
+def three_nodes(data: Path) -> Iterator[Cluster]:
+    with dev(data, "--revive", "3600") as (url, _, lines, _):
+        yield Cluster(url, data, [int(number) for line in lines for number in re.findall(r"process (\d+)", line)])
+
+
+def kill_node_3(cluster: Cluster) -> None:
+    os.kill(cluster.pids[2], signal.SIGKILL)
+    until = time.monotonic() + DEADLINE_S
+    while "3" in ask(cluster.data / "node-1", "/api/status")[1]["nodes"]:
+        assert time.monotonic() < until
+
+
+@pytest.fixture
+def healthy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with three_nodes(tmp_path_factory.mktemp("healthy")) as found:
+        yield found
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    data, first = tmp_path_factory.mktemp("cluster"), free_port_range(40)
-    with started("dev", "--nodes", "3", "--base-port", str(first), "--data", str(data), "--revive", "3600") as process:
-        lines = read_until(process, b"ready")
-        pids = [int(number) for line in lines for number in re.findall(rb"process (\d+)", line)]
-        yield Cluster("redis://" + ",".join(f"127.0.0.1:{first + at}" for at in range(3)), data, pids)
+    """Its node 3 is dead."""
+    with three_nodes(tmp_path_factory.mktemp("cluster")) as found:
+        kill_node_3(found)
+        yield found
 
 
-def findings(cluster: Cluster) -> list[dict[str, str]]:
-    """What the doctor says at node 1, but for what other programs do to this machine."""
+def findings(cluster: Cluster, ignored: set[str]) -> list[dict[str, str]]:
+    """What the doctor says at node 1."""
     found = ask(cluster.data / "node-1", "/api/doctor")[1]["findings"]
-    return [finding for finding in found if finding["trouble"] not in OF_OTHERS]
+    return [finding for finding in found if finding["trouble"] not in ignored]
 
 
-@pytest.mark.timeout(LOAD_S + 300)
-def test_a_cluster_under_load_is_healthy_until_a_node_dies(cluster: Cluster) -> None:
-    count = str(LOAD_S * RATE)
+@pytest.mark.timeout(900)
+def test_a_cluster_under_load_is_healthy_until_a_node_dies(healthy: Cluster, is_long: bool) -> None:
+    cluster, load_s = healthy, 600 if is_long else 3
+    ignored = OF_OTHERS if is_long else OF_OTHERS | OF_SPEED
+    count = str(load_s * RATE)
     with started("bench", "--msgs", count, "--rate", str(RATE), "--subscribers", "3", "--url", cluster.url) as load:
-        until = time.monotonic() + LOAD_S - 2
+        until = time.monotonic() + load_s - 2
         while time.monotonic() < until:
-            assert findings(cluster) == []
+            assert findings(cluster, ignored) == []
             threading.Event().wait(1.0)
         until = time.monotonic() + DEADLINE_S
         shown = ""
@@ -67,12 +95,9 @@ def test_a_cluster_under_load_is_healthy_until_a_node_dies(cluster: Cluster) -> 
             assert time.monotonic() < until, shown
             shown = riverbus("top", "--once", *cluster.node(2)).stdout.decode()
         assert load.wait(DEADLINE_S) == 0
-    assert findings(cluster) == []
+    assert findings(cluster, ignored) == []
 
-    os.kill(cluster.pids[2], signal.SIGKILL)
-    until = time.monotonic() + DEADLINE_S
-    while "3" in ask(cluster.data / "node-1", "/api/status")[1]["nodes"]:
-        assert time.monotonic() < until
+    kill_node_3(cluster)
     told = riverbus("doctor", *cluster.node(1), code=2).stdout.decode().splitlines()
     assert told[0].startswith("broken\tnode 3 does not answer")
     assert told[0].endswith("riverbus member replace 3")

@@ -1,13 +1,11 @@
 """Twelve scenarios with real processes under load. docs/develop/testing.md describes them.
 
 A scenario has its nodes and one kind of fault. The seed decides the victims, times and durations. Then all faults end.
-Within HEAL_S, or longer on a busy machine, every node must acknowledge publishes to every channel. After that, replicas
+Every node must acknowledge publishes to every channel again, in the long form within HEAL_S. After that, replicas
 must be equal, and the checkers judge everything that clients saw.
 
 When a scenario fails, it prints its seed and a directory with the history, the faults and the logs of the nodes.
-
-    RIVERBUS_FAULTS=long      60 s of faults each, instead of 7
-    RIVERBUS_FAULTS_SEED=N another seed than 1
+RIVERBUS_FAULTS_SEED chooses another seed than 1.
 """
 
 from __future__ import annotations
@@ -37,17 +35,14 @@ from tests.faults.proxy import CLIENTS, Network
 from tests.faults.workload import History, assert_nothing_lost, reading, subscribing, wait_delivered, watching_hashes
 from tests.kit.cluster import POLL_S, READY_S, Cluster, Node, make_cluster, until
 
-IS_LONG = os.environ.get("RIVERBUS_FAULTS") == "long"
 SEED = int(os.environ.get("RIVERBUS_FAULTS_SEED", "1"))
 LONG_S, SHORT_S = 60.0, 7.0
-LASTS_S = LONG_S if IS_LONG else SHORT_S
 SHORT_RATE = 0.5  # of the long form's load: most of a short run's time is its start and its verdict
 LONGEST_S = 10.0  # that one fault lasts
 LONGEST_SHORT_S = 3.0  # ... in the short form: longer than an election
 HEAL_S = 10.0
 SLOWNESS_MAX = 4.0  # by which deadlines may be longer on a busy machine
 CHANNELS = [f"c{i}" for i in range(8)]
-SHARDS = 4
 MIB = 1024 * 1024
 DESCRIPTORS_SLACK = 16  # files that the log has more of than at the start
 MEMORY_SLACK_BYTES = 160 * MIB  # beside what is retained, thrice
@@ -71,6 +66,7 @@ class Scenario(NamedTuple):
     rate: float = 2600.0  # messages a second that four raw publishers try for
     size: int = 100  # of a payload
     snapshot_log: str = "256MiB"  # of all shards together
+    shards: int = 1
 
 
 NETWORK_FAULTS = (do.isolate_leader, do.halves, do.ring, do.bridge, do.one_way)
@@ -136,7 +132,8 @@ class Run:
         kinds = ", ".join(f"{kind} {count}" for kind, count in sorted(arena.counts.items()))
         gaps = sum(event.operation == "gap" for events in self.history.events.values() for event in events)
         return (
-            f"{self.scenario.name}, {self.scenario.nodes} nodes, seed {self.seed}, {self.seconds:g} s: "
+            f"{self.scenario.name}, {self.scenario.nodes} nodes, {self.scenario.shards} shards, "
+            f"seed {self.seed}, {self.seconds:g} s: "
             f"{len(arena.happened)} faults ({kinds}); {results['ok']} acknowledged, {results['info']} unknown, "
             f"{results['fail']} refused, {gaps} gaps, slowest answer {self.history.slowest_answer_s:.2f} s, "
             f"healed in {self.healed_s:.2f} s, loop lag p99 under {self.lag_ms:g} ms, "
@@ -183,6 +180,7 @@ async def run_scenario(
             kept = keep(run, keep_in)
             slug = scenario.name.replace(" ", "_")
             again = f"RIVERBUS_FAULTS_SEED={seed} python -m pytest -s tests/faults/test_scenarios.py -k {slug}"
+            again += " -m long" if seconds >= LONG_S else ""
             raise AssertionError(f"{_words(error)}\n{run.report()}\nkept in {kept}; again: {again}") from error
         finally:
             gc.enable()
@@ -201,7 +199,7 @@ async def _arena(
     scenario: Scenario, path: Path, seed: int, seconds: float, program: tuple[str, ...]
 ) -> AsyncIterator[Arena]:
     """The cluster, ready, with its proxies, disks and clocks."""
-    cluster = make_cluster(path, scenario.nodes, SHARDS, CONFIG.format(snapshot_log=scenario.snapshot_log))
+    cluster = make_cluster(path, scenario.nodes, scenario.shards, CONFIG.format(snapshot_log=scenario.snapshot_log))
     network = Network(random.Random(f"{seed} network"))
     library = built(path)
     controls = {node.id: Control(library, path / f"node{node.id}.control") for node in cluster.nodes}
@@ -304,7 +302,7 @@ async def _wait_healed(run: Run, waits: list[Any]) -> None:
     arena, loop = run.arena, asyncio.get_running_loop()
     await until_alive(arena.cluster)
     begun = loop.time()
-    deadline_s = HEAL_S * slowness()
+    deadline_s = (HEAL_S if run.seconds >= LONG_S else READY_S) * slowness()
     try:
         async with asyncio.timeout(deadline_s), asyncio.TaskGroup() as group:
             for node in arena.cluster.nodes:

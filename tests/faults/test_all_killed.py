@@ -11,31 +11,33 @@ from tests.faults.workload import History, assert_nothing_lost, publishing, subs
 from tests.kit.cluster import running
 
 ROUNDS = 2
-LOAD_S = 2.0
+LOAD = 2000  # messages before a kill
 
 
 @pytest.mark.timeout(150)
-async def test_nothing_is_lost_when_all_nodes_are_killed_at_once(tmp_path: Path) -> None:
+@pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.full)])
+async def test_nothing_is_lost_when_all_nodes_are_killed_at_once(shards: int, tmp_path: Path) -> None:
     history = History([f"c{i}" for i in range(4)])
-    async with running(tmp_path) as cluster, cluster.connect() as bus, subscribing(history, bus):
+    async with running(tmp_path, shards=shards) as cluster, cluster.connect() as bus, subscribing(history, bus):
         for _ in range(ROUNDS):
             async with publishing(history, cluster):
-                await asyncio.sleep(LOAD_S)
+                await history.wait_acknowledged(LOAD)
                 await asyncio.gather(*(node.kill() for node in cluster.nodes))
                 await cluster.start()
                 await cluster.wait_ready()
-                await asyncio.sleep(LOAD_S / 2)
+                await history.wait_acknowledged(LOAD // 2)
         await wait_delivered(history, cluster)
         await assert_nothing_lost(history, cluster)
 
 
 @pytest.mark.timeout(60)
+@pytest.mark.full
 async def test_a_cluster_of_one_that_is_killed_has_lost_nothing(tmp_path: Path) -> None:
     history = History(["c"])
     async with running(tmp_path, count=1, shards=1) as cluster:
         for _ in range(ROUNDS):
             async with publishing(history, cluster, count=4):
-                await asyncio.sleep(LOAD_S / 2)
+                await history.wait_acknowledged(LOAD // 2)
                 await cluster.nodes[0].kill()
                 await cluster.start()
                 await cluster.wait_ready()

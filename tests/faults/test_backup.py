@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,11 +13,12 @@ import riverbus
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import MessageId
 from tests.faults.workload import History, publishing, read_everything
-from tests.kit.cluster import KEEP_EVERYTHING, Cluster, make_cluster, running, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, make_cluster, running, supervised
 from tests.kit.processes import riverbus as command
 
+pytestmark = pytest.mark.full
+
 SHARDS = 2
-SIZES = (3, 5) if os.environ.get("RIVERBUS_FAULTS") == "long" else (3,)  # to which a restored cluster grows
 
 
 async def run(*arguments: str | Path, code: int = 0) -> str:
@@ -40,11 +40,6 @@ async def contents(cluster: Cluster, history: History, node: int = 1) -> dict[tu
 def acknowledged(history: History) -> set[str]:
     events = (event for channel in history.channels for event in history.events[channel])
     return {str(event.value) for event in events if event.operation == "publish" and event.result == "ok"}
-
-
-async def published(history: History, more: int) -> None:
-    count = history.results["ok"] + more
-    await until(lambda: history.results["ok"] >= count, f"{more} more messages")
 
 
 @asynccontextmanager
@@ -90,14 +85,16 @@ async def assert_torn(cluster: Cluster, old: dict[tuple[str, MessageId], str], c
 
 
 @pytest.mark.timeout(180)
-async def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowledged_before(tmp_path: Path) -> None:
+async def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowledged_before(
+    is_long: bool, tmp_path: Path
+) -> None:
     backup, new = tmp_path / "backup", tmp_path / "new"
     new.mkdir()
 
     history = History([f"c{i}" for i in range(4)])
     async with running(tmp_path, shards=SHARDS) as cluster:
         async with publishing(history, cluster, burst=50):
-            await published(history, 2000)
+            await history.wait_acknowledged(2000)
             before = acknowledged(history)
             leader = await cluster.busiest_leader()
             follower = next(node for node in cluster.nodes if node is not leader)
@@ -106,7 +103,7 @@ async def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowled
             assert "MiB/s" in said, "it waits for the election"
             await leader.start()
             await leader.wait_ready()
-            await published(history, 500)
+            await history.wait_acknowledged(500)
         await cluster.wait_converged()
         old = await contents(cluster, history)
     async with restored(backup, new) as cluster:
@@ -116,7 +113,7 @@ async def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowled
         assert len(found) < len(old)
         await assert_torn(cluster, old, "c0")
         await assert_torn(cluster, await contents(cluster, history), "c1")
-        for size in SIZES:
+        for size in (3, 5) if is_long else (3,):
             await grow(cluster, size)
             assert (await contents(cluster, history, size)).items() >= found.items(), "who joined has them, too"
             await assert_torn(cluster, old, "c2")
@@ -132,9 +129,9 @@ async def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
     async with running(tmp_path, shards=SHARDS) as cluster:
         first, second, third = cluster.nodes
         async with publishing(history, cluster, burst=50):
-            await published(history, 1000)
+            await history.wait_acknowledged(1000)
             await third.kill()
-            await published(history, 1000)
+            await history.wait_acknowledged(1000)
             said = await run("salvage", two, first.data, third.data, "--yes", "1", code=1)
             assert "stop it first" in said
             await second.kill()

@@ -15,6 +15,8 @@ from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import POLL_S, Node, running
 
+pytestmark = pytest.mark.full
+
 PLACES = (0.0, 0.2, 0.5, 0.8, 0.999, 0.999)  # where in the used part of the log, the last batch among them
 DAMAGE_WORDS = ("damage", "corrupt", "checksum", "cannot be read")
 

@@ -20,6 +20,9 @@ from tests.faults.preload import Control, built
 from tests.faults.scenarios import until_alive
 from tests.faults.workload import History, assert_nothing_lost, client_of, is_refusal, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised
+from tests.kit.programs import MISSING
+
+pytestmark = pytest.mark.full
 
 DISK_BYTES = 192 * 1024 * 1024
 RESERVE_BYTES = 32 * 1024 * 1024
@@ -32,11 +35,17 @@ def small_disk(path: Path) -> Iterator[Path]:
     mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "riverbus-test", str(path)]
     done = subprocess.run(mount, capture_output=True, text=True, check=False)
     if done.returncode != 0:
-        pytest.fail(f"this test mounts a small tmpfs, for which it must be root with CAP_SYS_ADMIN: {done.stderr}")
+        pytest.skip(f"{MISSING}the right to mount a tmpfs (root with CAP_SYS_ADMIN): {done.stderr}")
     try:
         yield path
     finally:
         subprocess.run(["umount", "--lazy", str(path)], check=True)
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with small_disk(tmp_path / "disk") as path:
+        yield path
 
 
 def fill(path: Path, leave_bytes: int) -> None:
@@ -88,60 +97,53 @@ async def ask_in_vain(full: Node, disk: Path) -> None:
 
 
 @pytest.mark.timeout(150)
-def test_a_node_whose_disk_is_full_refuses_and_recovers(tmp_path: Path) -> None:
-    async def story(disk: Path) -> None:
-        history = History(["c0", "c1"])
-        cluster = make_cluster(tmp_path, 1, 2, CONFIG)
-        (node,) = cluster.nodes
-        node.put_data_at(disk / "node")
-        async with supervised(cluster):
-            for leave_bytes in (RESERVE_BYTES // 2, 0):  # below the reserve, and not a byte left
-                async with publishing(history, cluster, count=4):
-                    await asyncio.sleep(1)
-                    fill(disk / "ballast", leave_bytes)
-                    refusal = await publish_until(node, is_wanted=False)
-                    assert refusal.startswith("MISCONF"), refusal
-                    assert not await node.is_ready()
-                    if not leave_bytes:
-                        await ask_in_vain(node, disk)
-                    (disk / "ballast").unlink()
-                    await publish_until(node, is_wanted=True)
-                    await node.wait_ready()
-                    await asyncio.sleep(1)
-                await assert_nothing_lost(history, cluster)
-            await node.kill()
-            await node.start()
-            await node.wait_ready()
+@pytest.mark.needs("mount", "umount")
+async def test_a_node_whose_disk_is_full_refuses_and_recovers(disk: Path, tmp_path: Path) -> None:
+    history = History(["c0", "c1"])
+    cluster = make_cluster(tmp_path, 1, 2, CONFIG)
+    (node,) = cluster.nodes
+    node.put_data_at(disk / "node")
+    async with supervised(cluster):
+        for leave_bytes in (RESERVE_BYTES // 2, 0):  # below the reserve, and not a byte left
+            async with publishing(history, cluster, count=4):
+                await asyncio.sleep(1)
+                fill(disk / "ballast", leave_bytes)
+                refusal = await publish_until(node, is_wanted=False)
+                assert refusal.startswith("MISCONF"), refusal
+                assert not await node.is_ready()
+                if not leave_bytes:
+                    await ask_in_vain(node, disk)
+                (disk / "ballast").unlink()
+                await publish_until(node, is_wanted=True)
+                await node.wait_ready()
+                await asyncio.sleep(1)
             await assert_nothing_lost(history, cluster)
-
-    with small_disk(tmp_path / "disk") as disk:
-        asyncio.run(story(disk))
+        await node.kill()
+        await node.start()
+        await node.wait_ready()
+        await assert_nothing_lost(history, cluster)
 
 
 @pytest.mark.timeout(150)
-def test_a_cluster_with_one_full_disk_goes_on(tmp_path: Path) -> None:
+@pytest.mark.needs("mount", "umount")
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_a_cluster_with_one_full_disk_goes_on(shards: int, disk: Path, tmp_path: Path) -> None:
     """The full node leads no shard for long: the others take what it would refuse."""
 
-    async def story(disk: Path) -> None:
-        history = History(["c0", "c1", "c2", "c3"])
-        cluster = make_cluster(tmp_path, 3, 4, CONFIG)
-        full = cluster.nodes[0]
-        full.put_data_at(disk / "node")
-        async with supervised(cluster):
-            async with publishing(history, cluster):
-                await asyncio.sleep(1)
-                fill(disk / "ballast", RESERVE_BYTES // 2)
-                await asyncio.sleep(3)
-                acked = history.results["ok"]
-                await asyncio.sleep(3)
-                assert history.results["ok"] > acked, "nothing is accepted although two disks have room"
-                (disk / "ballast").unlink()
-                await publish_until(full, is_wanted=True)
-            await cluster.wait_ready()
-            await assert_nothing_lost(history, cluster)
-
-    with small_disk(tmp_path / "disk") as disk:
-        asyncio.run(story(disk))
+    history = History(["c0", "c1", "c2", "c3"])
+    cluster = make_cluster(tmp_path, 3, shards, CONFIG)
+    full = cluster.nodes[0]
+    full.put_data_at(disk / "node")
+    async with supervised(cluster):
+        async with publishing(history, cluster):
+            await asyncio.sleep(1)
+            fill(disk / "ballast", RESERVE_BYTES // 2)
+            await asyncio.sleep(3)
+            await history.wait_acknowledged(500)
+            (disk / "ballast").unlink()
+            await publish_until(full, is_wanted=True)
+        await cluster.wait_ready()
+        await assert_nothing_lost(history, cluster)
 
 
 @pytest.mark.timeout(90)
@@ -169,23 +171,22 @@ async def test_a_node_restarted_on_a_full_disk_starts_and_serves_once_there_is_r
 
 
 @pytest.mark.timeout(90)
-def test_a_log_that_has_filled_the_disk_makes_room_once_its_messages_are_too_old(tmp_path: Path) -> None:
-    async def story(disk: Path) -> None:
-        config = '[history]\nage = "1s"\n[limits]\ndisk_reserve = "64MiB"\nsnapshot_age = "8s"\n'
-        cluster = make_cluster(tmp_path, 1, 4, config)
-        (node,) = cluster.nodes
-        node.put_data_at(disk / "node")
-        async with supervised(cluster):
-            client = client_of(node)
+@pytest.mark.needs("mount", "umount")
+async def test_a_log_that_has_filled_the_disk_makes_room_once_its_messages_are_too_old(
+    disk: Path, tmp_path: Path
+) -> None:
+    config = '[history]\nage = "1s"\n[limits]\ndisk_reserve = "64MiB"\nsnapshot_age = "8s"\n'
+    cluster = make_cluster(tmp_path, 1, 4, config)
+    (node,) = cluster.nodes
+    node.put_data_at(disk / "node")
+    async with supervised(cluster):
+        client = client_of(node)
 
-            async def publish_much() -> None:
-                for message in range(2 * DISK_BYTES // 20_000):
-                    await client.publish(f"c{message % 16}", "x" * 20_000)
+        async def publish_much() -> None:
+            for message in range(2 * DISK_BYTES // 20_000):
+                await client.publish(f"c{message % 16}", "x" * 20_000)
 
-            with pytest.raises(ResponseError, match="disk"):
-                await publish_much()
-            await client.aclose()
-            await publish_until(node, is_wanted=True)
-
-    with small_disk(tmp_path / "disk") as disk:
-        asyncio.run(story(disk))
+        with pytest.raises(ResponseError, match="disk"):
+            await publish_much()
+        await client.aclose()
+        await publish_until(node, is_wanted=True)

@@ -28,6 +28,8 @@ from tests.faults.workload import come_too_late
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
 from tests.runtime.certificates import Authority
 
+pytestmark = pytest.mark.needs("openssl")
+
 SHARDS, PASSWORD = 3, "a-password-of-this-test"
 USERS = f'[[user]]\nname = "default"\npassword = "{PASSWORD}"\nrules = "~* &* +@all"\n'
 LASTING = {
@@ -57,6 +59,7 @@ async def until_named(asked: Node, troubles: dict[str, str]) -> None:
     cluster, missing, said = admin_client.Cluster(asked.data), dict(troubles), {}
 
     async def are_named() -> bool:
+        # `about` blocks, and this loop runs the proxies between the nodes.
         for finding in (await asyncio.to_thread(lambda: asyncio.run(examined(cluster.about)))).findings:
             said[finding.trouble] = finding.what
             if finding.trouble in missing and missing[finding.trouble] in finding.what:
@@ -93,7 +96,7 @@ async def plant_by_clients(cluster: Cluster, bus: riverbus.Bus, sleeper: socket.
 
 
 @pytest.mark.timeout(150)
-def test_each_planted_trouble_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_planted_trouble_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"MINUTE_S": MINUTE_S - 0.5, "BEHIND_S": 2.0, "LOOP_FULL": 0.0}.items():
         monkeypatch.setattr(signs, name, value)
     cluster, network = make_cluster(tmp_path, 3, SHARDS, USERS), Network(Random(1))
@@ -105,7 +108,7 @@ def test_each_planted_trouble_is_named(tmp_path: Path, monkeypatch: pytest.Monke
     # A node takes every name but localhost for one that other machines reach. This one means 127.0.0.1.
     exposed.arguments[exposed.arguments.index("--resp") + 1] = f"127.1:{exposed.resp_port}"
 
-    async def story(stack: AsyncExitStack) -> None:
+    async with AsyncExitStack() as stack:
         for node in cluster.nodes:
             node.program = ("tests.faults.troubled_node", "ill" if node is ill else "well")
             await put_behind_proxies(node, cluster, network)
@@ -130,10 +133,4 @@ def test_each_planted_trouble_is_named(tmp_path: Path, monkeypatch: pytest.Monke
             await until_named(asked, {**stuck, "link_cut": "no link between node 2 and node 3"})
         await ill.kill()
         await until_named(asked, {"node_down": "node 3 does not answer"})
-
-    async def told() -> None:
-        async with AsyncExitStack() as stack:
-            await story(stack)
-
-    asyncio.run(told())
     control.close()

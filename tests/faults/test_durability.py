@@ -1,4 +1,4 @@
-"""What an ack of each durability survives (the table of docs/use/channel-rules.md), with real processes that are killed.
+"""What an ack of each durability survives (docs/use/channel-rules.md), with real processes that are killed.
 
 Power loss of nodes is tests/storage and the simulator. A kill takes what waits in memory for a disk that does not
 answer, as a power loss would; `none` touches no disk, so a kill is all there is.
@@ -7,9 +7,6 @@ answer, as a power loss would; `none` touches no disk, so a kill is all there is
 from __future__ import annotations
 
 import asyncio
-import json
-import statistics
-from base64 import b64decode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,10 +15,13 @@ from typing import Any
 import pytest
 import redis.asyncio
 
-from riverbus import MessageId, __version__
+from riverbus import MessageId
 from riverbus.limits import RAFT_INFLIGHT_MESSAGES_MAX
-from tests.faults.preload import Control, built
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, make_cluster, running, supervised
+from tests.faults.disks import with_disks
+from tests.faults.preload import Control
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, running
+
+pytestmark = pytest.mark.full
 
 COUNT = 2000
 MEMORY = """
@@ -33,8 +33,9 @@ history = { count = 10000000, age = "24h", bytes = "2GiB" }
 
 
 @pytest.mark.timeout(180)
-async def test_all_nodes_killed_quorum_keeps_every_ack_and_none_keeps_nothing(tmp_path: Path) -> None:
-    async with running(tmp_path) as cluster:
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_all_nodes_killed_quorum_keeps_every_ack_and_none_keeps_nothing(shards: int, tmp_path: Path) -> None:
+    async with running(tmp_path, shards=shards) as cluster:
         async with cluster.connect() as bus:
             assert await bus.execute("BUS.RULE", "SET", "fleeting.*", "DURABILITY", "none") == b"OK"
             names = [f"{kind}.{at}" for kind in ("kept", "fleeting") for at in range(4)]
@@ -61,37 +62,15 @@ async def test_all_nodes_killed_quorum_keeps_every_ack_and_none_keeps_nothing(tm
 
 
 @asynccontextmanager
-async def with_disks(path: Path) -> AsyncIterator[tuple[Cluster, list[Control]]]:
-    """Three nodes and one shard; channels `ticks.*` are of durability memory."""
-    cluster = make_cluster(path, 3, 1, MEMORY + KEEP_EVERYTHING)
-    library = built(path)
-    controls = [Control(library, path / f"node{node.id}.control") for node in cluster.nodes]
-    for node, control in zip(cluster.nodes, controls, strict=True):
-        node.environment |= control.environment
-    async with supervised(cluster):
-        for node in cluster.nodes:
-            await wait_members_written(node)
-        yield cluster, controls
-    for control in controls:
-        control.close()
-
-
-async def wait_members_written(node: Node) -> None:
-    """Who belongs to the cluster is written by the event loop, which a stuck disk holds: so let that be over."""
-    deadline = asyncio.get_running_loop().time() + READY_S
-    while True:
-        written = b64decode(json.loads((node.data / "identity.json").read_text())["roster"])
-        if written.count(__version__.encode()) == 3:  # the last that is known of each is its release
-            return
-        assert asyncio.get_running_loop().time() < deadline, written
-        await asyncio.sleep(POLL_S)
-
-
-@asynccontextmanager
 async def client_of(node: Node) -> AsyncIterator[redis.asyncio.Redis]:
     async with redis.asyncio.Redis(port=node.resp_port, socket_timeout=5.0) as client:
         await client.ping()
         yield client
+
+
+async def early_answers(node: Node) -> int:
+    """How many publishes it has answered before their commit."""
+    return (await node.status())["sessions"]["early_answers"]
 
 
 async def seconds_of_publish(client: redis.asyncio.Redis, channel: str) -> float:
@@ -102,8 +81,8 @@ async def seconds_of_publish(client: redis.asyncio.Redis, channel: str) -> float
 
 
 @pytest.mark.timeout(180)
-async def test_with_slow_disks_memory_is_answered_at_once_and_quorum_waits_on_every_node(tmp_path: Path) -> None:
-    async with with_disks(tmp_path) as (cluster, controls):
+async def test_with_slow_disks_memory_is_answered_early_and_quorum_waits_on_every_node(tmp_path: Path) -> None:
+    async with with_disks(tmp_path, MEMORY + KEEP_EVERYTHING) as (cluster, controls):
         for node in cluster.nodes:
             async with client_of(node) as client:
                 await client.publish("ticks.a", "x")  # the mark that the nodes put on disk first is there now
@@ -111,12 +90,14 @@ async def test_with_slow_disks_memory_is_answered_at_once_and_quorum_waits_on_ev
             control.set_disk(sync_delay_s=0.1)  # a publish may wait for three of them, and has 0.8 s
         for node in cluster.nodes:
             async with client_of(node) as client:
-                memory = [await seconds_of_publish(client, "ticks.a") for _ in range(7)]
+                before = await early_answers(node)
+                for _ in range(7):
+                    await client.publish("ticks.a", "x")
+                early = await early_answers(node)
+                assert early - before >= 4
                 quorum = [await seconds_of_publish(client, "kept.a") for _ in range(2)]
-                assert statistics.median(memory) < 0.075, memory
                 assert min(quorum) > 0.09, quorum
-                early = (await node.status())["sessions"]["early_answers"]
-                assert early >= 4
+                assert await early_answers(node) == early
 
 
 async def publish_into_memory(cluster: Cluster, controls: list[Control], node: Node) -> list[bytes]:
@@ -131,11 +112,10 @@ async def publish_into_memory(cluster: Cluster, controls: list[Control], node: N
         for control in controls:
             control.set_disk(is_stuck=True)
         until = loop.time() + 0.6
-        while loop.time() < until and len(acknowledged) < RAFT_INFLIGHT_MESSAGES_MAX // 2:
+        while len(acknowledged) < 5 or (loop.time() < until and len(acknowledged) < RAFT_INFLIGHT_MESSAGES_MAX // 2):
             value = b"%d" % len(acknowledged)
             await client.publish("ticks.a", value)
             acknowledged.append(value)
-    assert len(acknowledged) >= 5
     return acknowledged
 
 
@@ -148,7 +128,7 @@ async def history_of(node: Node) -> set[bytes]:
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("victim", ["leader", "follower"])
 async def test_memory_survives_the_kill_of_a_node_that_is_back_at_once(tmp_path: Path, victim: str) -> None:
-    async with with_disks(tmp_path) as (cluster, controls):
+    async with with_disks(tmp_path, MEMORY + KEEP_EVERYTHING) as (cluster, controls):
         leader = await cluster.busiest_leader()
         killed = leader if victim == "leader" else next(node for node in cluster.nodes if node is not leader)
         asked = next(node for node in cluster.nodes if node not in (leader, killed))
@@ -164,7 +144,7 @@ async def test_memory_survives_the_kill_of_a_node_that_is_back_at_once(tmp_path:
 
 @pytest.mark.timeout(180)
 async def test_memory_may_be_lost_when_all_nodes_are_killed_before_the_flush(tmp_path: Path) -> None:
-    async with with_disks(tmp_path) as (cluster, controls):
+    async with with_disks(tmp_path, MEMORY + KEEP_EVERYTHING) as (cluster, controls):
         acknowledged = await publish_into_memory(cluster, controls, cluster.nodes[0])
         await asyncio.gather(*(node.kill() for node in cluster.nodes))
         for control in controls:

@@ -2,14 +2,12 @@
 
 It knows one host name with three addresses, as a DNS name has them, and goes to another node when one is dead. What it
 got is compared with the history: nothing is missing, nothing is out of order but where it went back after a break, and
-what came twice is within the bound of docs/use/durable-subscriptions.md, which is printed. `RIVERBUS_FAULTS=long` is
-the release form.
+what came twice is within the bound of docs/use/durable-subscriptions.md, which is printed.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import socket
 import threading
@@ -23,8 +21,10 @@ import redis
 from redis.exceptions import RedisError
 
 import riverbus
-from tests.kit.cluster import KEEP_EVERYTHING, READY_S, Cluster, Node, make_cluster, supervised, until
+from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, supervised, until
 from tests.kit.ports import free_ports
+
+pytestmark = pytest.mark.full
 
 HOST = "riverbus.test"
 CHANNELS = ("c", "d.1", "d.2")  # the first by name, the others by pattern
@@ -32,7 +32,6 @@ RATE = 2000
 BURST = 20
 UNANSWERED_MAX = 10 * RATE  # more than any failover keeps waiting
 SAVE_S = 0.25  # the default of durable.save
-IS_LONG = os.environ.get("RIVERBUS_FAULTS") == "long"
 
 
 class Plan(NamedTuple):
@@ -41,7 +40,7 @@ class Plan(NamedTuple):
     pause_s: float
 
 
-PLAN = Plan(100, 10, 1.0) if IS_LONG else Plan(10, 2, 0.5)
+SHORT, LONG = Plan(10, 2, 0.5), Plan(100, 10, 1.0)
 
 
 @contextmanager
@@ -136,20 +135,20 @@ async def kill_clients(node: Node, port: int) -> None:
         client.close()
 
 
-async def break_things(cluster: Cluster, port: int, subscriber: Subscriber) -> None:
+async def break_things(plan: Plan, cluster: Cluster, port: int, subscriber: Subscriber) -> None:
     draw = random.Random(1)
-    every = PLAN.disconnects // PLAN.kills
-    for number in range(PLAN.disconnects):
-        await asyncio.sleep(PLAN.pause_s * draw.uniform(0.3, 1.0))
+    every = plan.disconnects // plan.kills
+    for number in range(plan.disconnects):
+        await asyncio.sleep(plan.pause_s * draw.uniform(0.3, 1.0))
         if number % 2:
             subscriber.cut()
         else:
             await asyncio.gather(*(kill_clients(node, port) for node in cluster.nodes if node.process is not None))
         if number % every == every - 1:
             victim = await _node_of(cluster, subscriber)
-            await asyncio.sleep(PLAN.pause_s)
+            await asyncio.sleep(plan.pause_s)
             await victim.kill()
-            await asyncio.sleep(2 * PLAN.pause_s)
+            await asyncio.sleep(2 * plan.pause_s)
             await victim.start()
             await victim.wait_ready()
         assert subscriber.failure is None, subscriber.failure
@@ -203,19 +202,21 @@ async def read_history(port: int, node: Node) -> dict[str, list[bytes]]:
     return found
 
 
-@pytest.mark.full
-@pytest.mark.timeout(600 if IS_LONG else 90)
-async def test_a_durable_subscriber_misses_nothing_over_disconnects_and_node_kills(tmp_path: Path) -> None:
-    cluster = make_cluster(tmp_path, 3, 4, KEEP_EVERYTHING)
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_a_durable_subscriber_misses_nothing_over_disconnects_and_node_kills(
+    shards: int, is_long: bool, tmp_path: Path
+) -> None:
+    cluster = make_cluster(tmp_path, shards=shards)
     [port] = free_ports(1)
     for node in cluster.nodes:
         node.arguments[node.arguments.index("--resp") + 1] = f"127.0.0.{node.id}:{port}"
     async with supervised(cluster):
         with one_name_for(port, 3):
-            await follow(cluster, port)
+            await follow(LONG if is_long else SHORT, cluster, port)
 
 
-async def follow(cluster: Cluster, port: int) -> None:
+async def follow(plan: Plan, cluster: Cluster, port: int) -> None:
     subscriber = Subscriber(port)
     subscriber.start()
     await until(lambda: subscriber.confirmations >= 2, "the subscriber is confirmed")
@@ -223,7 +224,7 @@ async def follow(cluster: Cluster, port: int) -> None:
     url = "redis://" + ",".join(f"127.0.0.{node.id}:{port}" for node in cluster.nodes)
     begun = asyncio.get_running_loop().time()
     publishing = asyncio.create_task(publish(url, is_over))
-    await break_things(cluster, port, subscriber)
+    await break_things(plan, cluster, port, subscriber)
     is_over.set()
     count = await publishing
     rate = count / (asyncio.get_running_loop().time() - begun)
@@ -235,11 +236,11 @@ async def follow(cluster: Cluster, port: int) -> None:
     await asyncio.to_thread(subscriber.join, READY_S)
     assert subscriber.failure is None, subscriber.failure
     twice = compare(subscriber.got, history)
-    bound = int(PLAN.kills * RATE * 2 * SAVE_S + (PLAN.disconnects + PLAN.kills) * RATE * 0.05)
+    bound = int(plan.kills * RATE * 2 * SAVE_S + (plan.disconnects + plan.kills) * RATE * 0.05)
     print(
-        f"\n{count} messages ({rate:.0f}/s; {RATE}/s were wanted), {PLAN.disconnects} forced disconnects,"
-        f" {PLAN.kills} node kills,"
+        f"\n{count} messages ({rate:.0f}/s; {RATE}/s were wanted), {plan.disconnects} forced disconnects,"
+        f" {plan.kills} node kills,"
         f" {subscriber.confirmations // 2} subscriptions: no gap; {twice} came twice, the bound is {bound}"
     )
     assert twice <= bound
-    assert rate >= 0.95 * RATE or not IS_LONG
+    assert rate >= 0.95 * RATE or plan is SHORT

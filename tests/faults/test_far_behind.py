@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from riverbus.limits import MIB, PEER_FRAME_BYTES_MAX
 from tests.kit.cluster import running
+
+pytestmark = pytest.mark.full
 
 
 async def test_a_node_that_lacks_many_mebibytes_catches_up_and_its_leader_lives(tmp_path: Path) -> None:

@@ -19,7 +19,9 @@ from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation, check_groups
 from tests.faults.workload import client_of, result_of
-from tests.kit.cluster import POLL_S, Cluster, Node, running
+from tests.kit.cluster import POLL_S, Cluster, Node, running, until
+
+pytestmark = pytest.mark.full
 
 STREAM, GROUP = "jobs", "workers"
 KILLS = 3
@@ -139,8 +141,9 @@ async def whole_stream(node: Node) -> list[Event]:
 
 
 @pytest.mark.timeout(180)
-async def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(tmp_path: Path) -> None:
-    async with running(tmp_path) as cluster:
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(shards: int, tmp_path: Path) -> None:
+    async with running(tmp_path, shards=shards) as cluster:
         work = Work(cluster)
         client = client_of(cluster.nodes[0])
         await client.xgroup_create(STREAM, GROUP, "0", mkstream=True)
@@ -152,6 +155,7 @@ async def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(tmp_path
                 tasks.create_task(consume(work, name))
             try:
                 await kill_in_turn(cluster)
+                await until(lambda: sum(event.counted for event in work.events) > 100, "entries are acknowledged")
             finally:
                 work.is_stopping = True
         await cluster.wait_ready()
@@ -165,4 +169,3 @@ async def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(tmp_path
         acked = sum(event.counted for event in work.events)
         lost = sum(event.result == "info" for event in work.events)
         print(f"\n{KILLS} kills, {len(work.added)} added, {given} handed out, {acked} acknowledged, {lost} unknown")
-        assert acked > 100

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
 from tests.kit.cluster import running
+
+pytestmark = pytest.mark.full
 
 
 @pytest.mark.timeout(60)
@@ -17,7 +18,7 @@ async def test_a_planted_loss_and_a_planted_skip_are_found_over_real_processes(t
     async with running(tmp_path, count=1, shards=1) as cluster, cluster.connect() as bus:
         async with subscribing(history, bus):
             async with publishing(history, cluster, count=2):
-                await asyncio.sleep(1)
+                await history.wait_acknowledged(500)
             await wait_delivered(history, cluster)
         await assert_nothing_lost(history, cluster)
         events = history.events["c"]

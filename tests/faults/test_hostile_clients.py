@@ -19,9 +19,11 @@ from riverbus.client.connection import encode_command
 from tests.faults.workload import client_of
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised, until
 
+pytestmark = pytest.mark.full
+
 MIB = 1024 * 1024
 PAYLOAD_BYTES = 1024
-ANSWER_S_MAX = 1.0  # promise 4
+ANSWER_S_MAX = 1.0  # checked in the long form
 PUBLISHES_AFTER = 20  # that the well-behaved client makes after the hostile ones did their worst
 MALFORMED = [
     b"*1\r\n$-5\r\nPING\r\n",
@@ -46,7 +48,7 @@ async def connect(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWrite
     return await asyncio.open_connection("127.0.0.1", node.resp_port)
 
 
-async def answer_to(node: Node, data: bytes, timeout_s: float = 5.0) -> tuple[bytes, bool]:
+async def answer_to(node: Node, data: bytes, timeout_s: float = READY_S) -> tuple[bytes, bool]:
     """What a node says to `data`, and whether it then closed the connection."""
     reader, writer = await connect(node)
     answer, is_closed = b"", False
@@ -69,7 +71,7 @@ class _Publisher:
     """One client that publishes now and then, and how it was answered. -UNKNOWN is counted; other errors are raised."""
 
     def __init__(self, node: Node) -> None:
-        self._client = client_of(node)
+        self._client = client_of(node, READY_S)
         self.worst_s = 0.0
         self.count = self.unknown = 0
         self.is_stopping = False  # a flag: redis-py can lose a cancellation that meets its own timeouts
@@ -88,54 +90,57 @@ class _Publisher:
             await asyncio.sleep(0.005)  # counts, too: a stall of this process must show in each of its clients
         await self._client.aclose()
 
+    async def wait_served(self) -> None:
+        wanted = self.count - self.unknown + PUBLISHES_AFTER
+        await until(lambda: self.count - self.unknown >= wanted, "the well-behaved client is still served")
+
     def __str__(self) -> str:
         return f"{self.count} publishes, {self.unknown} unknown, worst {self.worst_s * 1000:.0f} ms"
 
 
-def directory_in(path: Path) -> Path:
-    made = path / "unharmed"
-    made.mkdir()
-    return made
+@asynccontextmanager
+async def _publishing(node: Node) -> AsyncIterator[_Publisher]:
+    publisher = _Publisher(node)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(publisher.run())
+        try:
+            await publisher.wait_served()
+            yield publisher
+            await publisher.wait_served()
+        finally:
+            publisher.is_stopping = True
 
 
 @asynccontextmanager
-async def well_behaved(node: Node, path: Path) -> AsyncIterator[None]:
-    """One client that publishes beside the block: every publish is answered, and in time.
+async def well_behaved(node: Node, is_timed: bool) -> AsyncIterator[_Publisher]:
+    """One client that publishes beside the block, and is never refused or disconnected.
 
-    As far as this machine can: the same client does the same at a node of its own, which nobody harms. What that is
-    made to wait by a disk and processors that all share, this one may be, too.
+    If `is_timed`, it waits at most ANSWER_S_MAX longer than a client of an undisturbed node on the same machine.
     """
-    async with running(path, count=1, shards=1) as unharmed:
-        here, there = _Publisher(node), _Publisher(unharmed.nodes[0])
-        async with asyncio.TaskGroup() as group:
-            for publisher in (here, there):
-                group.create_task(publisher.run())
-            try:
-                # Otherwise one time would have the several round trips with which a client connects.
-                await until(lambda: min(here.count, there.count) > 0, "both clients are connected")
-                yield
-                after = here.count + PUBLISHES_AFTER
-                await until(lambda: here.count >= after, "the well-behaved client is still answered")
-            finally:
-                here.is_stopping = there.is_stopping = True
+    if not is_timed:
+        async with _publishing(node) as here:
+            yield here
+        return
+    path = node.data.with_name("unharmed")
+    path.mkdir()
+    async with running(path, count=1) as unharmed, _publishing(unharmed.nodes[0]) as there, _publishing(node) as here:
+        yield here
     print(f"well-behaved client: {here}; at a node that nobody harms: {there}")
     assert here.unknown <= there.unknown
     assert here.worst_s < ANSWER_S_MAX + there.worst_s
 
 
 @pytest.mark.timeout(120)
-async def test_malformed_input_gets_an_error_and_a_close_and_harms_nobody(tmp_path: Path) -> None:
-    unharmed = directory_in(tmp_path)
-
-    async with running(tmp_path, count=1, shards=1) as cluster:
+async def test_malformed_input_gets_an_error_and_a_close_and_harms_nobody(is_long: bool, tmp_path: Path) -> None:
+    async with running(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes
-        async with well_behaved(node, unharmed):
+        async with well_behaved(node, is_long):
             for data in MALFORMED:
                 answer, is_closed = await answer_to(node, data)
                 assert is_closed, f"the connection stays open after {data[:60]!r}; it said {answer[:100]!r}"
                 assert answer.startswith(b"-ERR"), f"no clear error to {data[:60]!r} but {answer[:100]!r}"
             for data in NONSENSE:
-                answer, _ = await answer_to(node, data, timeout_s=0.5)
+                answer = await asyncio.wait_for(_end_of(node, data, is_reading=True), READY_S)
                 assert answer.startswith(b"-ERR"), f"no clear error to {data[:60]!r} but {answer[:100]!r}"
             rng = random.Random(1)
             for _ in range(300):
@@ -148,13 +153,11 @@ async def test_malformed_input_gets_an_error_and_a_close_and_harms_nobody(tmp_pa
 
 
 @pytest.mark.timeout(120)
-async def test_an_oversized_payload_is_refused_before_it_is_buffered(tmp_path: Path) -> None:
-    unharmed = directory_in(tmp_path)
-
-    async with running(tmp_path, count=1, shards=1) as cluster:
+async def test_an_oversized_payload_is_refused_before_it_is_buffered(is_long: bool, tmp_path: Path) -> None:
+    async with running(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes
         before = node.rss_bytes()
-        async with well_behaved(node, unharmed):
+        async with well_behaved(node, is_long):
             for _ in range(8):
                 head = b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$%d\r\n" % (64 * MIB)
                 answer, is_closed = await answer_to(node, head + bytes(32 * MIB))
@@ -164,21 +167,20 @@ async def test_an_oversized_payload_is_refused_before_it_is_buffered(tmp_path: P
 
 
 @pytest.mark.timeout(120)
-async def test_two_thousand_idle_and_half_open_connections_cost_little(tmp_path: Path) -> None:
+async def test_two_thousand_idle_and_half_open_connections_cost_little(is_long: bool, tmp_path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
-    unharmed = directory_in(tmp_path)
-
-    async with running(tmp_path, count=1, shards=1) as cluster:
+    async with running(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes
         before, descriptors = node.rss_bytes(), node.descriptors()
         writers: list[asyncio.StreamWriter] = []
-        async with well_behaved(node, unharmed):
+        async with well_behaved(node, is_long) as bystander:
             for at in range(2000):
                 _, writer = await connect(node)
                 writers.append(writer)
                 if at % 2:  # half a command, and never the rest
                     writer.write(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$100\r\nhalf")
+            await bystander.wait_served()
             grown = node.rss_bytes() - before
             assert grown < 100 * MIB, f"{grown // 2000} bytes a connection"
             for writer in writers:
@@ -207,7 +209,7 @@ async def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) ->
     few.chmod(0o700)
     node.python = str(few)
     async with supervised(cluster):
-        client = client_of(node)
+        client = client_of(node, READY_S)
         await client.ping()
         writers = await crowd(node.resp_port, b"*1\r\n!\r\n")  # refused, and they stay
         for port in (node.resp_port, node.http_port, node.admin_port):
@@ -225,14 +227,14 @@ async def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) ->
 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("command", ["SUBSCRIBE flood", "BUS.SUBSCRIBE flood", "PSUBSCRIBE fl*"])
-async def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(tmp_path: Path, command: str) -> None:
+async def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(
+    is_long: bool, tmp_path: Path, command: str
+) -> None:
     """Four deaf subscribers while 192 MiB go through a window of 16 MiB; one that reads gets all of it."""
     messages = 192 * 1024
     small_window = '[[channel]]\nmatch = "*"\nhistory = { count = 1000000, age = "1h", bytes = "16MiB" }\n'
 
-    unharmed = directory_in(tmp_path)
-
-    async with running(tmp_path, count=1, shards=1, config=small_window) as cluster:
+    async with running(tmp_path, count=1, config=small_window) as cluster:
         (node,) = cluster.nodes
         deaf = []
         for _ in range(4):
@@ -243,8 +245,8 @@ async def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(tmp_p
             deaf.append(writer)
         before = node.rss_bytes()
         peak = before
-        async with well_behaved(node, unharmed):
-            publisher = client_of(node)
+        async with well_behaved(node, is_long):
+            publisher = client_of(node, READY_S)
             for _ in range(messages // 512):
                 pipeline = publisher.pipeline(transaction=False)
                 for _ in range(512):
@@ -259,19 +261,17 @@ async def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(tmp_p
 
 
 @pytest.mark.timeout(120)
-async def test_a_client_that_never_reads_its_replies_is_stopped(tmp_path: Path) -> None:
+async def test_a_client_that_never_reads_its_replies_is_stopped(is_long: bool, tmp_path: Path) -> None:
     """It asks for a long history again and again: it is not read further, or cut; its replies are not held."""
 
-    unharmed = directory_in(tmp_path)
-
-    async with running(tmp_path, count=1, shards=1) as cluster:
+    async with running(tmp_path, count=1) as cluster:
         (node,) = cluster.nodes
-        client = client_of(node)
+        client = client_of(node, READY_S)
         for _ in range(20):
             await client.publish("long", bytes(256 * 1024))
         await client.aclose()
         before = node.rss_bytes()
-        async with well_behaved(node, unharmed):
+        async with well_behaved(node, is_long) as bystander:
             _, writer = await connect(node)
             writer.transport.pause_reading()
             asked, deadline = 0, asyncio.get_running_loop().time() + 5
@@ -284,6 +284,7 @@ async def test_a_client_that_never_reads_its_replies_is_stopped(tmp_path: Path) 
                     assert node.rss_bytes() - before < 256 * MIB
             except (ConnectionError, TimeoutError):
                 pass
+            await bystander.wait_served()
             assert node.rss_bytes() - before < 256 * MIB
             writer.transport.abort()
 
@@ -318,10 +319,9 @@ async def _end_of(node: Node, data: bytes, is_reading: bool) -> bytes:
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("kind", ["behind MULTI", "unfinished payload", "unread replies"])
 async def test_clients_that_together_hold_too_much_are_held_back_and_the_others_are_served(
-    tmp_path: Path, kind: str
+    is_long: bool, tmp_path: Path, kind: str
 ) -> None:
     """24 clients with 6 MiB each, where all of them may hold 64."""
-    unharmed = directory_in(tmp_path)
     payload = bytes(HOG_BYTES // 2)
     data = {
         "behind MULTI": encode_command(b"MULTI") + encode_command(b"PUBLISH", b"c", payload) * 2,
@@ -329,14 +329,14 @@ async def test_clients_that_together_hold_too_much_are_held_back_and_the_others_
         "unread replies": encode_command(b"XRANGE", b"long", b"-", b"+"),
     }[kind]
 
-    async with running(tmp_path, count=1, shards=1, config=CLIENT_MEMORY) as cluster:
+    async with running(tmp_path, count=1, config=CLIENT_MEMORY) as cluster:
         (node,) = cluster.nodes
-        client = client_of(node)
+        client = client_of(node, READY_S)
         for _ in range(HOG_BYTES // MIB):
             await client.publish("long", bytes(MIB))
         await client.aclose()
         before = peak = node.rss_bytes()
-        async with well_behaved(node, unharmed):
+        async with well_behaved(node, is_long) as bystander:
             hogs = [asyncio.ensure_future(_end_of(node, data, kind != "unread replies")) for _ in range(HOGS)]
             status = await node.status()
             deadline = asyncio.get_running_loop().time() + READY_S
@@ -347,6 +347,7 @@ async def test_clients_that_together_hold_too_much_are_held_back_and_the_others_
                 peak = max(peak, node.rss_bytes())
             assert status["sessions"]["memory_bytes"] <= 64 * MIB
             assert "limits.client_memory" in status["warnings"][0]
+            await bystander.wait_served()
             for hog in hogs:
                 hog.cancel()
             ends = await asyncio.gather(*hogs, return_exceptions=True)
@@ -363,8 +364,7 @@ async def test_large_messages_from_many_clients_at_once_are_all_taken(tmp_path: 
     """
 
     async def publish(node: Node) -> object:
-        client = client_of(node)
-        client.connection_pool.connection_kwargs["socket_timeout"] = READY_S
+        client = client_of(node, READY_S)
         try:
             return await client.publish("large", bytes(HOG_BYTES))
         except ResponseError as error:
@@ -372,7 +372,7 @@ async def test_large_messages_from_many_clients_at_once_are_all_taken(tmp_path: 
         finally:
             await client.aclose()
 
-    async with running(tmp_path, count=1, shards=1, config=CLIENT_MEMORY) as cluster:
+    async with running(tmp_path, count=1, config=CLIENT_MEMORY) as cluster:
         (node,) = cluster.nodes
         assert set(await asyncio.gather(*(publish(node) for _ in range(HOGS // 2)))) <= {0, "UNKNOWN"}
         assert (await node.status())["sessions"]["dropped"]["clients_memory"] == 0

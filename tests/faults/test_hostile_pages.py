@@ -22,6 +22,8 @@ from riverbus.runtime.config.apps import BUILT_IN
 from tests.kit.cluster import Node, running, until
 from tests.runtime.edge.serving import Backend
 
+pytestmark = pytest.mark.full
+
 STRANGER = ("127.0.0.2", 0)
 EACH = 600  # connections of a kind
 HEAD = b"GET /app/app-key?protocol=7 HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n"

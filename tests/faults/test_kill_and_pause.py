@@ -20,6 +20,8 @@ from tests.faults.workload import (
 )
 from tests.kit.cluster import Cluster, running
 
+pytestmark = pytest.mark.full
+
 CHANNELS = [f"orders.{i}" for i in range(8)]
 DURATION_S = 10.0  # one round of faults, which are begun until then; `make storm` takes longer
 BETWEEN_FAULTS_S = 1.0
@@ -49,9 +51,10 @@ async def disturb(cluster: Cluster, until_s: float) -> int:
 
 
 @pytest.mark.timeout(240)
-async def test_nothing_is_lost_while_each_node_is_killed_and_the_leader_is_paused(tmp_path: Path) -> None:
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_nothing_is_lost_while_each_node_is_killed_and_the_leader_is_paused(shards: int, tmp_path: Path) -> None:
     history = History(CHANNELS)
-    async with running(tmp_path) as cluster, cluster.connect() as bus, subscribing(history, bus):
+    async with running(tmp_path, shards=shards) as cluster, cluster.connect() as bus, subscribing(history, bus):
         async with (
             watching_hashes(history, cluster),
             reading(history, cluster, read_everything),

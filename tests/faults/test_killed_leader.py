@@ -17,8 +17,9 @@ BEFORE, AFTER = 20, 60  # commands of each client, before the kill and since
 
 
 @pytest.mark.timeout(120)
-async def test_clients_of_other_nodes_see_no_error_when_a_leader_is_killed(tmp_path: Path) -> None:
-    async with running(tmp_path) as cluster:
+@pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.full)])
+async def test_clients_of_other_nodes_see_no_error_when_a_leader_is_killed(shards: int, tmp_path: Path) -> None:
+    async with running(tmp_path, shards=shards) as cluster:
         victim = await cluster.busiest_leader()
         others = [node for node in cluster.nodes if node is not victim]
         is_killed = asyncio.Event()

@@ -17,6 +17,8 @@ from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import Cluster, Node, operate, running
 from tests.kit.ports import free_ports
 
+pytestmark = pytest.mark.full
+
 
 async def members(asked: Node) -> dict[str, dict[str, Any]]:
     found = json.loads(await operate(asked, "member", "list", "--json"))
@@ -27,40 +29,38 @@ def take_out(cluster: Cluster, node: Node) -> None:
     cluster.nodes.remove(node)
 
 
+async def grow_replace_and_shrink(cluster: Cluster) -> None:
+    one, two, three = cluster.nodes
+    joining = [cluster.newcomer(4), cluster.newcomer(5)]
+    for node in joining:
+        await node.start()
+    await joining[0].wait_says("riverbus member add 4")
+    await operate(one, "member", "add", "4", "5")
+    assert [(row["wants"], row["votes_in"]) for row in (await members(one)).values()] == [("voter", 2)] * 5
+    await asyncio.gather(*(node.wait_ready() for node in joining))
+
+    await two.kill()
+    two.wipe()
+    await two.start()
+    await two.wait_says("riverbus member replace 2")
+    await operate(three, "member", "replace", "2")
+    assert list(await members(three)) == ["1", "2.1", "3", "4", "5"]
+    await two.wait_ready()
+
+    await operate(two, "member", "remove", "1", "3")
+    assert [await one.wait_exit(), await three.wait_exit()] == [output.REMOVED] * 2
+    take_out(cluster, one)
+    take_out(cluster, three)
+    assert list(await members(two)) == ["2.1", "4", "5"]
+
+
 @pytest.mark.timeout(180)
-def test_a_cluster_grows_loses_a_disk_and_shrinks_under_load(tmp_path: Path) -> None:
-    async def story() -> None:
-        history = History(["c0", "c1", "c2"])
-        async with running(tmp_path, shards=2) as cluster:
-            async with publishing(history, cluster):
-                await live_a_life(cluster)
-            await assert_nothing_lost(history, cluster)
-
-    async def live_a_life(cluster: Cluster) -> None:
-        one, two, three = cluster.nodes
-        joining = [cluster.newcomer(4), cluster.newcomer(5)]
-        for node in joining:
-            await node.start()
-        await joining[0].wait_says("riverbus member add 4")
-        await operate(one, "member", "add", "4", "5")
-        assert [(row["wants"], row["votes_in"]) for row in (await members(one)).values()] == [("voter", 2)] * 5
-        await asyncio.gather(*(node.wait_ready() for node in joining))
-
-        await two.kill()
-        two.wipe()
-        await two.start()
-        await two.wait_says("riverbus member replace 2")
-        await operate(three, "member", "replace", "2")
-        assert list(await members(three)) == ["1", "2.1", "3", "4", "5"]
-        await two.wait_ready()
-
-        await operate(two, "member", "remove", "1", "3")
-        assert [await one.wait_exit(), await three.wait_exit()] == [output.REMOVED] * 2
-        take_out(cluster, one)
-        take_out(cluster, three)
-        assert list(await members(two)) == ["2.1", "4", "5"]
-
-    asyncio.run(story())
+async def test_a_cluster_grows_loses_a_disk_and_shrinks_under_load(tmp_path: Path) -> None:
+    history = History(["c0", "c1", "c2"])
+    async with running(tmp_path, shards=2) as cluster:
+        async with publishing(history, cluster):
+            await grow_replace_and_shrink(cluster)
+        await assert_nothing_lost(history, cluster)
 
 
 def publish_until_the_end(port: int) -> list[bytes]:

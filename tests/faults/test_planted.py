@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from pathlib import Path
 
 import pytest
 
 from tests.faults.scenarios import SCENARIOS, SEED, SHORT_S, Scenario, run_scenario
+
+pytestmark = pytest.mark.full
 
 SEEDS = 5  # whether a fault meets a moment in which the bug shows is luck, of one seed
 
@@ -22,17 +23,21 @@ SEEDS = 5  # whether a fault meets a moment in which the bug shows is luck, of o
         ("read without barrier", "one way", "C10 "),
     ],
 )
-def test_a_seeded_bug_in_real_nodes_is_found(mutant: str, name: str, rules: str, tmp_path: Path) -> None:
+async def test_a_seeded_bug_in_real_nodes_is_found(mutant: str, name: str, rules: str, tmp_path: Path) -> None:
     (scenario,) = (each for each in SCENARIOS if each.name == name)
-    assert any(re.search(rules, verdict(scenario, mutant, seed, tmp_path)) for seed in range(SEED, SEED + SEEDS))
+    scenario = scenario._replace(shards=4)  # with more leaders, more faults hit one
+    for seed in range(SEED, SEED + SEEDS):
+        if re.search(rules, await verdict(scenario, mutant, seed, tmp_path)):
+            return
+    pytest.fail(f"{rules} found nothing in {SEEDS} seeds")
 
 
-def verdict(scenario: Scenario, mutant: str, seed: int, tmp_path: Path) -> str:
+async def verdict(scenario: Scenario, mutant: str, seed: int, tmp_path: Path) -> str:
     """What the checkers say of a run; nothing, if it went well."""
     place = tmp_path / str(seed)
     place.mkdir()
     try:
-        asyncio.run(run_scenario(scenario, place, seed, SHORT_S, ("tests.faults.planted_node", mutant), place))
+        await run_scenario(scenario, place, seed, SHORT_S, ("tests.faults.planted_node", mutant), place)
     except AssertionError as found:
         return str(found)
     return ""

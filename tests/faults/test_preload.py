@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
 import time
@@ -61,10 +62,11 @@ def test_the_wall_clock_jumps_and_drifts_and_the_monotonic_one_does_not(tmp_path
     with running(tmp_path) as (program, control):
         for offset_s in (0.0, 86_400.0, -3600.0):
             control.set_clock(offset_s)
+            wall_before, monotonic_before = time.time(), time.monotonic()
             program.ask()
             wall, monotonic, *_ = program.answer()
-            assert abs(wall - time.time() - offset_s) < 1
-            assert abs(monotonic - time.monotonic()) < 1
+            assert wall_before - 0.001 <= wall - offset_s <= time.time() + 0.001
+            assert monotonic_before <= monotonic <= time.monotonic()
         control.set_clock(0.0, drift=1000.0)
         program.ask()
         first, *_ = program.answer()
@@ -89,10 +91,7 @@ def test_a_disk_is_slow_stuck_and_full_and_well_again(tmp_path: Path) -> None:
         assert (error, room) == (str(ENOSPC), 0)
         control.set_disk(is_stuck=True)
         program.ask()
-        begun = time.monotonic()
-        while time.monotonic() < begun + 0.3:
-            assert program.process.poll() is None
+        assert not select.select([program.process.stdout], [], [], 0.3)[0], "a stuck disk has answered"
         control.heal()
-        _, _, took_s, error, room = program.answer()
-        assert took_s > 0.2
+        *_, error, room = program.answer()
         assert (error, room > 0) == ("-", True)

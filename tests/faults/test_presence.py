@@ -14,7 +14,9 @@ import pytest
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus.core.edge.signatures import sign
-from tests.kit.cluster import Node, running, until
+from tests.kit.cluster import READY_S, Node, running, until
+
+pytestmark = pytest.mark.full
 
 ROOM = "presence-room"
 GONE_S = 15.0
@@ -71,16 +73,19 @@ async def joined(node: Node, user: str) -> AsyncIterator[tuple[ClientConnection,
 
 
 @pytest.mark.timeout(90)
-async def test_of_the_pages_of_a_killed_node_only_those_that_stay_away_are_gone(tmp_path: Path) -> None:
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_of_the_pages_of_a_killed_node_only_those_that_stay_away_are_gone(
+    is_long: bool, shards: int, tmp_path: Path
+) -> None:
     told: list[tuple[str, str]] = []
-    async with backend(told) as url, running(tmp_path, config=CONFIG % url) as cluster:
+    async with backend(told) as url, running(tmp_path, shards=shards, config=CONFIG % url) as cluster:
         one, killed, other = cluster.nodes
         async with joined(one, "ann") as (ann, seen), joined(killed, "bob"), joined(killed, "cleo"):
             assert seen == ["ann"]
             assert [(await next_event(ann))[1]["user_id"] for _ in range(2)] == ["bob", "cleo"]
             await killed.kill()
-            async with asyncio.timeout(GONE_S), joined(other, "bob") as (_, seen):
+            async with asyncio.timeout(GONE_S if is_long else 2 * READY_S), joined(other, "bob") as (_, seen):
                 assert seen == ["ann", "bob", "cleo"]
                 assert await next_event(ann) == ("member_removed", {"user_id": "cleo"})
                 came = [("member_added", user) for user in ("ann", "bob", "cleo")]
-                await until(lambda: told == [*came, ("member_removed", "cleo")], "the webhook has all", 5.0)
+                await until(lambda: told == [*came, ("member_removed", "cleo")], "the webhook has all")

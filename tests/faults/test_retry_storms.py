@@ -1,13 +1,12 @@
 """Retry storms: every client's connection goes through a proxy that eats acknowledgements, a node is killed on the way,
 and each publish has exactly one effect: numbered ones (the Python client's) and those under a key of their own.
 
-Short here; `RIVERBUS_RETRIES=long` makes a million publishes of it, and prints the figures.
+The long form has a million publishes, and prints the figures.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -20,11 +19,9 @@ import riverbus
 from riverbus.client.connection import encode_command
 from tests.kit.cluster import Cluster, running
 
-IS_LONG = os.environ.get("RIVERBUS_RETRIES") == "long"
-NUMBERED = 980_000 if IS_LONG else 6_000
-KEYED = 20_000 if IS_LONG else 500
+pytestmark = pytest.mark.full
+
 CHANNELS = [f"storm.{at}" for at in range(8)]
-PASSED_BYTES = 200_000 if IS_LONG else 10_000  # of answers, about, that a proxy lets through between two that it eats
 TRIES = 3  # of each key, on any nodes, whatever was answered
 
 
@@ -34,7 +31,8 @@ class AckEater:
     It counts bytes and not time. Otherwise it would eat every answer of a client that pauses between its tries.
     """
 
-    def __init__(self, target: int) -> None:
+    def __init__(self, target: int, passed_bytes: int) -> None:
+        self._passed_bytes = passed_bytes  # of answers, on average, between two that it eats
         self._target = target
         self._hungry_in = 0.0  # bytes
         self._tasks: set[asyncio.Task[None]] = set()
@@ -73,7 +71,7 @@ class AckEater:
         try:
             while data := await reader.read(65_536):
                 if self._hungry_in <= 0 and not data.startswith(b"%"):  # HELLO's answer has no taste
-                    self._hungry_in = PASSED_BYTES * random.uniform(0.5, 1.5)
+                    self._hungry_in = self._passed_bytes * random.uniform(0.5, 1.5)
                     self.eaten += 1
                     return
                 self._hungry_in -= len(data)
@@ -91,8 +89,8 @@ class AckEater:
 
 
 @asynccontextmanager
-async def eating(cluster: Cluster) -> AsyncIterator[list[AckEater]]:
-    eaters = [AckEater(node.resp_port) for node in cluster.nodes]
+async def eating(cluster: Cluster, passed_bytes: int) -> AsyncIterator[list[AckEater]]:
+    eaters = [AckEater(node.resp_port, passed_bytes) for node in cluster.nodes]
     for eater in eaters:
         await eater.start()
     try:
@@ -152,44 +150,53 @@ async def kill_one(cluster: Cluster) -> None:
     await leader.wait_ready()
 
 
-@pytest.mark.timeout(3600 if IS_LONG else 180)
-async def test_each_publish_has_one_effect_when_acknowledgements_are_eaten(tmp_path: Path) -> None:
-    async with running(tmp_path) as cluster, eating(cluster) as eaters:
+@pytest.mark.parametrize(
+    ("numbered", "keys", "passed_bytes"),
+    [
+        pytest.param(6_000, 500, 10_000, id="short"),
+        pytest.param(980_000, 20_000, 200_000, id="long", marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
+    ],
+)
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_each_publish_has_one_effect_when_acknowledgements_are_eaten(
+    numbered: int, keys: int, passed_bytes: int, shards: int, tmp_path: Path
+) -> None:
+    async with running(tmp_path, shards=shards) as cluster, eating(cluster, passed_bytes) as eaters:
         url = "redis://" + ",".join(f"127.0.0.1:{eater.port}" for eater in eaters)
         async with riverbus.connect(url, deadline=60) as bus:
             begun = asyncio.get_running_loop().time()
             killing = asyncio.create_task(kill_one(cluster))
-            keyed = asyncio.create_task(publish_keyed([eater.port for eater in eaters], KEYED))
-            acknowledged = await publish_numbered(bus, NUMBERED)
+            keyed = asyncio.create_task(publish_keyed([eater.port for eater in eaters], keys))
+            acknowledged = await publish_numbered(bus, numbered)
             answers = await keyed
             await killing
             seconds = asyncio.get_running_loop().time() - begun
-        await _send_in_peace(cluster)  # once more: whichever of the keys never arrived
+        await _send_in_peace(cluster, keys)  # once more: whichever of the keys never arrived
         found: Counter[bytes] = Counter()
         async with cluster.connect() as bus:
             for channel in CHANNELS:
                 for message in await bus.history(channel):
                     found[message.payload] += 1
                     assert acknowledged.get((channel, message.id), message.payload) == message.payload
-        wanted = {b"n%d" % at for at in range(NUMBERED)} | {b"k%d" % at for at in range(KEYED)}
+        wanted = {b"n%d" % at for at in range(numbered)} | {b"k%d" % at for at in range(keys)}
         assert found.keys() == wanted
         twice = {payload: count for payload, count in found.items() if count != 1}
         assert not twice, f"{len(twice)} had more than one effect, such as {next(iter(twice.items()))}"
         eaten = sum(eater.eaten for eater in eaters)
         assert eaten >= 3
         print(
-            f"\nretry storm: {NUMBERED} numbered and {KEYED} keyed publishes (each key {TRIES} times, {answers}"
+            f"\nretry storm: {numbered} numbered and {keys} keyed publishes (each key {TRIES} times, {answers}"
             f" answers seen), {eaten} answers eaten with their connections, 1 node killed, {seconds:.0f} s:"
             " one effect each"
         )
 
 
-async def _send_in_peace(cluster: Cluster) -> None:
+async def _send_in_peace(cluster: Cluster, keys: int) -> None:
     async with cluster.connect() as bus:
-        for start in range(0, KEYED, 200):
+        for start in range(0, keys, 200):
             await asyncio.gather(
                 *(
                     bus.publish(CHANNELS[at % len(CHANNELS)], b"k%d" % at, key=f"key-{at}")
-                    for at in range(start, min(KEYED, start + 200))
+                    for at in range(start, min(keys, start + 200))
                 )
             )

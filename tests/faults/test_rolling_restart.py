@@ -1,7 +1,8 @@
 """Nodes are told to stop (SIGTERM) and started again at once, while clients publish. Two of three are told together.
 
-No publish may fail, none that was acknowledged may be lost, and no channel may be without an acknowledgement for long.
-RIVERBUS_FAULTS=long publishes 20,000 messages a second, and then restarts each node twice, one after the other.
+No publish may fail, none that was acknowledged may be lost, and each node hands over before it ends. The long form
+publishes 20,000 messages a second, restarts each node twice more, and limits the time without an acknowledgement.
+benchmarks/rolling_restart.py measures that time.
 """
 
 from __future__ import annotations
@@ -21,14 +22,11 @@ import redis.asyncio as redis
 
 import riverbus
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised, until
-from tests.pace import slowness
 
-IS_LONG = os.environ.get("RIVERBUS_FAULTS") == "long"
 CHANNELS = [f"orders.{number}" for number in range(8)]
-RATE = 20_000 if IS_LONG else 1_600  # messages a second of the Python client, over all channels
 PERIOD_S = 0.01
-ROUNDS = 2 if IS_LONG else 0
-SILENCE_S_MAX = 0.1 if IS_LONG else 0.8  # a command gives up then; a busy machine takes some time of its own
+SILENCE_S_MAX = 0.1
+STOP_S = 90  # below node.leave: a node must end because it has handed over, not because its time is up
 
 Publish = Callable[[str, str], Awaitable[object]]
 
@@ -61,9 +59,9 @@ class Publisher:
 
 
 @asynccontextmanager
-async def publishing(cluster: Cluster, bus: riverbus.Bus) -> AsyncIterator[list[Publisher]]:
+async def publishing(cluster: Cluster, bus: riverbus.Bus, rate: int) -> AsyncIterator[list[Publisher]]:
     """The Python client on all channels, and for each node a redis-py client that knows only that node."""
-    burst = round(RATE * PERIOD_S / len(CHANNELS))
+    burst = round(rate * PERIOD_S / len(CHANNELS))
     publishers = [Publisher("bus", channel, bus.publish, burst) for channel in CHANNELS]
     clients = [redis.Redis(host=host_of(number), port=cluster.nodes[0].resp_port) for number in range(1, 4)]
     publishers += [
@@ -88,9 +86,9 @@ def host_of(node: int) -> str:
     return f"127.0.0.{node}"
 
 
-def on_one_port(path: Path) -> Cluster:
+def on_one_port(path: Path, shards: int) -> Cluster:
     """As on several machines: each node has a host of its own, and clients find all nodes at the same port."""
-    cluster = make_cluster(path, 3, 8, KEEP_EVERYTHING)
+    cluster = make_cluster(path, shards=shards, config=f'[node]\nleave = "{2 * STOP_S}s"\n{KEEP_EVERYTHING}')
     port = cluster.nodes[0].resp_port
     for node in cluster.nodes:
         members = ",".join(f"{each.id}={host_of(each.id)}:{each.peer_port}" for each in cluster.nodes)
@@ -103,8 +101,9 @@ def on_one_port(path: Path) -> Cluster:
     return cluster
 
 
-async def stop(node: Node) -> Node:
-    assert await node.stop(signal.SIGTERM) == 0
+async def stop(node: Node, witness: Node) -> Node:
+    assert await node.stop(signal.SIGTERM, STOP_S) == 0
+    assert node.id not in [shard["leader"] for shard in (await witness.status())["shards"]], "it ended as a leader"
     return node
 
 
@@ -123,18 +122,22 @@ async def assert_all_there(bus: riverbus.Bus, publishers: list[Publisher]) -> No
 
 
 @pytest.mark.timeout(300)
-async def test_a_rolling_restart_costs_no_message_no_error_and_no_pause(tmp_path: Path) -> None:
-    cluster = on_one_port(tmp_path)
+@pytest.mark.parametrize("shards", [1, pytest.param(8, marks=pytest.mark.full)])
+async def test_a_rolling_restart_costs_no_message_no_error_and_no_pause(
+    shards: int, is_long: bool, tmp_path: Path
+) -> None:
+    cluster = on_one_port(tmp_path, shards)
     url = "redis://" + ",".join(f"{host_of(node.id)}:{cluster.nodes[0].resp_port}" for node in cluster.nodes)
     async with supervised(cluster), riverbus.connect(url) as bus:
-        async with publishing(cluster, bus) as publishers:
-            first, second = asyncio.as_completed([stop(cluster.node(1)), stop(cluster.node(2))])
+        async with publishing(cluster, bus, 20_000 if is_long else 1_600) as publishers:
+            first, second = asyncio.as_completed([stop(node, cluster.node(3)) for node in cluster.nodes[:2]])
             await restart(first)
-            await (restart(second) if ROUNDS else second)
-            for node in cluster.nodes * ROUNDS:
-                await restart(stop(node))
+            await restart(second)
+            for node in cluster.nodes * 2 if is_long else [cluster.node(3)]:
+                await restart(stop(node, cluster.node(node.id % 3 + 1)))
         silences = {each.name + each.channel: (round(each.silence_s, 3), str(each.silent_until)) for each in publishers}
         count = sum(len(each.acknowledged) for each in publishers)
         print(f"{count} acknowledged; load {os.getloadavg()[0]:.1f}; longest silences in s: {silences}")
         await assert_all_there(bus, publishers)
-        assert max(each.silence_s for each in publishers) < SILENCE_S_MAX * slowness()
+        if is_long:
+            assert max(each.silence_s for each in publishers) < SILENCE_S_MAX

@@ -11,6 +11,8 @@ import pytest
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, running
 
+pytestmark = pytest.mark.full
+
 # A log is cut at its second snapshot. Messages have some ten bytes, so a slow machine needs a short log to get there.
 SMALL_LOG = '[limits]\nsnapshot_log = "64KiB"\n' + KEEP_EVERYTHING
 

@@ -10,6 +10,8 @@ import pytest
 from riverbus import __version__
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster
 
+pytestmark = pytest.mark.full
+
 
 async def first_status(node: Node) -> dict[str, object]:
     deadline = asyncio.get_running_loop().time() + READY_S

@@ -13,13 +13,20 @@ import pytest
 import riverbus
 from tests.kit.cluster import READY_S, running
 
+pytestmark = pytest.mark.full
+
 MIB = 1024 * 1024
 SMALL_WINDOW = '[[channel]]\nmatch = "*"\nhistory = { count = 1000000, age = "1h", bytes = "8MiB" }\n'
 
 
 @pytest.mark.timeout(90)
-async def test_a_subscriber_leaves_each_node_that_hangs_and_misses_nothing(tmp_path: Path) -> None:
-    async with running(tmp_path) as cluster, cluster.connect() as bus, bus.subscribe("c") as subscription:
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_a_subscriber_leaves_each_node_that_hangs_and_misses_nothing(shards: int, tmp_path: Path) -> None:
+    async with (
+        running(tmp_path, shards=shards) as cluster,
+        cluster.connect() as bus,
+        bus.subscribe("c") as subscription,
+    ):
         expected: list[riverbus.MessageId | None] = []
         for node in cluster.nodes:
             node.pause()

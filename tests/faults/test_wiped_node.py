@@ -12,11 +12,14 @@ from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import running
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.timeout(120)
-async def test_a_wiped_follower_is_refused_and_the_others_go_on(tmp_path: Path) -> None:
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_a_wiped_follower_is_refused_and_the_others_go_on(shards: int, tmp_path: Path) -> None:
     history = History(["c0", "c1"])
-    async with running(tmp_path) as cluster:
+    async with running(tmp_path, shards=shards) as cluster:
         async with publishing(history, cluster):
             await asyncio.sleep(1)
             leader = await cluster.busiest_leader()
@@ -27,9 +30,7 @@ async def test_a_wiped_follower_is_refused_and_the_others_go_on(tmp_path: Path) 
             wiped.wipe()
             await wiped.start()
             await wiped.wait_says("run `riverbus member replace")
-            acked = history.results["ok"]
-            await asyncio.sleep(1)
-            assert history.results["ok"] > acked, "the majority stopped"
+            await history.wait_acknowledged(500)
         others = [node for node in cluster.nodes if node is not wiped]
         await assert_nothing_lost(history, cluster, others)
         # With its own directory back it is itself again.

@@ -12,6 +12,8 @@ from tests.faults.preload import Control, built
 from tests.faults.workload import client_of
 from tests.kit.cluster import make_cluster, supervised, until
 
+pytestmark = pytest.mark.full
+
 CHANNELS = [f"c{number}" for number in range(12)]
 
 

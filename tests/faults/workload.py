@@ -32,14 +32,14 @@ ReadStep = Callable[[Node, str, str], Awaitable[list[Event]]]  # of node and cha
 REFUSALS = ("CLUSTERDOWN", "BUSY", "MISCONF", "OOM")  # the first words of replies that mean: not in the log
 
 
-def client_of(node: Node) -> redis.Redis:
+def client_of(node: Node, timeout_s: float = SOCKET_TIMEOUT_S) -> redis.Redis:
     """One connection, one attempt a call."""
     return redis.Redis(
         host="127.0.0.1",
         port=node.resp_port,
         retry=Retry(NoBackoff(), 0),
-        socket_timeout=SOCKET_TIMEOUT_S,
-        socket_connect_timeout=SOCKET_TIMEOUT_S,
+        socket_timeout=timeout_s,
+        socket_connect_timeout=timeout_s,
         single_connection_client=True,
     )
 
@@ -78,6 +78,12 @@ class History:
         self.events[event.channel].append(event)
         if event.operation == "publish":
             self.results[event.result] += 1
+
+    async def wait_acknowledged(self, more: int) -> None:
+        """Until so many more publishes are acknowledged. It fails when they stop coming, however slow they are."""
+        wanted = self.results["ok"] + more
+        while (count := self.results["ok"]) < wanted:
+            await until(lambda count=count: self.results["ok"] > count, "another publish is acknowledged")
 
     def observe_status(self, status: dict[str, Any]) -> None:
         for shard in status.get("shards", ()):  # a node that starts has none yet

@@ -71,14 +71,14 @@ class Node:
         """SIGKILL, and wait for the end."""
         await self.stop(signal.SIGKILL)
 
-    async def stop(self, number: int = signal.SIGTERM) -> int | None:
+    async def stop(self, number: int = signal.SIGTERM, timeout_s: float = READY_S) -> int | None:
         process, self.process = self.process, None
         self.is_paused = False
         if process is None:
             return None
         if process.returncode is None:
             process.send_signal(number)
-        async with asyncio.timeout(READY_S):
+        async with asyncio.timeout(timeout_s):
             return await process.wait()
 
     def pause(self) -> None:

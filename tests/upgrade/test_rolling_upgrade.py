@@ -1,7 +1,7 @@
 """Three nodes get another release, one after the other, while clients publish. One goes back in between.
 
-`make test` upgrades to a stand-in for the next release, and kills nodes to be quick. `make upgrade` builds the release
-before this one, upgrades from that, and stops nodes in good order. It also measures the longest gap at a set rate.
+The short form upgrades to a stand-in for the next release, and kills nodes to be quick. `make upgrade` builds the
+release before this one, upgrades from that, and stops nodes in good order. It also measures the longest gap.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import math
-import os
 import re
 import signal
 import sys
@@ -25,11 +24,12 @@ from benchmarks.harness import processor_time, steal_since
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
+from tests.kit.programs import need
 from tests.upgrade import next_release
 
-IS_LONG = os.environ.get("RIVERBUS_UPGRADE") == "long"
+pytestmark = pytest.mark.full
+
 CONFIG = f'{KEEP_EVERYTHING}\n[limits]\nsnapshot_log = "1MiB"\n'  # so that each release reads the other's snapshots
-LOAD = {"count": 8, "burst": 10} if IS_LONG else {"count": 2, "burst": 2}
 RATE = 5_000  # messages a second, over all channels
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01
@@ -47,46 +47,51 @@ THIS = Release(("riverbus.cli",))
 NEXT = Release(("tests.upgrade.next_release",))
 
 
-async def install(release: Release, node: Node) -> None:
-    await node.stop(signal.SIGTERM if IS_LONG else signal.SIGKILL)
+async def install(release: Release, node: Node, stop: int = signal.SIGTERM) -> None:
+    await node.stop(stop)
     node.program, node.python = release
     await node.start()
     await node.wait_ready()
 
 
-async def upgrade(cluster: Cluster, old: Release, new: Release, refusal: str) -> None:
+async def upgrade(cluster: Cluster, old: Release, new: Release, refusal: str, stop: int) -> None:
     one, two, three = cluster.nodes
-    await install(new, one)
+    await install(new, one, stop)
     assert "node 2 runs" in await operate(one, "upgrade", "finalize", code=1)
-    await install(new, two)
-    await install(old, one)
-    await install(new, three)
+    await install(new, two, stop)
+    await install(old, one, stop)
+    await install(new, three, stop)
     assert "node 1 runs" in await operate(two, "upgrade", "status")
     await one.kill()
     assert "nothing: no upgrade is under way" in await operate(two, "upgrade", "finalize", "--without", "1")
-    await install(new, one)  # it does not know yet that the upgrade is finished
+    await install(new, one, stop)  # it does not know yet that the upgrade is finished
     await one.kill()
     one.program, one.python = old
     await one.start()
     assert await one.wait_exit() == 1
     assert re.search(refusal, one.log_tail())
-    await install(new, one)
+    await install(new, one, stop)
 
 
 @pytest.mark.timeout(300)
-async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(tmp_path: Path) -> None:
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(
+    shards: int, is_long: bool, tmp_path: Path
+) -> None:
     old, new, refusal = THIS, NEXT, f"install Riverbus {next_release.RELEASE}"
-    if IS_LONG:
+    load = {"count": 8, "burst": 10} if is_long else {"count": 2, "burst": 2}
+    if is_long:
+        need(Path(BEFORE.python))
         # In the first second after the end the directory may not know it yet, but the log does.
         old, new, refusal = BEFORE, THIS, "identity.json has format 2; this version|command of code 94"
 
     history = History(["c0", "c1", "c2"])
-    cluster = make_cluster(tmp_path, 3, 2, CONFIG)
+    cluster = make_cluster(tmp_path, 3, shards, CONFIG)
     for node in cluster.nodes:
         node.program, node.python = old
     async with supervised(cluster):
-        async with publishing(history, cluster, **LOAD):
-            await upgrade(cluster, old, new, refusal)
+        async with publishing(history, cluster, **load):
+            await upgrade(cluster, old, new, refusal, signal.SIGTERM if is_long else signal.SIGKILL)
         await assert_nothing_lost(history, cluster)
 
 
@@ -137,14 +142,14 @@ async def at_rate(bus: riverbus.Bus) -> AsyncIterator[list[float]]:
         assert [each.payload for each in await bus.history(channel)] == list(map(payload_of, range(count.result())))
 
 
-@pytest.mark.skipif(not IS_LONG, reason="`make upgrade` runs it")
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("old", "new", "gap_s_max"),
     [
         pytest.param(THIS, NEXT, 0.25, id="to_next"),
         # That release does not hand over its shards when it stops. Each stop of it costs an election.
-        pytest.param(BEFORE, THIS, math.inf, id="from_before"),
+        pytest.param(BEFORE, THIS, math.inf, id="from_before", marks=pytest.mark.needs(Path(BEFORE.python))),
     ],
 )
 async def test_all_nodes_go_up_back_and_up_at_a_set_rate_and_lose_nothing(
