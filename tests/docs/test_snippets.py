@@ -43,7 +43,7 @@ try:
 except AssertionError as difference:
     print(difference)
 """,
-    "python_4": """
+    "python_client_4": """
 import asyncio
 
 async def main() -> None:
@@ -53,7 +53,7 @@ async def main() -> None:
 
 asyncio.run(main())
 """,
-    "plugs_1": """
+    "frameworks_1": """
 import asyncio
 from channels.layers import get_channel_layer
 from django.conf import settings
@@ -61,7 +61,7 @@ from django.conf import settings
 settings.configure(CHANNEL_LAYERS=CHANNEL_LAYERS)
 asyncio.run(get_channel_layer().send("thumbnails", {"type": "make"}))
 """,
-    "plugs_2": """
+    "frameworks_2": """
 async def main() -> None:
     async with broadcast:
         await broadcast.publish("chatroom", "hello")
@@ -72,11 +72,11 @@ async def main() -> None:
 import asyncio
 asyncio.run(main())
 """,
-    "plugs_3": """
+    "frameworks_3": """
 import asyncio
 asyncio.run(server.emit("news", "hello"))
 """,
-    "plugs_4": """
+    "frameworks_4": """
 if __name__ == "__main__":
     import pytest
     raise SystemExit(pytest.main(["-q", "-p", "no:cacheprovider", __file__]))
@@ -87,7 +87,7 @@ if __name__ == "__main__":
 def snippets(language: str) -> Iterator[tuple[str, str]]:
     for page in PAGES:
         for number, found in enumerate(re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.M | re.S), 1):
-            yield f"{page.stem.lower()}_{number}", found
+            yield f"{page.stem.lower().replace('-', '_')}_{number}", found
 
 
 def put_right(text: str, port: int) -> str:
@@ -106,6 +106,11 @@ def write_programs(directory: Path, port: int = 6380) -> list[Path]:
     return programs
 
 
+def test_each_addition_belongs_to_a_program() -> None:
+    assert {*BEFORE, *AFTER} <= {name for name, _ in snippets("python")}
+
+
+@pytest.mark.full
 def test_programs_in_the_docs_pass_the_type_checker(tmp_path: Path) -> None:
     programs = write_programs(tmp_path)
     assert len(programs) >= 9
@@ -120,7 +125,8 @@ def test_programs_in_the_docs_pass_the_type_checker(tmp_path: Path) -> None:
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None:
+@pytest.mark.full
+async def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None:
     async def run(program: Path, is_endless: bool) -> None:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-u", str(program)),
@@ -137,25 +143,22 @@ def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None:
         assert process.returncode == 0, f"{program.name}:\n{output.decode()}{errors.decode()}"
         assert not is_endless, f"{program.name} ended and said nothing"
 
-    async def story() -> None:
-        async with running(tmp_path, count=1, shards=2, config="[history]\ncount = 3\n") as cluster:
-            async with cluster.connect() as bus:
-                for number in range(10):
-                    await bus.publish("chat", f"{number}")
-            programs = {
-                program: any(each in program.read_text() for each in ENDLESS)
-                for program in write_programs(tmp_path, cluster.nodes[0].resp_port)
-            }
-            async with asyncio.timeout(60):
-                await asyncio.gather(*(run(program, is_endless) for program, is_endless in programs.items()))
-
-    asyncio.run(story())
+    async with running(tmp_path, count=1, config="[history]\ncount = 3\n") as cluster:
+        async with cluster.connect() as bus:
+            for number in range(10):
+                await bus.publish("chat", f"{number}")
+        programs = {
+            program: any(each in program.read_text() for each in ENDLESS)
+            for program in write_programs(tmp_path, cluster.nodes[0].resp_port)
+        }
+        async with asyncio.timeout(60):
+            await asyncio.gather(*(run(program, is_endless) for program, is_endless in programs.items()))
 
 
 async def test_what_the_readme_has_one_type_does_what_it_says(tmp_path: Path) -> None:
     """Of its commands the first follows a channel, the second publishes to it, the third reads it."""
 
-    async with running(tmp_path, count=1, shards=2) as cluster, asyncio.timeout(60):
+    async with running(tmp_path, count=1) as cluster, asyncio.timeout(60):
         (block,) = [text for name, text in snippets("sh") if name.startswith("readme")]
         block = block.replace(".venv/bin/riverbus", f"exec {sys.executable} -m riverbus.cli")
         follow, publish, read = put_right(block, cluster.nodes[0].resp_port).splitlines()
@@ -172,7 +175,7 @@ async def test_what_the_readme_has_one_type_does_what_it_says(tmp_path: Path) ->
         assert set((await reader.communicate())[0].splitlines()) == {b"hello"}
 
 
-@pytest.mark.parametrize(("name", "text"), list(snippets("toml")))
+@pytest.mark.parametrize(("name", "text"), [pytest.param(*each, id=each[0]) for each in snippets("toml")])
 def test_settings_in_the_docs_are_settings(name: str, text: str, tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text(text)

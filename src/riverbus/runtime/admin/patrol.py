@@ -108,7 +108,7 @@ def differing(answers: Mapping[int, Replicas]) -> dict[str, str]:
     odd = others[-1][0]
     if len(most) == len(others[0]):
         what = f"the replicas of shard {shard} on node {name_of(most[0])} and node {name_of(odd)} differ"
-        cure = "no majority says which is right; start the nodes that are down, or see docs/operate/cluster.md"
+        cure = "no majority says which is right; start the nodes that are down, or see docs/operate/troubleshooting.md"
     else:
         agreeing = ", ".join(map(name_of, most))
         what = f"the replica of shard {shard} on node {name_of(odd)} differs from those on node {agreeing}, which agree"

@@ -1,20 +1,13 @@
-"""Writes docs/reference/commands.md: the commands that there are, and how other people's tests end.
-
-Run `python -m tools.compatibility` after a change to the command table, and `make suites` to run those tests again.
-tests/wire/redis/test_compatibility.py compares the page with both. `--check` does the same.
-"""
+"""The Redis commands, from the command table, and the results that `make suites` has stored."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.table import ROWS
 from tests.clients.own_suites import listed_differences, results
 
-PAGE = Path(__file__).parents[1] / "docs/reference/commands.md"
 _GROUPS = {
     "connection": "Connection",
     "server": "Server",
@@ -27,12 +20,10 @@ _GROUPS = {
     "scripting": "Scripting",
     "bus": "Riverbus' own",
 }
-_HEAD = """# Commands
-
-<!-- Made by tools/compatibility.py from the command table (src/riverbus/wire/redis/table.py): change that. -->
+_HEAD = """# Redis commands
 
 Riverbus answers these commands as Redis 7.2 does, in RESP2 and RESP3, with its error texts. If the column "since" names
-a newer version, it is as in that one. [divergence.md](divergence.md) lists what is different on purpose.
+a newer version, it is as in that one. See also the [differences from Redis](differences-from-redis.md).
 
 Other commands do not exist: `ERR unknown command`. There are no lists, sets, sorted sets, hashes, bitmaps,
 HyperLogLogs, geo indexes and functions. [The tests of Redis clients](#tests-of-redis-clients) show what that means for
@@ -83,18 +74,3 @@ def _line(row: CommandRow) -> str:
     name = row.name.upper().replace("|", " ")
     usage = f" {row.usage}".rstrip().replace("|", "\\|")
     return f"| `{name}{usage}` | {row.since} | {row.summary} |\n"
-
-
-def main(arguments: list[str]) -> int:
-    text = page()
-    if "--check" in arguments:
-        if PAGE.read_text() != text:
-            print(f"{PAGE} is not what the command table says: run python -m tools.compatibility")
-            return 1
-        return 0
-    PAGE.write_text(text)
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

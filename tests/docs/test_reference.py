@@ -1,0 +1,76 @@
+"""The generated references are current and complete, and the written pages agree with the code."""
+
+from __future__ import annotations
+
+import re
+from typing import get_args
+
+import pytest
+from pydantic import BaseModel
+from typer.main import get_command
+
+from riverbus.cli.main import app
+from riverbus.core.state.levels import RELEASES
+from riverbus.runtime.admin import metrics
+from riverbus.runtime.config.config import Config
+from riverbus.wire.redis.table import ROWS
+from tests.docs.test_links import PAGES, ROOT
+from tools.reference import DIRECTORY, GENERATORS, render
+
+
+@pytest.mark.parametrize("name", GENERATORS)
+def test_a_generated_page_is_current(name):
+    assert (DIRECTORY / name).read_text() == render(name), "run python -m tools.reference"
+
+
+def test_every_redis_command_is_listed():
+    text = render("commands.md")
+    for row in ROWS.values():
+        for one in (row, *row.subcommands.values()):
+            name = one.name.upper().replace("|", " ")
+            is_listed = f"| `{name}" in text
+            assert is_listed or one.subcommands or name.endswith(" HELP"), name
+
+
+def test_every_metric_is_listed():
+    text = render("metrics.md")
+    with open(metrics.__file__) as source:
+        names = re.findall(r'"(riverbus_\w+)"', source.read())
+    assert names
+    assert [name for name in names if f"| `{name}" not in text] == []
+
+
+def keys_of(annotation):
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        for name, field in annotation.model_fields.items():
+            yield from list(keys_of(field.annotation)) or [field.alias or name]
+    for inner in get_args(annotation):
+        yield from keys_of(inner)
+
+
+def test_every_setting_is_listed():
+    listed = set(re.findall(r"(\w+)(?:` \|| = )", render("settings.md")))
+    assert {"retained", "old_secret"} <= set(keys_of(Config)) <= listed
+
+
+def test_the_table_of_levels_has_every_level():
+    rows = re.findall(r"^\| (\d+) \| (\S+) \|", (ROOT / "docs/operate/upgrading.md").read_text(), re.M)
+    assert {int(level): release for level, release in rows} == RELEASES
+
+
+def test_commands_and_flags_in_the_docs_exist():
+    program = get_command(app)
+    text = "\n".join(page.read_text() for page in PAGES).replace("\\\n", "")
+    lines = re.findall(r"(?:^|`|\$ |bin/|-- )riverbus ([a-z][^`|&#\n]*)", text, re.M)
+    assert lines
+    for line in lines:
+        command, words = program, line.split()
+        while words and hasattr(command, "commands"):
+            assert words[0] in command.commands, line
+            command = command.commands[words.pop(0)]
+        flags = {flag for each in command.params for flag in (*each.opts, *each.secondary_opts)}
+        assert {word for word in words if word.startswith("--")} <= flags | {"--help"}, line
+
+
+def test_no_page_installs_from_pypi():
+    assert [page.name for page in PAGES if re.search(r"pip install ['\"]?riverbus(?!\S* @)", page.read_text())] == []

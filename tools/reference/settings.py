@@ -1,0 +1,42 @@
+"""The settings, from the models of the configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.text import default_text, texts_of
+from riverbus.runtime.config.users import Section
+from tools.reference.markdown import code, table
+
+_HEAD = """# Settings
+
+Flags override environment variables (`RIVERBUS_NODE_ID` is `node.id`), which override the TOML file of `--config`.
+`riverbus config default` prints a complete file, and `riverbus config check FILE` validates one.
+
+Durations take `ms s m h d`. Sizes are bytes, or take `KiB MiB GiB TiB` or the decimal `KB MB GB TB`."""
+
+
+def page() -> str:
+    parts = [_HEAD]
+    for name, field in Config.model_fields.items():
+        if isinstance(field.default, Section):
+            parts += _section(name, field.default)
+    parts += ["## Channel rules, users and apps", "These tables can be repeated. Uncomment what you need."]
+    parts += [f"```toml\n{block.strip()}\n```" for block in default_text().split("\n\n") if "\n# [[" in block]
+    return "\n\n".join(parts)
+
+
+def _section(name: str, section: Section) -> Iterator[str]:
+    defaults = texts_of(name, section)
+    rows = []
+    nested: list[str] = []
+    for key, field in type(section).model_fields.items():
+        value, path = getattr(section, key), f"{name}.{key}"
+        if isinstance(value, Section):
+            nested += _section(path, value)
+        else:
+            rows.append((code(path), "" if value is None else code(defaults[path]), field.description or ""))
+    yield f"## {name}"
+    yield table(("setting", "default", "meaning"), rows)
+    yield from nested
