@@ -2,7 +2,7 @@
 # make setup   .venv with everything in it, the native crate built; does nothing when nothing changed
 # make clients the applications of others that tests/clients runs; without them those tests are skipped
 # make suites  all of those applications' own tests that take a server; the tables of docs/reference/commands.md
-# make failover  clients in seven languages while nodes are killed: the table of docs/use/redis-clients.md
+# make failover  clients in seven languages while nodes are killed: the table of docs/benchmarks/client-failover.md
 # make wheel   the packages of a release, in dist/, tried with each Python of this machine
 # make upgrade a rolling upgrade from the release before this one, which it builds
 # make test    the quick tests, which need nothing else;  make test-full  the others
@@ -98,7 +98,7 @@ $(CLIENTS)/.suites: $(wildcard tests/clients/suites/sources.txt tests/clients/su
 # All of them; `make test-full` has a part.
 suites: setup clients
 	$(PYTEST) -m long -s tests/clients/test_own_suites.py
-	$(BIN)/python -m tools.compatibility
+	$(BIN)/python -m tools.reference
 
 # Those in PHP and Ruby, and HAProxy, are the distribution's: haproxy php-cli php-redis php-nrk-predis ruby-redis.
 failover: setup clients
