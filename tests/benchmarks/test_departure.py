@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from benchmarks.departure import run
 
 MEMBERS = 400
 
 
+@pytest.mark.full
 def test_nobody_hears_of_a_dead_node_whose_pages_are_back() -> None:
     figures = run(MEMBERS)
     assert figures["member events meanwhile"] == 0

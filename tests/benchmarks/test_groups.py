@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import threading
 from collections.abc import Callable
@@ -15,8 +14,6 @@ from benchmarks.harness import BenchmarkError, Budget
 from benchmarks.load import consume, generate
 
 BUDGET = Budget(pairs=1, seconds=0.2, warmup_seconds=0.1, is_quick=True)
-
-pytestmark = pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
 
 
 class FakeStream:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -15,8 +14,7 @@ from benchmarks.load import generate
 
 BUDGET = Budget(pairs=1, seconds=0.2, warmup_seconds=0.2, is_quick=True)
 PUBLISH_BYTES = len(b"*3\r\n$7\r\nPUBLISH\r\n$5\r\nbench\r\n$100\r\n\r\n") + 100
-
-pytestmark = pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
+COUNTED = {"messages": 500, "warmup": 0, "seconds": 20}  # a run that ends by its count, on a machine of any speed
 
 
 class FakeServer:
@@ -74,7 +72,7 @@ def server() -> Iterator[FakeServer]:
 
 
 def test_every_answer_is_counted_once(server: FakeServer) -> None:
-    outcome = generate(BUDGET, publish_ports=[server.port], window=16, messages=500, warmup=0, seconds=20)
+    outcome = generate(BUDGET, publish_ports=[server.port], window=16, **COUNTED)
     assert outcome.must_be_complete().acked == 500
     assert outcome.ack_times is not None
     assert 0 < outcome.ack_times.p50 <= outcome.ack_times.max
@@ -82,18 +80,24 @@ def test_every_answer_is_counted_once(server: FakeServer) -> None:
 
 def test_deliveries_are_counted_by_their_size(server: FakeServer) -> None:
     outcome = generate(
-        BUDGET, publish_ports=[server.port], subscribe_ports=[server.port], subscribers=1, window=8, warmup=0.05
+        BUDGET, publish_ports=[server.port], subscribe_ports=[server.port], subscribers=1, window=8, **COUNTED
     )
     assert outcome.must_be_complete().delivered > 0
 
 
 def test_stamped_deliveries_have_latencies_from_when_they_were_due(server: FakeServer) -> None:
     outcome = generate(
-        BUDGET, publish_ports=[server.port], subscribe_ports=[server.port], subscribers=1, stamps=1, rate=1000
+        BUDGET,
+        publish_ports=[server.port],
+        subscribe_ports=[server.port],
+        subscribers=1,
+        stamps=1,
+        rate=1000,
+        **COUNTED,
     )
     assert outcome.must_be_complete().deliver_times is not None
     assert outcome.deliver_times is not None
-    assert outcome.deliver_times.count == outcome.delivered > 0  # 200, but for those that a busy machine delays
+    assert outcome.deliver_times.count == outcome.delivered > 0
 
 
 @pytest.mark.parametrize(
@@ -105,7 +109,15 @@ def test_stamped_deliveries_have_latencies_from_when_they_were_due(server: FakeS
 )
 def test_errors_and_wrong_bytes_make_a_run_void(fake: Callable[[], FakeServer], reason: str) -> None:
     server = fake()
-    # It ends at the first; deliveries are compared during the warm-up, of which a busy machine may have little.
+    # Deliveries are compared during the warm-up, so the whole run is one.
     with pytest.raises(BenchmarkError, match=reason):
-        generate(BUDGET, publish_ports=[server.port], subscribe_ports=[server.port], subscribers=1, window=4, warmup=2)
+        generate(
+            BUDGET,
+            publish_ports=[server.port],
+            subscribe_ports=[server.port],
+            subscribers=1,
+            window=4,
+            warmup=20,
+            messages=500,
+        )
     server.close()

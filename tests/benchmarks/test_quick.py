@@ -1,14 +1,14 @@
 """The benchmarks work: each runs for a moment against real servers. Their figures are not looked at.
 
-RIVERBUS_BENCHMARKS=long runs all of them, which takes two minutes more; so does `make bench`, with figures.
+`pytest -m long` runs the rest, which takes two minutes more; so does `make bench`, with figures.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,8 +17,9 @@ from benchmarks import fanout, growth, pause, pipelines, publish_channels, repor
 from benchmarks.harness import QUICK, BenchmarkError, Row, find_program
 from benchmarks.load import generate
 from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay, resp_call, riverbus_node
+from tests.benchmarks.test_load import COUNTED
 
-in_long_runs = pytest.mark.skipif(os.environ.get("RIVERBUS_BENCHMARKS") != "long", reason="RIVERBUS_BENCHMARKS=long")
+pytestmark = pytest.mark.full
 
 
 def missing(*programs: str) -> list[str]:
@@ -32,12 +33,6 @@ def missing(*programs: str) -> list[str]:
     return errors
 
 
-@pytest.fixture(autouse=True)
-def few_cases(monkeypatch: pytest.MonkeyPatch) -> None:
-    if os.environ.get("RIVERBUS_BENCHMARKS") != "long":
-        monkeypatch.setattr(fanout, "CASES", fanout.CASES[:1])
-
-
 def test_pauses_are_measured_and_put_on_paper(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert run.main(["--quick", "--out", str(tmp_path), "pause"]) == (1 if missing(REDIS) else 0)
     shown = capsys.readouterr().out
@@ -45,7 +40,7 @@ def test_pauses_are_measured_and_put_on_paper(capsys: pytest.CaptureFixture[str]
     assert {path.name for path in tmp_path.iterdir()} == {"results.json", "results.md", "results.png"}
 
 
-@in_long_runs
+@pytest.mark.long
 def test_pauses_while_snapshots_are_written_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
     code = run.main(["--quick", "snapshot"])
     shown = capsys.readouterr().out
@@ -53,7 +48,7 @@ def test_pauses_while_snapshots_are_written_are_measured_for_both(capsys: pytest
     assert f"snapshots of {QUICK.scaled(snapshot.RETAINED):,}" in shown
 
 
-@in_long_runs
+@pytest.mark.long
 def test_streams_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
     code = run.main(["--quick", "streams_add", "streams_group", "pipelines", "one_node"])
     shown = capsys.readouterr().out
@@ -62,7 +57,7 @@ def test_streams_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> No
     assert "4 consumers of a group" in shown
 
 
-@in_long_runs
+@pytest.mark.long
 def test_latency_is_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
     code = run.main(["--quick", "latency"])
     shown = capsys.readouterr().out
@@ -70,7 +65,8 @@ def test_latency_is_measured_for_both(capsys: pytest.CaptureFixture[str]) -> Non
     assert "publish to deliver" in shown
 
 
-def test_publishers_go_round_all_channels_and_the_subscriber_gets_all() -> None:
+def test_publishers_go_round_all_channels_and_the_subscriber_gets_all(monkeypatch) -> None:
+    monkeypatch.setattr(publish_channels, "generate", partial(generate, **COUNTED))
     with riverbus_node() as node:
         assert publish_channels.acked_rate(replace(node, others=node.all), QUICK, publishers=1, window=256)
         lengths = [int(resp_call(node.leader, "XLEN", f"bench.{at:03}")[1:]) for at in range(publish_channels.CHANNELS)]
@@ -97,13 +93,15 @@ def test_a_run_that_is_ended_early_keeps_what_it_has(monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize("name", RELAYS)
 def test_the_bare_relay_answers_and_delivers_every_publish(name: str) -> None:
     with bare_relay(name, 333) as relay:
-        outcome = generate(
-            QUICK, publish_ports=[relay.leader], subscribe_ports=relay.others, subscribers=1, window=500, bytes=333
+        load = partial(
+            generate, QUICK, publish_ports=[relay.leader], subscribe_ports=relay.others, subscribers=1, bytes=333
         )
+        outcome = load(window=500, messages=5000, warmup=0, seconds=20)
+        load(window=500, messages=5000, warmup=20)  # the bytes of deliveries are compared only during the warm-up
     assert outcome.must_be_complete().delivered
 
 
-@in_long_runs
+@pytest.mark.long
 def test_pages_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
     code = run.main(["--quick", "pages"])
     shown = capsys.readouterr().out
@@ -111,7 +109,9 @@ def test_pages_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None
     assert "POST /events" in shown
 
 
-def test_an_absent_peer_is_an_error_that_names_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_absent_peer_is_an_error_that_names_the_command(monkeypatch: pytest.MonkeyPatch, is_long) -> None:
+    if not is_long:
+        monkeypatch.setattr(fanout, "CASES", fanout.CASES[:1])
     which = shutil.which
     monkeypatch.setattr(shutil, "which", lambda name, **path: None if name == VALKEY else which(name, **path))
     rows = fanout.measure(QUICK)

@@ -1,33 +1,27 @@
-"""One redis-server and one Riverbus node for all tests of this folder."""
-
-from __future__ import annotations
-
-import asyncio
-from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeAlias
+"""A redis-server and a Riverbus node for a test of the bridge."""
 
 import pytest
+import redis.asyncio as redis
 
-from tests.bridge.scene import Scene, scene
+from tests.bridge.scene import Scene
+from tests.kit.cluster import running
+from tests.kit.redis_server import redis_server
 
-Play: TypeAlias = Callable[[Callable[[Scene], Coroutine[Any, Any, None]]], None]
+
+@pytest.fixture
+def shards():
+    """A test overrides this with a parameter of the same name."""
+    return 1
 
 
-@pytest.fixture(scope="package")
-def play(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Play]:
-    """Runs a test's story between the two servers."""
-    with asyncio.Runner() as runner:
-        setting = scene(tmp_path_factory.mktemp("scene"))
-        there = runner.run(setting.__aenter__())
-
-        def tell(story: Callable[[Scene], Coroutine[Any, Any, None]]) -> None:
-            async def told() -> None:
-                try:
-                    await story(there)
-                finally:
-                    await there.end_listeners()
-
-            runner.run(told())
-
-        yield tell
-        runner.run(setting.__aexit__(None, None, None))
+@pytest.fixture
+async def there(tmp_path, shards):
+    with redis_server(tmp_path) as port:
+        async with (
+            running(tmp_path, count=1, shards=shards) as cluster,
+            redis.Redis(port=port) as old,
+            redis.Redis(port=cluster.nodes[0].resp_port) as new,
+        ):
+            scene = Scene(tmp_path, port, cluster, old, new)
+            yield scene
+            await scene.end_listeners()

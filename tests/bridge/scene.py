@@ -1,59 +1,28 @@
 """A real redis-server, a real Riverbus node, a bridge between them, and clients on both sides.
 
-`scene(tmp_path)` gives all of it. Subscribers of a side collect what they hear, and tests wait for it with a deadline.
+The fixture `there` gives them. Subscribers of a side collect what they hear, and tests wait for it with a deadline.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import shutil
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-import pytest
 import redis.asyncio as redis
-from redis.exceptions import RedisError
 
 from riverbus.bridge.mirror import Mirror, Plan
 from riverbus.client.address import parse_url
-from tests.kit.cluster import KEEP_EVERYTHING, Cluster, die_with_parent, running, until
-from tests.kit.ports import free_ports
+from tests.kit.cluster import Cluster, until
 
-NEEDS_REDIS = pytest.mark.skipif(shutil.which("redis-server") is None, reason="Debian's redis-server is not installed")
 DEADLINE_S = 20.0
 
 Heard = tuple[bytes, bytes]  # channel and payload
-
-
-@asynccontextmanager
-async def redis_server(path: Path, *options: str) -> AsyncIterator[int]:
-    """Its port."""
-    (port,) = free_ports(1)
-    process = await asyncio.create_subprocess_exec(
-        *("redis-server", "--bind", "127.0.0.1", "--port", f"{port}", "--dir", str(path), "--save", "", *options),
-        stdout=asyncio.subprocess.DEVNULL,
-        preexec_fn=die_with_parent,
-    )
-    client = redis.Redis(port=port)
-    try:
-        async with asyncio.timeout(DEADLINE_S):
-            while True:
-                assert process.returncode is None, "redis-server has ended"
-                with suppress(RedisError, OSError):
-                    if await client.ping():
-                        break
-                await asyncio.sleep(0.01)
-        yield port
-    finally:
-        await client.aclose()
-        if process.returncode is None:
-            process.kill()
-        await process.wait()
 
 
 class Listener:
@@ -138,7 +107,7 @@ class Scene:
             await self._listeners.pop().stop()
 
     def plan(self, **changes: Any) -> Plan:
-        """By default each bridge has a name of its own, so that it does not go on where another test ended."""
+        """By default each bridge has a name of its own, so that it does not go on where another one ended."""
         redis_address, riverbus = map(parse_url, self.urls)
         name = f"test{next(self._names)}"
         return Plan(redis_address, riverbus, name, (b"*",), (), 0, quiet_s=600.0)._replace(**changes)
@@ -159,14 +128,3 @@ class Scene:
             mirror.stop()
             async with asyncio.timeout(DEADLINE_S):
                 await work
-
-
-@asynccontextmanager
-async def scene(path: Path) -> AsyncIterator[Scene]:
-    async with (
-        redis_server(path) as port,
-        running(path, count=1, shards=2, config=KEEP_EVERYTHING) as cluster,
-        redis.Redis(port=port) as old,
-        redis.Redis(port=cluster.nodes[0].resp_port) as new,
-    ):
-        yield Scene(path, port, cluster, old, new)

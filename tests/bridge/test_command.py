@@ -10,8 +10,7 @@ from typer.testing import CliRunner
 
 from riverbus.cli.main import app
 from riverbus.limits import MESSAGE_BYTES_MAX
-from tests.bridge.conftest import Play
-from tests.bridge.scene import DEADLINE_S, NEEDS_REDIS, Scene
+from tests.bridge.scene import DEADLINE_S, Scene
 from tests.kit.cluster import die_with_parent
 from tests.kit.processes import PROGRAM, environment
 
@@ -37,27 +36,24 @@ def test_wrong_arguments_are_named_without_a_password(arguments: list[str], word
     assert "secret" not in result.output
 
 
-@NEEDS_REDIS
-def test_the_last_report_names_what_is_missing_and_the_exit_code_is_1(play: Play) -> None:
-    async def story(there: Scene) -> None:
-        new = await there.listen(there.new)
-        process = await asyncio.create_subprocess_exec(
-            *(*PROGRAM, "bridge", *there.urls, "--name", "words", "--quiet", "0s"),
-            stdout=asyncio.subprocess.PIPE,
-            env=environment(),
-            preexec_fn=die_with_parent,
-        )
-        assert process.stdout is not None
-        async with asyncio.timeout(DEADLINE_S):
-            assert b"the bridge is open" in await process.stdout.readline()
-            await there.old.publish("big", b"x" * (MESSAGE_BYTES_MAX + 1))
-            await there.old.publish("big", "small")
-            await new.wait(1)
-            process.send_signal(signal.SIGINT)
-            said = (await process.communicate())[0].decode()
-        assert process.returncode == 1
-        assert "to Riverbus 1 message" in said
-        assert "Redis can go: nothing came from it for 0" in said
-        assert "missing at Riverbus: big: 1 refused: " in said
-
-    play(story)
+@pytest.mark.needs("redis-server")
+async def test_the_last_report_names_what_is_missing_and_the_exit_code_is_1(there: Scene) -> None:
+    new = await there.listen(there.new)
+    process = await asyncio.create_subprocess_exec(
+        *(*PROGRAM, "bridge", *there.urls, "--name", "words", "--quiet", "0s"),
+        stdout=asyncio.subprocess.PIPE,
+        env=environment(),
+        preexec_fn=die_with_parent,
+    )
+    assert process.stdout is not None
+    async with asyncio.timeout(DEADLINE_S):
+        assert b"the bridge is open" in await process.stdout.readline()
+        await there.old.publish("big", b"x" * (MESSAGE_BYTES_MAX + 1))
+        await there.old.publish("big", "small")
+        await new.wait(1)
+        process.send_signal(signal.SIGINT)
+        said = (await process.communicate())[0].decode()
+    assert process.returncode == 1
+    assert "to Riverbus 1 message" in said
+    assert "Redis can go: nothing came from it for 0" in said
+    assert "missing at Riverbus: big: 1 refused: " in said

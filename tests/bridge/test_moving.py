@@ -1,31 +1,27 @@
 """Publishers and subscribers move from Redis to Riverbus one by one, under load, and a bridge is killed on the way.
 
-`RIVERBUS_BRIDGE=long` runs it with 5,000 messages a second, and prints the bridge's own report with the delays.
+The long form runs it with 5,000 messages a second, and prints the bridge's own report with the delays.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
 from typing import Any
 
+import pytest
 import redis.asyncio as redis
 
-from tests.bridge.conftest import Play
-from tests.bridge.scene import DEADLINE_S, NEEDS_REDIS, Listener, Scene
+from tests.bridge.scene import DEADLINE_S, Listener, Scene
 from tests.kit.cluster import die_with_parent, until
 from tests.kit.processes import PROGRAM, environment
 
-pytestmark = NEEDS_REDIS
+pytestmark = pytest.mark.needs("redis-server")
 
-IS_LONG = os.environ.get("RIVERBUS_BRIDGE") == "long"
-RATE = 5000 if IS_LONG else 1000  # messages a second, of all publishers together
-MOVE_S = 2.0 if IS_LONG else 0.1  # between two moves
 PAIRS = 10
 BATCH_S = 0.02
 RENEWED_REPORTS = 6  # in this time the first bridge has said that it still works, after the second one has connected
@@ -48,12 +44,12 @@ class Publisher:
             await until(lambda: last in subscriber.heard[-100:], "the last message", DEADLINE_S)
             self.client = client
 
-    async def run(self) -> None:
+    async def run(self, rate: int) -> None:
         loop = asyncio.get_running_loop()
         at = loop.time()
         while not self.is_over:
             async with self._between_batches, self.client.pipeline(transaction=False) as pipeline:
-                for _ in range(int(RATE * BATCH_S / PAIRS)):
+                for _ in range(int(rate * BATCH_S / PAIRS)):
                     pipeline.publish(self.name, f"{self.count}")
                     self.count += 1
                 await pipeline.execute()
@@ -100,15 +96,16 @@ async def end(process: asyncio.subprocess.Process) -> dict[str, Any]:
 class Move:
     """Ten publishers and ten subscribers, of which each one moves when it is told."""
 
-    def __init__(self, there: Scene) -> None:
+    def __init__(self, there: Scene, is_long: bool) -> None:
         self.there = there
+        self.rate = 5000 if is_long else 1000  # messages a second, of all publishers together
         self.publishers = [Publisher(there.old, f"move.{number}") for number in range(PAIRS)]
         self.sessions: list[list[Listener]] = []  # of each subscriber: at Redis, then at Riverbus
 
     async def __aenter__(self) -> Move:
         for publisher in self.publishers:
             self.sessions.append([await self.there.listen(self.there.old, publisher.name.encode())])
-        self._tasks = [asyncio.create_task(publisher.run()) for publisher in self.publishers]
+        self._tasks = [asyncio.create_task(publisher.run(self.rate)) for publisher in self.publishers]
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -136,38 +133,34 @@ class Move:
                 assert all(after == before + 1 for each in heard for before, after in pairwise(each)), publisher.name
 
 
-def test_clients_move_one_by_one_and_lose_nothing(play: Play) -> None:
-    async def story(there: Scene) -> None:
-        async with bridge(there, "moving") as process:
-            async with Move(there) as moving:
-                for number in range(PAIRS):
-                    await asyncio.sleep(MOVE_S)
-                    await moving.move(number)
-            await moving.check(may_repeat=False)
-            report = await end(process)
-        if IS_LONG:
-            print(*(f"{way}: {report[way]}" for way in ("to_riverbus", "to_redis")), sep="\n")
-        assert report["is_clean"], [report[key] for key in ("to_riverbus", "to_redis", "blind")]
-        assert report["to_riverbus"]["mirrored"] + report["to_redis"]["mirrored"] == sum(
-            publisher.count for publisher in moving.publishers
-        )
-
-    play(story)
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_clients_move_one_by_one_and_lose_nothing(there: Scene, is_long: bool) -> None:
+    async with bridge(there, "moving") as process:
+        async with Move(there, is_long) as moving:
+            for number in range(PAIRS):
+                await asyncio.sleep(2.0 if is_long else 0.1)
+                await moving.move(number)
+        await moving.check(may_repeat=False)
+        report = await end(process)
+    if is_long:
+        print(*(f"{way}: {report[way]}" for way in ("to_riverbus", "to_redis")), sep="\n")
+    assert report["is_clean"], [report[key] for key in ("to_riverbus", "to_redis", "blind")]
+    assert report["to_riverbus"]["mirrored"] + report["to_redis"]["mirrored"] == sum(
+        publisher.count for publisher in moving.publishers
+    )
 
 
-def test_a_bridge_is_killed_and_the_waiting_one_publishes_what_it_left(play: Play) -> None:
-    async def story(there: Scene) -> None:
-        async with bridge(there, "killed") as first, bridge(there, "killed") as second:
-            async with Move(there) as moving:
-                await moving.move(0)
-                for _ in range(RENEWED_REPORTS):
-                    await next_report(second)
-                first.kill()
-                while (await next_report(second))["problems"]:
-                    pass
-                await moving.move(1)
-            await moving.check(may_repeat=True)
-            report = await end(second)
-        assert report["is_clean"], [report[key] for key in ("to_riverbus", "to_redis", "blind")]
-
-    play(story)
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_a_bridge_is_killed_and_the_waiting_one_publishes_what_it_left(there: Scene, is_long: bool) -> None:
+    async with bridge(there, "killed") as first, bridge(there, "killed") as second:
+        async with Move(there, is_long) as moving:
+            await moving.move(0)
+            for _ in range(RENEWED_REPORTS):
+                await next_report(second)
+            first.kill()
+            while (await next_report(second))["problems"]:
+                pass
+            await moving.move(1)
+        await moving.check(may_repeat=True)
+        report = await end(second)
+    assert report["is_clean"], [report[key] for key in ("to_riverbus", "to_redis", "blind")]

@@ -8,33 +8,29 @@ import redis.asyncio as redis
 from riverbus.bridge.prepare import Place, parse_place, prepare
 from riverbus.client.address import parse_url
 from riverbus.messages import NotAccepted
-from tests.bridge.conftest import Play
-from tests.bridge.scene import NEEDS_REDIS, Listener, Scene
+from tests.bridge.scene import Listener, Scene
 
 
-@NEEDS_REDIS
-def test_a_prepared_name_gets_what_was_published_since(play: Play) -> None:
-    async def story(there: Scene) -> None:
-        riverbus = parse_url(there.urls[1])
-        places = [parse_place("durable:billing=orders.*")]
-        with pytest.raises(NotAccepted, match="no bridge is at work"):
-            await prepare(riverbus, "prepared", places)
-        new = await there.listen(there.new)
-        async with there.bridge(name="prepared"):
-            await there.old.publish("orders.eu", "before")
-            await new.wait(1)
-            await prepare(riverbus, "prepared", places)
-            for number in range(5):
-                await there.old.publish("orders.eu", f"{number}")
-            await new.wait(6)
-            async with redis.Redis(port=there.cluster.nodes[0].resp_port, client_name="durable:billing") as client:
-                billing = await Listener(client).start(b"orders.*")
-                try:
-                    assert await billing.wait(5) == new.heard[1:]
-                finally:
-                    await billing.stop()
-
-    play(story)
+@pytest.mark.needs("redis-server")
+async def test_a_prepared_name_gets_what_was_published_since(there: Scene) -> None:
+    riverbus = parse_url(there.urls[1])
+    places = [parse_place("durable:billing=orders.*")]
+    with pytest.raises(NotAccepted, match="no bridge is at work"):
+        await prepare(riverbus, "prepared", places)
+    new = await there.listen(there.new)
+    async with there.bridge(name="prepared"):
+        await there.old.publish("orders.eu", "before")
+        await new.wait(1)
+        await prepare(riverbus, "prepared", places)
+        for number in range(5):
+            await there.old.publish("orders.eu", f"{number}")
+        await new.wait(6)
+        async with redis.Redis(port=there.cluster.nodes[0].resp_port, client_name="durable:billing") as client:
+            billing = await Listener(client).start(b"orders.*")
+            try:
+                assert await billing.wait(5) == new.heard[1:]
+            finally:
+                await billing.stop()
 
 
 def test_a_place_is_a_durable_name_and_a_channel_or_pattern() -> None:

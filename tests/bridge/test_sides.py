@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,24 +15,21 @@ from tests.kit.cluster import until
 
 
 @pytest.mark.parametrize(("size", "count"), [(1, 3000), (100, 3000), (PUBLISH_RUN_BYTES_MAX + 1, 3)])
-def test_a_channel_has_one_command_under_way(size: int, count: int) -> None:
+async def test_a_channel_has_one_command_under_way(size: int, count: int) -> None:
     runs: list[list[bytes]] = []
 
     async def publish_many(channel: bytes, payloads: list[bytes]) -> list[MessageId]:
         runs.append(payloads)
         return [ID_MIN] * len(payloads)
 
-    async def story() -> None:
-        bus: Any = SimpleNamespace(publish_many=publish_many)
-        nobody: Any = None
-        side = RiverbusSide(nobody, bus, (b"*",), Direction(), nobody)
-        for payload in payloads:
-            side.send(side.direction.echoes.expect(b"news", payload, 0.0))
-        side.activate()
-        await until(lambda: sum(map(len, runs)) == count, "all are published")
-
     payloads = [b"%*d" % (size, number) for number in range(count)]
-    asyncio.run(story())
+    bus: Any = SimpleNamespace(publish_many=publish_many)
+    nobody: Any = None
+    side = RiverbusSide(nobody, bus, (b"*",), Direction(), nobody)
+    for payload in payloads:
+        side.send(side.direction.echoes.expect(b"news", payload, 0.0))
+    side.activate()
+    await until(lambda: sum(map(len, runs)) == count, "all are published")
     assert [payload for run in runs for payload in run] == payloads
     assert all(len(run) <= PUBLISH_RUN_MESSAGES_MAX for run in runs)
     assert all(len(run) == 1 or sum(map(len, run)) <= PUBLISH_RUN_BYTES_MAX for run in runs)

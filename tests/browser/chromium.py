@@ -9,7 +9,6 @@ import asyncio
 import base64
 import itertools
 import json
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -20,7 +19,7 @@ from websockets.asyncio.client import ClientConnection, connect
 
 from tests.kit.cluster import die_with_parent, until
 
-CHROMIUM = shutil.which("chromium")
+CHROMIUM = "chromium"
 _OPTIONS = (
     "--headless=new --remote-debugging-port=0 --no-sandbox --disable-gpu --no-first-run --disable-dev-shm-usage "
     "--disable-background-networking --disable-component-update --hide-scrollbars"
@@ -87,7 +86,6 @@ class Chromium:
 
 @asynccontextmanager
 async def chromium(profile: Path) -> AsyncIterator[Chromium]:
-    assert CHROMIUM is not None
     process = await asyncio.create_subprocess_exec(
         CHROMIUM,
         *_OPTIONS.split(),

@@ -15,8 +15,7 @@ import pytest
 
 import riverbus
 from tests.browser.chromium import CHROMIUM, Tab, chromium
-from tests.kit.ports import free_port_range
-from tests.kit.processes import read_until, started
+from tests.kit.processes import dev
 
 PUSHER_JS = Path(__file__).parents[2] / ".venv-clients/node/node_modules/pusher-js/dist/web/pusher.js"
 PICTURE = os.environ.get("RIVERBUS_PICTURE")
@@ -41,7 +40,7 @@ RESUMABLE = """import('/resume.js').then(({ resumable }) => new Promise((resolve
   news.bind('message', (data) => heard.push(String(data)))
 }))"""
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium: apt-get install chromium")
+pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS)
 
 
 async def say(tab: Tab, text: str) -> None:
@@ -70,8 +69,12 @@ async def talk(ann: Tab, bob: Tab) -> None:
     assert re.fullmatch(r"node \d is gone;now on node \d; 0 lost", await ann.run(NEWS))
 
 
-def test_two_users_talk_on_while_their_node_is_killed_and_other_listeners_miss_nothing(tmp_path: Path) -> None:
-    async def story(url: str, redis: str) -> None:
+async def test_two_users_talk_on_while_their_node_is_killed_and_other_listeners_miss_nothing(tmp_path: Path) -> None:
+    with dev(tmp_path / "dev") as cluster:
+        (url,) = [
+            match[1] for line in cluster.lines if (match := re.fullmatch(r"chat  (http://\S+)  open it twice", line))
+        ]
+        redis = cluster.url
         async with (
             chromium(tmp_path / "profile") as browser,
             browser.tab(f"{url}/?name=Ann") as ann,
@@ -81,22 +84,15 @@ def test_two_users_talk_on_while_their_node_is_killed_and_other_listeners_miss_n
             for tab in (ann, bob):
                 await tab.until(IS_CONNECTED)
             await ann.run(EVENT_SOURCE)
-            if PUSHER_JS.exists():
-                await bob.run(await asyncio.to_thread(PUSHER_JS.read_text))
-                await bob.run(RESUMABLE)
+            await bob.run(await asyncio.to_thread(PUSHER_JS.read_text))
+            await bob.run(RESUMABLE)
             await bus.publish("news", "1")
             await talk(ann, bob)
             for text in ("2", "3"):
                 await bus.publish("news", text)
-            for tab in (ann, bob) if PUSHER_JS.exists() else (ann,):
+            for tab in (ann, bob):
                 await tab.until("heard.length >= 3")
                 assert await tab.run("heard") == ["1", "2", "3"]
             if PICTURE is not None:
                 picture = await ann.picture()
                 await asyncio.to_thread(Path(PICTURE).write_bytes, picture)
-
-    first = free_port_range(40)
-    with started("dev", "--base-port", str(first), "--data", str(tmp_path / "dev")) as process:
-        lines = [line.decode() for line in read_until(process, b"ready")]
-        (url,) = [match[1] for line in lines if (match := re.fullmatch(r"chat  (http://\S+)  open it twice", line))]
-        asyncio.run(story(url, "redis://" + ",".join(f"127.0.0.1:{first + number}" for number in range(3))))

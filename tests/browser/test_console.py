@@ -19,8 +19,7 @@ import pytest
 import riverbus
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.faults.workload import come_too_late
-from tests.kit.ports import free_port_range
-from tests.kit.processes import node, read_until, started
+from tests.kit.processes import dev, node
 
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
 HOSTILE = "<img src=x onerror=\"document.title='broken'\"><script>document.title='broken'</script>"
@@ -76,7 +75,7 @@ HOLD = """{
   }
 }"""
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium: apt-get install chromium")
+pytestmark = pytest.mark.needs(CHROMIUM)
 
 
 def shows(text: str, where: str = "main") -> str:
@@ -227,8 +226,10 @@ async def come_as_a_stranger(browser: Chromium, url: str) -> None:
         assert tab.errors == []
 
 
-def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
-    async def story(url: str, redis: str) -> None:
+async def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
+    with dev(tmp_path / "dev") as cluster:
+        (url,) = [match[1] for line in cluster.lines if (match := re.match(r"console  (http://\S+)", line))]
+        redis = cluster.url
         async with (
             chromium(tmp_path / "profile") as browser,
             browser.tab(url, 1280, 1020) as tab,
@@ -254,18 +255,13 @@ def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
             assert tab.errors == []
             talking.cancel()
 
-    first = free_port_range(40)
-    with started("dev", "--base-port", str(first), "--data", str(tmp_path / "dev")) as process:
-        lines = [line.decode() for line in read_until(process, b"ready")]
-        (url,) = [match[1] for line in lines if (match := re.match(r"console  (http://\S+)", line))]
-        asyncio.run(story(url, "redis://" + ",".join(f"127.0.0.1:{first + number}" for number in range(3))))
 
-
-def test_a_late_answer_does_not_empty_the_history(tmp_path: Path) -> None:
+async def test_a_late_answer_does_not_empty_the_history(tmp_path: Path) -> None:
     async def asks(tab: Tab, text: str) -> None:
         await tab.until(f"held.some((each) => each.path.includes({text!r}))")
 
-    async def story(redis: str, admin: str) -> None:
+    (tmp_path / "config.toml").write_text('[admin]\noperator_token = "token-for-operators"\n')
+    with node(tmp_path / "data", "--config", str(tmp_path / "config.toml")) as (redis, admin):
         async with (
             chromium(tmp_path / "profile") as browser,
             browser.tab(f"http://{admin}/#token=token-for-operators") as tab,
@@ -288,7 +284,3 @@ def test_a_late_answer_does_not_empty_the_history(tmp_path: Path) -> None:
             assert await tab.run("answer('text=first')") == ["first"]
             assert await tab.run("answer('text=nothing')") == ["first"]
             assert tab.errors == []
-
-    (tmp_path / "config.toml").write_text('[admin]\noperator_token = "token-for-operators"\n')
-    with node(tmp_path / "data", "--config", str(tmp_path / "config.toml")) as (redis, admin):
-        asyncio.run(story(redis, admin))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import threading
 from functools import partial
@@ -17,28 +16,23 @@ from tests.kit.processes import node, riverbus
 
 VIEWER = INSTALLED / "node/node_modules/speedscope/dist/release"
 
-pytestmark = [
-    pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium: apt-get install chromium"),
-    pytest.mark.skipif(not VIEWER.is_dir(), reason="speedscope is not installed: make clients"),
-]
+pytestmark = pytest.mark.needs(CHROMIUM, VIEWER)
 
 
-def test_speedscope_opens_a_trace(tmp_path: Path) -> None:
+async def test_speedscope_opens_a_trace(tmp_path: Path) -> None:
     site = shutil.copytree(VIEWER, tmp_path / "site")
     with node(tmp_path / "data"):
         riverbus("trace", "--seconds", "0.3", "-o", str(site / "trace.json"), "--data", str(tmp_path / "data"))
 
-    async def look(address: str) -> None:
-        async with (
-            chromium(tmp_path / "profile") as browser,
-            browser.tab(f"{address}/index.html#profileURL={address}/trace.json") as tab,
-        ):
-            await tab.until("document.body?.innerText.includes('event loop')")
-            assert not tab.errors
-
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=site)) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
-            asyncio.run(look(f"http://127.0.0.1:{server.server_port}"))
+            address = f"http://127.0.0.1:{server.server_port}"
+            async with (
+                chromium(tmp_path / "profile") as browser,
+                browser.tab(f"{address}/index.html#profileURL={address}/trace.json") as tab,
+            ):
+                await tab.until("document.body?.innerText.includes('event loop')")
+                assert not tab.errors
         finally:
             server.shutdown()

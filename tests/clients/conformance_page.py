@@ -44,7 +44,7 @@ EXPLAINED: dict[str, dict[str, tuple[Verdict, str]]] = {
     RIVERBUS: {
         "a channel is no stream": (
             Verdict.NOT_SUPPORTED,
-            "The channel's history can be read as a stream ([more](divergence.md#commands)).",
+            "The channel's history can be read as a stream ([more](differences-from-redis.md#commands)).",
         ),
     },
     REDIS: {
@@ -127,7 +127,7 @@ what only a bus does.
 _PUSHER = """
 ## The Pusher protocol
 
-[soketi.md](soketi.md) has the answers that differ.
+[Differences from soketi](differences-from-soketi.md) has the answers that differ.
 """
 
 

@@ -1,4 +1,6 @@
-"""What makes the two servers' replies comparable, and the list of differences that are meant (docs/reference/differences-from-redis.md).
+"""What makes the two servers' replies comparable, and the list of differences that are meant.
+
+docs/reference/differences-from-redis.md explains them to users.
 
 `normal` takes ids of the clock, idle times and the order of sets out of a reply. `reason` names the listed difference
 that two unequal replies are, or None: then it is a bug.

@@ -12,11 +12,13 @@ from riverbus.client.embedded_cluster import EmbeddedCluster
 
 CHANNEL = "__keyevent@3__:set"
 
+pytestmark = pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.full)])
+
 
 @asynccontextmanager
-async def nodes(database: int) -> AsyncIterator[tuple[EmbeddedCluster, list[redis.Redis]]]:
+async def nodes(database: int, shards: int) -> AsyncIterator[tuple[EmbeddedCluster, list[redis.Redis]]]:
     """Three nodes in this process, and a client of each."""
-    async with EmbeddedCluster(settings={"node": {"shards": 4}}) as cluster:
+    async with EmbeddedCluster(settings={"node": {"shards": shards}}) as cluster:
         ports = [place.rpartition(":")[2] for place in (await cluster.listen()).split(",")]
         clients = [redis.Redis(port=int(port), db=database) for port in ports]
         try:
@@ -27,8 +29,8 @@ async def nodes(database: int) -> AsyncIterator[tuple[EmbeddedCluster, list[redi
 
 
 @pytest.mark.timeout(60)
-async def test_a_setting_made_at_one_node_holds_on_all_and_after_their_restarts() -> None:
-    async with nodes(3) as (cluster, (one, two, three)):
+async def test_a_setting_made_at_one_node_holds_on_all_and_after_their_restarts(shards) -> None:
+    async with nodes(3, shards) as (cluster, (one, two, three)):
         await one.config_set("notify-keyspace-events", "Egx$")
         async with two.pubsub() as listener:
             await listener.subscribe(CHANNEL)
@@ -44,8 +46,8 @@ async def test_a_setting_made_at_one_node_holds_on_all_and_after_their_restarts(
 
 
 @pytest.mark.timeout(60)
-async def test_keys_of_another_database_are_the_same_at_every_node() -> None:
-    async with nodes(1) as (_, (one, two, three)):
+async def test_keys_of_another_database_are_the_same_at_every_node(shards) -> None:
+    async with nodes(1, shards) as (_, (one, two, three)):
         async with one.pipeline() as pipeline:  # with MULTI, as redis-py does unasked
             for number in range(20):
                 pipeline.set(f"price:{number}", number)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import subprocess
 import time
 from collections.abc import Mapping
@@ -20,13 +19,14 @@ from riverbus.runtime.admin.alerts import ALERTS, alerts_text
 from riverbus.runtime.admin.dashboard import dashboard
 from tests.kit.cluster import Cluster
 
-pytestmark = pytest.mark.skipif(shutil.which("promtool") is None, reason="Debian's package prometheus is not installed")
+pytestmark = pytest.mark.needs("promtool")
 
 Series = dict[str, str]  # a series, and its values, one a minute
 MINUTES = 60
 AT = '{job="riverbus", instance="a"'
 BACKUP = "riverbus_node_backup_timestamp_seconds"
 BEGINS = {"RiverbusNoBackup": 1440}  # minutes until what is planted is a trouble
+ABOUT_SPEED = ("RiverbusSlowDisk", "RiverbusLoopHeld", "RiverbusSlowPublishes")
 
 EMPTY = {"Given up 0", "riverbus_api_answers_total 0"}  # of a healthy cluster that no backend asks
 
@@ -131,6 +131,13 @@ def test_a_cluster_is_not_down_while_one_node_reports(tmp_path: Path) -> None:
     check(tmp_path, story(PLANTED["RiverbusAllDown"] | other, {"ALERTS": None}))
 
 
+def test_a_fast_node_fires_no_alert_about_speed(tmp_path: Path) -> None:
+    series = {name: "0+1000x60" for alert in ABOUT_SPEED for name in PLANTED[alert]}
+    series[f"riverbus_log_sync_seconds_total{AT}}}"] = "0+5x60"
+    series[f'riverbus_publish_acknowledge_seconds_bucket{AT}, le="0.016384"}}'] = "0+1000x60"
+    check(tmp_path, story(series, {"ALERTS": None}))
+
+
 def panels() -> dict[str, str]:
     """Queries by title, as Grafana sends them."""
     found = {}
@@ -142,8 +149,10 @@ def panels() -> dict[str, str]:
     return found
 
 
-def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboard(cluster: Cluster, tmp_path: Path) -> None:
-    """What two scrapes show goes on for an hour."""
+async def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboard(
+    cluster: Cluster, tmp_path: Path, is_long
+) -> None:
+    """What two scrapes show goes on for an hour. The long form needs a fast, quiet machine."""
 
     async def scrape() -> dict[str, float]:
         found = {}
@@ -155,19 +164,17 @@ def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboard(clus
                     found[f"{sample.name}{{{text}}}"] = sample.value
         return found
 
-    async def story_of_the_cluster() -> dict[str, object]:
-        async with cluster.connect() as bus:
-            begun, before = time.monotonic(), await scrape()
-            for _ in range(20):
-                await asyncio.gather(*(bus.publish(f"alerts {number}", b"x" * 100) for number in range(200)))
-            minutes, after = (time.monotonic() - begun) / 60, await scrape()
-        series = {}
-        for name, value in after.items():
-            is_total = name.partition("{")[0].endswith(("_total", "_bucket", "_count", "_sum"))
-            step = (value - before.get(name, value)) / minutes if is_total else 0
-            series[name] = f"{value}+{step}x{MINUTES}"
-        assert any("publish_acknowledge" in name and not value.endswith("+0.0x60") for name, value in series.items())
-        shown = {f"count({query}) > bool 0": 1 for title, query in panels().items() if title not in EMPTY}
-        return story(series, {"count by (alertname) (ALERTS)": None, **shown})
-
-    check(tmp_path, asyncio.run(story_of_the_cluster()))
+    async with cluster.connect() as bus:
+        begun, before = time.monotonic(), await scrape()
+        for _ in range(20):
+            await asyncio.gather(*(bus.publish(f"alerts {number}", b"x" * 100) for number in range(200)))
+        minutes, after = (time.monotonic() - begun) / 60, await scrape()
+    series = {}
+    for name, value in after.items():
+        is_total = name.partition("{")[0].endswith(("_total", "_bucket", "_count", "_sum"))
+        step = (value - before.get(name, value)) / minutes if is_total else 0
+        series[name] = f"{value}+{step}x{MINUTES}"
+    assert any("publish_acknowledge" in name and not value.endswith("+0.0x60") for name, value in series.items())
+    shown = {f"count({query}) > bool 0": 1 for title, query in panels().items() if title not in EMPTY}
+    alerts = "ALERTS" if is_long else f'ALERTS{{alertname!~"{"|".join(ABOUT_SPEED)}"}}'
+    check(tmp_path, story(series, {f"count by (alertname) ({alerts})": None, **shown}))

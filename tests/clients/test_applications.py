@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
@@ -31,6 +32,11 @@ class Application(NamedTuple):
     command: list[str]
     needs: Path
     python_path: str = ""
+
+    def case(self, name: str = "", optional: bool = False):
+        """A test's parameter, marked with what it needs."""
+        needs = pytest.mark.needs(self.command[0], self.needs, optional=optional)
+        return pytest.param(self, id=name or self.name.replace(" ", "-"), marks=needs)
 
 
 def python(script: str, *arguments: str, redis_5: bool = False) -> Application:
@@ -69,8 +75,9 @@ def go(*arguments: str) -> Application:
 
 
 def debian(name: str, command: list[str], package: str) -> Application:
-    """Of Debian's packages."""
-    return Application(name, command, Path("/usr/share") / package)
+    """Of Debian's packages. `package` is a pattern, since some folders are named with a version."""
+    shared = Path("/usr/share")
+    return Application(name, command, next(shared.glob(package), shared / package))
 
 
 APPLICATIONS = [
@@ -86,7 +93,11 @@ APPLICATIONS = [
     python("broadcaster_urls", redis_5=True),
     python("litestar_channels"),
     debian("Laravel's broadcaster", python("laravel_broadcaster").command, "php/Illuminate/Broadcasting"),
-    debian("Rails' Action Cable", ["ruby", str(HERE / "debian" / "action_cable.rb")], "rubygems-integration/all/gems"),
+    debian(
+        "Rails' Action Cable",
+        ["ruby", str(HERE / "debian" / "action_cable.rb")],
+        "rubygems-integration/all/gems/actioncable-*",
+    ),
     python("socketio_redis_manager"),
     python("faststream_channels"),
     python("faststream_streams"),
@@ -121,17 +132,26 @@ def outcome(application: Application, urls: str) -> Any:
     return json.loads(ended.stdout.rpartition("\n")[2])  # some log to stdout before it
 
 
+def client_urls(cluster: Cluster) -> str:
+    return ",".join(f"redis://127.0.0.1:{each.resp_port}" for each in cluster.nodes)
+
+
+def test_programs_get_whole_urls_when_a_port_has_the_digits_of_the_host() -> None:
+    cluster = Cluster([SimpleNamespace(resp_port=port) for port in (21277, 20127)])
+    assert client_urls(cluster) == "redis://127.0.0.1:21277,redis://127.0.0.1:20127"
+
+
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("application", APPLICATIONS, ids=lambda application: application.name.replace(" ", "-"))
+@pytest.mark.parametrize("application", [application.case() for application in APPLICATIONS])
+@pytest.mark.needs("redis-server")
 def test_an_application_ends_as_on_redis(application: Application, cluster: Cluster, redis_url: str) -> None:
-    if not application.needs.exists():
-        pytest.skip(f"{application.needs.name} of {application.name} is not installed: make clients")
     copy_scripts(application)
     on_redis = outcome(application, redis_url)
-    on_riverbus = outcome(application, cluster.url.replace("redis://", "").replace("127", "redis://127"))
+    on_riverbus = outcome(application, client_urls(cluster))
     assert on_riverbus == on_redis
 
 
+@pytest.mark.full
 def test_monitoring_tools_can_tell_the_nodes_apart(cluster: Cluster) -> None:
     servers = []
     for each in cluster.nodes:
@@ -141,6 +161,7 @@ def test_monitoring_tools_can_tell_the_nodes_apart(cluster: Cluster) -> None:
     assert all(server["os"].startswith("Linux ") for server in servers)
 
 
+@pytest.mark.needs("redis-server", "redis-cli")
 def test_redis_cli_says_the_same(cluster: Cluster, redis_url: str) -> None:
     lines = ["PING", 'ECHO "a b"', "PUBLISH none x", "XADD cli-log 1-1 a 1", "XADD cli-log 1-1 a 1", "XLEN cli-log"]
     lines += ["XRANGE cli-log - +", "TYPE cli-log", "NOSUCH", "XADD cli-log", "SELECT 0", "DEL cli-log"]

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 import socket
 import time
 from collections import deque
@@ -23,11 +22,11 @@ import hiredis
 import pytest
 
 from riverbus.conformance.redis.wire import Words, encode
-from tests.kit.cluster import die_with_parent, running
-from tests.kit.ports import free_ports
+from tests.kit.cluster import running
+from tests.kit.redis_server import redis_server
 
 VALKEY = os.environ.get("RIVERBUS_TEST_VALKEY")
-SERVER = VALKEY or shutil.which("redis-server")
+SERVER = VALKEY or "redis-server"
 STEPS = int(os.environ.get("RIVERBUS_BLOCKED_STEPS", "1500"))
 READERS = 4
 WAIT_S = 10.0
@@ -36,7 +35,7 @@ KEYS = (b"{k}0", b"{k}1", b"{k}2")
 GROUPS = (b"g1", b"g2")
 CONSUMERS = (b"alice", b"bob")
 
-pytestmark = pytest.mark.skipif(SERVER is None, reason="there is no redis-server here")
+pytestmark = pytest.mark.needs(SERVER)
 
 
 class Link:
@@ -265,25 +264,12 @@ class Comparison:
 
 
 @pytest.mark.timeout(600)
-def test_who_waits_is_woken_as_by_redis(tmp_path: Path) -> None:
-    comparison = asyncio.run(compare(tmp_path))
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_who_waits_is_woken_as_by_redis(tmp_path: Path, shards: int) -> None:
+    with redis_server(tmp_path, program=SERVER) as port:
+        async with running(tmp_path, 1, shards) as cluster:
+            comparison = await asyncio.to_thread(_compare, cluster.node(1).resp_port, port)
     assert comparison.woken > STEPS / 10
-
-
-async def compare(path: Path) -> Comparison:
-    (port,) = free_ports(1)
-    assert SERVER is not None
-    redis = await asyncio.create_subprocess_exec(
-        *(SERVER, "--bind", "127.0.0.1", "--port", str(port), "--dir", str(path), "--save", ""),
-        stdout=asyncio.subprocess.DEVNULL,
-        preexec_fn=die_with_parent,
-    )
-    try:
-        async with running(path, 1) as cluster:
-            return await asyncio.to_thread(_compare, cluster.node(1).resp_port, port)
-    finally:
-        redis.kill()
-        await redis.wait()
 
 
 def _compare(ours: int, theirs: int) -> Comparison:

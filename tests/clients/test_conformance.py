@@ -5,7 +5,6 @@ test_reference_server.py does the same for the Pusher protocol.
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,8 +16,8 @@ from riverbus.conformance.redis.server import connect, facts_of
 from riverbus.conformance.redis.suite import check_redis
 from riverbus.conformance.verdicts import Result, Verdict
 from tests.clients.conformance_page import EXPLAINED, PAGE, REDIS, RIVERBUS, VALKEY, page
-from tests.clients.conftest import redis_like
 from tests.kit.cluster import Cluster
+from tests.kit.redis_server import redis_server
 
 VALKEY_SERVER = Path(__file__).parents[2] / ".venv-peers/bin/valkey-server"
 
@@ -39,18 +38,19 @@ def explained(server: str) -> dict[str, Verdict]:
     return {name: verdict for name, (verdict, _) in EXPLAINED[server].items()}
 
 
+@pytest.mark.full
 def test_riverbus_keeps_all_that_it_promises(cluster: Cluster) -> None:
     found = wrong(check_redis(parse_url(cluster.url), True, everything))
     assert {name: verdict for name, (verdict, _) in found.items()} == explained(RIVERBUS), found
 
 
 @pytest.mark.parametrize(("server", "program"), [(REDIS, "redis-server"), (VALKEY, str(VALKEY_SERVER))])
+@pytest.mark.full
 def test_another_server_differs_where_the_page_says_so_and_is_left_as_it_was(
     server: str, program: str, tmp_path: Path
 ) -> None:
-    if shutil.which(program) is None:
-        pytest.skip(f"{server} is not installed")
-    with redis_like(program, tmp_path) as url:
+    with redis_server(tmp_path, program=program) as port:
+        url = f"redis://127.0.0.1:{port}"
         if not facts_of(parse_url(url)).name.startswith(server.lower()):
             pytest.skip(f"this machine has another one than {server}")
         found = wrong(check_redis(parse_url(url), True, everything))

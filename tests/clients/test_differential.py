@@ -2,15 +2,13 @@
 
 The server beside it is Debian's 7.0; what 7.2 changed, and what Riverbus does otherwise on purpose, is listed in
 differences.py, which points to docs/reference/differences-from-redis.md. A failure prints the last commands, and the
-seed that makes them again: RIVERBUS_DIFFERENTIAL_SEED=<seed>. RIVERBUS_DIFFERENTIAL=long sends 100,000 commands to
-three nodes.
+seed that makes them again: RIVERBUS_DIFFERENTIAL_SEED=<seed>. The long form sends 100,000 commands to three nodes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 from collections import Counter, deque
 from contextlib import closing
 from pathlib import Path
@@ -21,14 +19,11 @@ import pytest
 from riverbus.conformance.redis.wire import Tree, Wire
 from tests.clients.differences import Names, normal, reason, show
 from tests.clients.random_commands import Generator, Words
-from tests.kit.cluster import die_with_parent, running
-from tests.kit.ports import free_ports
+from tests.kit.cluster import running
+from tests.kit.redis_server import redis_server
 
-pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="Debian's redis-server is not installed")
+pytestmark = pytest.mark.needs("redis-server")
 
-IS_LONG = os.environ.get("RIVERBUS_DIFFERENTIAL") == "long"
-COMMANDS = 50_000 if IS_LONG else 3_000  # of each protocol
-NODES = 3 if IS_LONG else 1
 BATCH = 40
 EPOCH_COMMANDS = 1_000  # then both are emptied
 SHOWN = 60
@@ -182,30 +177,24 @@ def _word(word: bytes) -> str:
     return text if text and " " not in text else f'"{text}"'
 
 
-@pytest.mark.timeout(3600 if IS_LONG else 120)
+@pytest.mark.parametrize(
+    "is_long",
+    [
+        pytest.param(False, id="short", marks=pytest.mark.timeout(120)),
+        pytest.param(True, id="long", marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
+    ],
+)
+@pytest.mark.parametrize("shards", [1, 4])
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_random_commands_get_the_same_replies(tmp_path: Path, protocol: int) -> None:
+async def test_random_commands_get_the_same_replies(tmp_path: Path, protocol: int, shards: int, is_long) -> None:
     """With RESP2 the keyspace events are compared as well."""
-    comparison = asyncio.run(compare(tmp_path, protocol))
-    print(f"RESP{protocol}: {comparison.sent} commands, listed differences: {dict(comparison.listed)}")
-    assert comparison.listed.total() < COMMANDS / 20
-
-
-async def compare(path: Path, protocol: int) -> Comparison:
+    commands, nodes = (50_000, 3) if is_long else (3_000, 1)
     seed = int(os.environ.get("RIVERBUS_DIFFERENTIAL_SEED", protocol))
-    (port,) = free_ports(1)
-    redis = await asyncio.create_subprocess_exec(
-        *("redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(path), "--save", ""),
-        stdout=asyncio.subprocess.DEVNULL,
-        preexec_fn=die_with_parent,
-    )
-    try:
-        async with running(path, NODES) as cluster:
+    with redis_server(tmp_path) as port:
+        async with running(tmp_path, nodes, shards) as cluster:
             ours = cluster.node(1).resp_port
             with closing(Pair(ours, port, protocol)) as pair, closing(Listener(ours, port)) as listener:
                 comparison = Comparison(pair, seed, listener if protocol == 2 else None)
-                await asyncio.to_thread(comparison.run, COMMANDS)
-            return comparison
-    finally:
-        redis.kill()
-        await redis.wait()
+                await asyncio.to_thread(comparison.run, commands)
+    print(f"RESP{protocol}: {comparison.sent} commands, listed differences: {dict(comparison.listed)}")
+    assert comparison.listed.total() < commands / 20

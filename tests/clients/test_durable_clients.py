@@ -19,6 +19,7 @@ import redis.asyncio
 
 from tests.clients.test_applications import HERE, INSTALLED
 from tests.kit.cluster import Cluster, die_with_parent, running, until
+from tests.kit.programs import need
 
 CHANNELS = ("c", "d.1", "d.2")  # the first by name, the others by pattern
 MESSAGES = 600
@@ -97,13 +98,13 @@ async def story(cluster: Cluster, command: list[str]) -> None:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("client", list(CLIENTS))
-async def test_no_gap_over_reconnections(tmp_path: Path, client: str) -> None:
+@pytest.mark.parametrize(("client", "shards"), [*((client, 1) for client in CLIENTS), ("redis-py-asyncio", 4)])
+@pytest.mark.full
+async def test_no_gap_over_reconnections(tmp_path: Path, client: str, shards: int) -> None:
     command = CLIENTS[client]
     if command[0] == "node":
-        if not (INSTALLED / "node/node_modules").exists():
-            pytest.skip(f"{client} is not installed: make clients")
+        need("node", INSTALLED / "node/node_modules")
         shutil.copy(HERE / "node/durable.mjs", INSTALLED / "node")
 
-    async with running(tmp_path) as cluster:
+    async with running(tmp_path, shards=shards) as cluster:
         await story(cluster, command)

@@ -4,9 +4,9 @@ Each library publishes and subscribes in each of its ways of naming several serv
 it: as a client of Redis Sentinel, of Redis Cluster, or with HAProxy between. Its programs (apps/failover.py and its
 likes) say what happened on lines of their own, and here the time of each line is taken.
 
-`make test` kills one node, with all clients at once, and revives it only when all go on without it. `make failover`
-(RIVERBUS_FAILOVER=long) kills a node every 10 s for a minute, with four clients at a time, and writes the table of
-docs/use/redis-clients.md.
+`make test-full` kills one node, with all clients at once, and revives it only when all go on without it.
+`make failover` is the benchmark: it kills a node every 10 s for a minute, with four clients at a time, and writes the
+table of docs/benchmarks/client-failover.md.
 """
 
 from __future__ import annotations
@@ -25,15 +25,13 @@ import pytest
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
 from tests.kit.cluster import Cluster, die_with_parent, running, until
 from tests.kit.ports import free_ports
-from tests.pace import slowness
 
-IS_LONG = os.environ.get("RIVERBUS_FAILOVER") == "long"
-KILLS = 6 if IS_LONG else 1
+KILLS = 6
 PERIOD_S, DOWN_S = 10.0, 4.0
 READY_S = 60.0
 SILENCE_S_MAX = 8.0
 TOGETHER = 4  # clients of the long form: more would wait for the processor
-PAGE = HERE.parents[1] / "docs/use/redis-clients.md"
+PAGE = HERE.parents[1] / "docs/benchmarks/client-failover.md"
 JARS = INSTALLED / "java"
 
 
@@ -72,6 +70,8 @@ WAYS = [
     *ways("ioredis", "node", INSTALLED / "node/failover.mjs", needs=HAPROXY, modes="haproxy"),
 ]
 QUICK = ("redis-py", "ioredis", "node-redis", "go-redis", "rueidis")  # what starts at once
+
+pytestmark = pytest.mark.needs("node", INSTALLED / "node/node_modules")
 
 
 PROXY = """
@@ -179,23 +179,11 @@ async def talking(way: Way, cluster: Cluster, proxy: str) -> AsyncIterator[Clien
         tasks.pop().cancel()
 
 
-async def story(path: Path, chosen: Sequence[Way]) -> list[Client]:
-    async with running(path, shards=8) as cluster, proxy(path, cluster) as balanced, AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(talking(way, cluster, balanced)) for way in chosen]
-        now = asyncio.get_running_loop().time
-        for number in range(KILLS):
-            begun = now()
-            node = cluster.nodes[number % 3]  # first the one that clients of Sentinel use
-            await node.kill()
-            if IS_LONG:
-                await asyncio.sleep(DOWN_S)
-            else:
-                await go_on(clients)
-            await node.start()
-            await node.wait_ready()
-            if IS_LONG:
-                await asyncio.sleep(max(0.0, begun + PERIOD_S - now()))
-        return clients
+@asynccontextmanager
+async def all_talking(path: Path, chosen: Sequence[Way], shards: int) -> AsyncIterator[tuple[Cluster, list[Client]]]:
+    copy_scripts(Application("", ["node"], INSTALLED))
+    async with running(path, shards=shards) as cluster, proxy(path, cluster) as balanced, AsyncExitStack() as stack:
+        yield cluster, [await stack.enter_async_context(talking(way, cluster, balanced)) for way in chosen]
 
 
 async def go_on(clients: Sequence[Client]) -> None:
@@ -215,39 +203,48 @@ def installed(ways: Sequence[Way]) -> list[Way]:
     return [way for way in ways if way.needs.exists()]
 
 
-def prepare() -> None:
-    copy_scripts(Application("", ["node"], INSTALLED))
-
-
-@pytest.mark.skipif(IS_LONG, reason="test_the_table has them all")
+@pytest.mark.needs(GO, HAPROXY)
 @pytest.mark.timeout(240)
-def test_clients_find_another_node(tmp_path: Path) -> None:
-    prepare()
-    chosen = installed([way for way in WAYS if way.library in QUICK])
-    clients = asyncio.run(story(tmp_path, chosen))
+@pytest.mark.parametrize("shards", [1, 8])
+async def test_clients_find_another_node(tmp_path: Path, shards: int) -> None:
+    async with all_talking(tmp_path, [way for way in WAYS if way.library in QUICK], shards) as (cluster, clients):
+        node = cluster.node(1)  # the one that clients of Sentinel use
+        await node.kill()
+        await go_on(clients)
+        await node.start()
+        await node.wait_ready()
     for client in clients:
         print(client.row(), *client.errors[:3], sep="\n    ")
-        assert max(client.silence_s.values()) < SILENCE_S_MAX * slowness()
         is_named = client.way.name != "ioredis, cluster"  # which names that connection itself
         assert not (client.lost and is_named), "its subscriber has a durable name"
 
 
-@pytest.mark.skipif(not IS_LONG, reason="RIVERBUS_FAILOVER=long: a minute and more for some clients at once")
+@pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("at", range(0, len(WAYS), TOGETHER))
-def test_the_table(at: int, tmp_path: Path) -> None:
-    prepare()
-    clients = asyncio.run(story(tmp_path, installed(WAYS[at : at + TOGETHER])))
+async def test_the_table(at: int, tmp_path: Path) -> None:
+    now = asyncio.get_running_loop().time
+    async with all_talking(tmp_path, installed(WAYS[at : at + TOGETHER]), shards=8) as (cluster, clients):
+        for number in range(KILLS):
+            begun, node = now(), cluster.nodes[number % 3]
+            await node.kill()
+            await asyncio.sleep(DOWN_S)
+            await node.start()
+            await node.wait_ready()
+            await asyncio.sleep(max(0.0, begun + PERIOD_S - now()))
     for client in clients:
         print(
             "\n" + client.row(), *sorted({error.split(" ", 2)[-1][:100] for error in client.errors})[:5], sep="\n    "
         )
         write_row(client)
+    for client in clients:
+        if client.way.library in QUICK:
+            assert max(client.silence_s.values()) < SILENCE_S_MAX, client.row()
 
 
 def write_row(client: Client) -> None:
     """Into the page, in place of the row that this way has there."""
     head = f"| {client.way.library} | {client.way.mode} |"
     lines = [client.row() if line.startswith(head) else line for line in PAGE.read_text().splitlines()]
-    assert client.row() in lines, f"docs/use/redis-clients.md has no row for {client.way.name}"
+    assert client.row() in lines, f"{PAGE.name} has no row for {client.way.name}"
     PAGE.write_text("\n".join(lines) + "\n")

@@ -4,12 +4,11 @@ redis-py's, channels_redis' and walrus' are what PyPI has with tests in it that 
 which have none). Both servers are asked at once. Tests that do not end alike run once more, apart from the rest: some
 measure time. Then each must be listed with its reason (suites/differences.txt), and what is listed must differ.
 
-Here a part of them; `make suites` (RIVERBUS_SUITES=long) runs all, and makes the tables of docs/reference/commands.md.
+Here a part of them; `make suites` runs all, and makes the tables of docs/reference/commands.md.
 """
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -27,9 +26,13 @@ from tests.clients.own_suites import (
     write_result,
 )
 from tests.kit.cluster import Cluster
+from tests.kit.programs import need
 
-IS_LONG = os.environ.get("RIVERBUS_SUITES") == "long"
-CHOSEN = [suite for suite in SUITES if IS_LONG or suite.short]
+LONG = pytest.mark.long, pytest.mark.timeout(1900)
+CASES = [
+    *(pytest.param(suite, False, id=suite.name.replace(" ", "-")) for suite in SUITES if suite.short),
+    *(pytest.param(suite, True, id=suite.name.replace(" ", "-") + "-long", marks=LONG) for suite in SUITES),
+]
 
 Pair = tuple[dict[str, Outcome], dict[str, Outcome]]
 
@@ -49,15 +52,12 @@ def describe(id_: str, outcomes: Pair) -> str:
     return "\n".join(lines)
 
 
-@pytest.mark.full
-@pytest.mark.timeout(1900 if IS_LONG else 240)
-@pytest.mark.parametrize("suite", CHOSEN, ids=lambda suite: suite.name.replace(" ", "-"))
-def test_a_suite_ends_as_on_redis(suite: Suite, cluster: Cluster, redis_url: str, tmp_path: Path) -> None:
-    if not (suite.source.exists() and TOOLS.exists()):
-        assert "CI" not in os.environ, "the suites are not installed: make clients"
-        pytest.skip("the suites are not installed: make clients")
+@pytest.mark.needs("redis-server", TOOLS)
+@pytest.mark.parametrize(("suite", "is_long"), CASES)
+def test_a_suite_ends_as_on_redis(suite: Suite, is_long, cluster: Cluster, redis_url: str, tmp_path: Path) -> None:
+    need(suite.source)
     ports = (urlsplit(redis_url).port or 0, cluster.nodes[1].resp_port)
-    outcomes = run_both(suite, ports, tmp_path / "all", [*suite.files, *([] if IS_LONG else ["-k", suite.short])])
+    outcomes = run_both(suite, ports, tmp_path / "all", [*suite.files, *([] if is_long else ["-k", suite.short])])
     on_redis, on_riverbus = outcomes
     ran = [outcome for outcome in on_redis.values() if outcome.result != "skipped"]
     passed = sum(outcome.result == "passed" for outcome in ran)
@@ -77,7 +77,7 @@ def test_a_suite_ends_as_on_redis(suite: Suite, cluster: Cluster, redis_url: str
     stale = {base_of(id_) for id_ in on_riverbus} & listed.keys() - {base_of(id_) for id_ in differences}
     alike = len(on_redis.keys() | on_riverbus.keys()) - len(differences)
     print(f"\n{suite.name}: {alike} tests end as on Redis ({passed} pass there), {len(differences)} differ as listed")
-    if IS_LONG:
+    if is_long:
         passed_here = sum(outcome.result == "passed" for outcome in on_riverbus.values())
         write_result(suite, (len(ran), passed, passed_here, len(differences)))
     assert not unlisted, "\n".join(describe(id_, again) for id_ in unlisted)

@@ -19,22 +19,22 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosedError
 
 from riverbus.edge_messages import Failure
+from tests.clients.test_applications import client_urls
 from tests.kit.cluster import Cluster, running
 from tests.runtime.edge.edges import serving
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".venv-clients/node"
-IS_LONG = os.environ.get("RIVERBUS_FAULTS") == "long"
 TIMEOUT_S = 60
 EVENTS_PER_SECOND = 500
 NUMBERS = ("numbers", "private-numbers", "#server-to-user-reader")
+
+pytestmark = pytest.mark.needs("node", INSTALLED / "node_modules/pusher-js")
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _scripts() -> None:
     """Beside what npm installed, since Node.js looks for modules where a file is."""
-    if not (INSTALLED / "node_modules/pusher-js").exists():
-        pytest.skip("pusher-js is not installed: make clients")
     for script in sorted((HERE / "node").glob("*.mjs")):
         shutil.copy(script, INSTALLED)
 
@@ -42,7 +42,7 @@ def _scripts() -> None:
 def environment(cluster: Cluster) -> dict[str, str]:
     return {
         **os.environ,
-        "CLIENT_URLS": ",".join(f"redis://127.0.0.1:{node.resp_port}" for node in cluster.nodes),
+        "CLIENT_URLS": client_urls(cluster),
         "EDGE_URLS": ",".join(f"http://127.0.0.1:{node.http_port}" for node in cluster.nodes),
     }
 
@@ -104,7 +104,7 @@ async def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_st
         for session in list(front.server.edge.sessions.values()):
             session.fail(Failure(4200, "as if this node stopped"))
         said, _ = await process.communicate()
-        assert json.loads(said) == {"full": 4100, "isBack": True, "isQuick": True}
+        assert json.loads(said) == {"full": 4100, "isBack": True, "delay": 0}
 
 
 async def stop_with_a_page(cluster: Cluster) -> None:
@@ -137,20 +137,20 @@ async def publish_numbers(cluster: Cluster, is_cut: asyncio.Event) -> int:
     return count
 
 
-async def disturb(cluster: Cluster, is_cut: asyncio.Event) -> None:
+async def disturb(cluster: Cluster, is_cut: asyncio.Event, is_long: bool) -> None:
     """Nodes come and go; in the short form one, once."""
     for at in itertools.count():
         node = cluster.nodes[at % 3]
         await (node.stop() if at % 2 else node.kill())
         await node.start()
         await node.wait_ready()
-        if is_cut.is_set() or not IS_LONG:
+        if is_cut.is_set() or not is_long:
             print(f"{at // 2 + 1} nodes were killed, {(at + 1) // 2} were told to stop")
             return
 
 
 async def pages_that_are_cut(
-    cluster: Cluster, outcome_ms: int, script: str, *arguments: object, has_kill: bool = True
+    cluster: Cluster, outcome_ms: int, script: str, *arguments: object, is_long: bool, has_kill: bool = True
 ) -> tuple[int, Any]:
     """How many numbers were published meanwhile, and what the script has to say of its pages."""
     process = await asyncio.create_subprocess_exec(
@@ -163,8 +163,9 @@ async def pages_that_are_cut(
     assert process.stderr is not None
     is_cut = asyncio.Event()
     assert await process.stdout.readline() == b"subscribed\n", await process.stderr.read()
-    works = (publish_numbers, disturb) if has_kill else (publish_numbers,)
-    tasks = [asyncio.create_task(work(cluster, is_cut)) for work in works]
+    tasks = [asyncio.create_task(publish_numbers(cluster, is_cut))]
+    if has_kill:
+        tasks.append(asyncio.create_task(disturb(cluster, is_cut, is_long)))
     assert await process.stdout.readline() == b"cut\n", await process.stderr.read()
     is_cut.set()
     count: Any = await tasks[0]
@@ -174,18 +175,19 @@ async def pages_that_are_cut(
     return count, json.loads(said)
 
 
-@pytest.mark.timeout(900 if IS_LONG else 300)
-def test_pages_that_are_cut_off_again_and_again_miss_nothing_and_hear_nothing_twice(tmp_path: Path) -> None:
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_pages_that_are_cut_off_again_and_again_miss_nothing_and_hear_nothing_twice(
+    tmp_path: Path, shards, is_long
+) -> None:
     """100 connections are cut, and a node is killed. The long form does more of both, and tells nodes to stop."""
-    cuts, pages_of_each = (2000, 10) if IS_LONG else (100, 4)
+    cuts, pages_of_each = (2000, 10) if is_long else (100, 4)
 
-    async def story() -> Any:
-        async with running(tmp_path) as cluster:
-            told = await pages_that_are_cut(cluster, cuts * 200 + 40_000, "pusher_resume", pages_of_each, cuts)
-            await stop_with_a_page(cluster)
-            return told
-
-    count, found = asyncio.run(story())
+    async with running(tmp_path, shards=shards) as cluster:
+        count, found = await pages_that_are_cut(
+            cluster, cuts * 200 + 40_000, "pusher_resume", pages_of_each, cuts, is_long=is_long
+        )
+        await stop_with_a_page(cluster)
     assert found["cuts"] == cuts
     assert count > cuts
     assert len(found["pages"]) == 8 * pages_of_each
@@ -193,20 +195,28 @@ def test_pages_that_are_cut_off_again_and_again_miss_nothing_and_hear_nothing_tw
         assert page == {"name": page["name"], "expected": count, "missed": 0, "twice": 0, "gaps": 0}
 
 
-@pytest.mark.timeout(900 if IS_LONG else 300)
-def test_pages_with_a_name_in_their_address_miss_nothing_without_any_code(tmp_path: Path) -> None:
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_pages_with_a_name_in_their_address_miss_nothing_without_any_code(
+    tmp_path: Path, shards, is_long
+) -> None:
     """pusher-js 7 gives up when it has lost two connections. A node is killed, too."""
 
-    async def story() -> Any:
-        async with running(tmp_path) as cluster:
-            return [
-                await pages_that_are_cut(
-                    cluster, 60_000 + 4_000 * cuts, "pusher_named", version, 6, cuts, has_kill=version == "8"
-                )
-                for version, cuts in (("8", 50 if IS_LONG else 6), ("7", 1))
-            ]
-
-    for count, found in asyncio.run(story()):
+    async with running(tmp_path, shards=shards) as cluster:
+        outcomes = [
+            await pages_that_are_cut(
+                cluster,
+                60_000 + 4_000 * cuts,
+                "pusher_named",
+                version,
+                6,
+                cuts,
+                is_long=is_long,
+                has_kill=version == "8",
+            )
+            for version, cuts in (("8", 50 if is_long else 6), ("7", 1))
+        ]
+    for count, found in outcomes:
         assert len(found["pages"]) == 12
         for page in found["pages"]:
             assert page == {"name": page["name"], "next": count, "missed": 0, "again": page["again"]}

@@ -16,7 +16,6 @@ from collections import defaultdict
 from typing import Any
 
 import pytest
-import uvloop
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosedError
 
@@ -28,9 +27,14 @@ from tests.runtime.edge.edges import serving
 
 TIMEOUT_S = 60
 GO = go("pusher")  # cannot end connections
-BACKENDS = [python("pusher_backend"), node("pusher_backend", needs="pusher"), GO, php("pusher_backend")]
-BACKENDS.append(ruby("pusher_backend"))
-LIBRARIES = ["python", "node", "go", "php", "ruby"]
+BACKENDS = [
+    python("pusher_backend").case("python"),
+    node("pusher_backend", needs="pusher").case("node"),
+    GO.case("go"),
+    php("pusher_backend").case("php", optional=True),
+    ruby("pusher_backend").case("ruby", optional=True),
+]
+PYSHER = python("pysher_pages")
 
 
 async def receive(page: ClientConnection) -> dict[str, Any]:
@@ -51,8 +55,8 @@ def told(event: dict[str, Any]) -> list[Any]:
     return [event["event"], sorted(data) if event["event"] == "sealed" else data]
 
 
-@pytest.fixture(scope="module")
-def hooks() -> list[dict[str, str]]:
+@pytest.fixture
+async def hooks() -> list[dict[str, str]]:
     """Requests of a node to a webhook: a channel is occupied, and a page sends an event there."""
     posted: list[dict[str, str]] = []
     is_over = asyncio.Event()
@@ -68,76 +72,30 @@ def hooks() -> list[dict[str, str]]:
         await writer.wait_closed()
         is_over.set()
 
-    async def story() -> None:
-        async with asyncio.timeout(TIMEOUT_S), await asyncio.start_server(take, "127.0.0.1", 0) as server:
-            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
-            app = App(id="1", key="app-key", secret="app-secret", prefix=b"1:", webhooks=(Webhook(url=url),))
-            async with serving(app) as front, front.page() as page:
-                socket_id = json.loads((await receive(page))["data"])["socket_id"]
-                await subscribe(page, "private-room", auth=f"app-key:{sign(app.secret, f'{socket_id}:private-room')}")
-                event = {"event": "client-typing", "channel": "private-room", "data": {"who": "änn"}}
-                await page.send(json.dumps(event, ensure_ascii=False))
-                await until(lambda: len(posted) == 2, "the webhook has both")
-            await is_over.wait()
-
-    uvloop.run(story())
+    async with asyncio.timeout(TIMEOUT_S), await asyncio.start_server(take, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        app = App(id="1", key="app-key", secret="app-secret", prefix=b"1:", webhooks=(Webhook(url=url),))
+        async with serving(app) as front, front.page() as page:
+            socket_id = json.loads((await receive(page))["data"])["socket_id"]
+            await subscribe(page, "private-room", auth=f"app-key:{sign(app.secret, f'{socket_id}:private-room')}")
+            event = {"event": "client-typing", "channel": "private-room", "data": {"who": "änn"}}
+            await page.send(json.dumps(event, ensure_ascii=False))
+            await until(lambda: len(posted) == 2, "the webhook has both")
+        await is_over.wait()
     return posted
 
 
 @pytest.mark.timeout(2 * TIMEOUT_S)
-@pytest.mark.parametrize("backend", BACKENDS, ids=LIBRARIES)
-def test_a_backend_with_pushers_library_reaches_pages(
+@pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.uvloop
+async def test_a_backend_with_pushers_library_reaches_pages(
     backend: Application, cluster: Cluster, hooks: list[dict[str, str]]
 ) -> None:
-    if not backend.needs.exists():
-        pytest.skip(f"{backend.needs.name} of {backend.name} is not installed: make clients")
     copy_scripts(backend)
     run = uuid.uuid4().hex[:8]
     names = ["chat", "private", "private-encrypted", "presence"]
     chat, secret, sealed, room = channels = [f"{name}-{run}" for name in names]
     forged = {**hooks[1], "body": hooks[1]["body"].replace("änn", "bob")}
-
-    async def story() -> None:
-        async with (
-            asyncio.timeout(TIMEOUT_S),
-            connect(f"ws://127.0.0.1:{cluster.nodes[1].http_port}/app/app-key") as page,
-        ):
-            socket_id = json.loads((await receive(page))["data"])["socket_id"]
-            await subscribe(page, chat)
-            process = await asyncio.create_subprocess_exec(
-                *backend.command,
-                env={
-                    **os.environ,
-                    "EDGE": f"127.0.0.1:{cluster.nodes[0].http_port}",
-                    "SOCKET_ID": socket_id,
-                    "CHANNELS": ",".join(channels),
-                    "HOOKS": json.dumps([*hooks, forged]),
-                },
-                stdout=asyncio.subprocess.PIPE,
-            )
-            assert process.stdout is not None
-            for_secret, for_sealed, for_room, for_ann = json.loads(await process.stdout.readline())
-            await page.send(json.dumps({"event": "pusher:signin", "data": for_ann}))
-            assert (await receive(page))["event"] == "pusher:signin_success"
-            await subscribe(page, secret, **for_secret)
-            assert len(for_sealed.pop("shared_secret")) == 44
-            await subscribe(page, sealed, **for_sealed)
-            assert (await subscribe(page, room, **for_room))["presence"]["ids"] == ["ann"]
-            events = defaultdict(list)
-            for _ in range(4):
-                event = await receive(page)
-                events[event["channel"]].append(told(event))
-            assert events == {
-                chat: [["news", {"text": "hällo"}], ["one", "1"]],
-                secret: [["two", [2]]],
-                sealed: [["sealed", ["ciphertext", "nonce"]]],
-            }
-            check(json.loads(await process.stdout.readline()), secret, socket_id)
-            if backend is not GO:
-                assert (await receive(page))["data"]["code"] == 4009
-                with pytest.raises(ConnectionClosedError):
-                    await page.recv()
-            assert await process.wait() == 0
 
     def check(outcome: dict[str, Any], secret: str, socket_id: str) -> None:
         assert outcome["channels"] == [secret]
@@ -150,18 +108,55 @@ def test_a_backend_with_pushers_library_reaches_pages(
         assert json.loads(typing["data"]) == {"who": "änn"}
         assert none is None, "its body is not what was signed"
 
-    asyncio.run(story())
+    async with (
+        asyncio.timeout(TIMEOUT_S),
+        connect(f"ws://127.0.0.1:{cluster.nodes[1].http_port}/app/app-key") as page,
+    ):
+        socket_id = json.loads((await receive(page))["data"])["socket_id"]
+        await subscribe(page, chat)
+        process = await asyncio.create_subprocess_exec(
+            *backend.command,
+            env={
+                **os.environ,
+                "EDGE": f"127.0.0.1:{cluster.nodes[0].http_port}",
+                "SOCKET_ID": socket_id,
+                "CHANNELS": ",".join(channels),
+                "HOOKS": json.dumps([*hooks, forged]),
+            },
+            stdout=asyncio.subprocess.PIPE,
+        )
+        assert process.stdout is not None
+        for_secret, for_sealed, for_room, for_ann = json.loads(await process.stdout.readline())
+        await page.send(json.dumps({"event": "pusher:signin", "data": for_ann}))
+        assert (await receive(page))["event"] == "pusher:signin_success"
+        await subscribe(page, secret, **for_secret)
+        assert len(for_sealed.pop("shared_secret")) == 44
+        await subscribe(page, sealed, **for_sealed)
+        assert (await subscribe(page, room, **for_room))["presence"]["ids"] == ["ann"]
+        events = defaultdict(list)
+        for _ in range(4):
+            event = await receive(page)
+            events[event["channel"]].append(told(event))
+        assert events == {
+            chat: [["news", {"text": "hällo"}], ["one", "1"]],
+            secret: [["two", [2]]],
+            sealed: [["sealed", ["ciphertext", "nonce"]]],
+        }
+        check(json.loads(await process.stdout.readline()), secret, socket_id)
+        if backend is not GO:
+            assert (await receive(page))["data"]["code"] == 4009
+            with pytest.raises(ConnectionClosedError):
+                await page.recv()
+        assert await process.wait() == 0
 
 
 @pytest.mark.timeout(2 * TIMEOUT_S)
+@pytest.mark.needs(PYSHER.needs)
 def test_pysher_hears_a_backend_and_another_page(cluster: Cluster) -> None:
     """It pings before it subscribes, and signs for itself."""
-    program = python("pysher_pages")
-    if not program.needs.exists():
-        pytest.skip("pysher is not installed: make clients")
     edges = ",".join(f"127.0.0.1:{each.http_port}" for each in cluster.nodes)
     ended = subprocess.run(
-        program.command, env={**os.environ, "EDGES": edges}, capture_output=True, text=True, timeout=TIMEOUT_S
+        PYSHER.command, env={**os.environ, "EDGES": edges}, capture_output=True, text=True, timeout=TIMEOUT_S
     )
     assert ended.returncode == 0, ended.stderr
     heard = json.loads(ended.stdout)

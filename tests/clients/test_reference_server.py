@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -28,11 +27,9 @@ PAGE = Path(__file__).parents[2] / "docs/reference/differences-from-soketi.md"
 APP = "http://app-key:app-secret@{}/apps/app-id"  # which both have by default
 
 
-@pytest.fixture(scope="module")
-def soketi() -> Iterator[str]:
+@pytest.fixture
+async def soketi():
     """The address of a server that allows client events."""
-    if not (MODULES / "uWebSockets.js").exists():
-        pytest.skip("soketi is not installed: make clients")
     port, metrics, cluster = free_ports(3)
     settings = {
         "SOKETI_HOST": "127.0.0.1",
@@ -42,17 +39,19 @@ def soketi() -> Iterator[str]:
         "SOKETI_DEFAULT_APP_ENABLE_CLIENT_MESSAGES": "true",
         "SOKETI_DEFAULT_APP_USER_AUTHENTICATION": "true",
     }
-    with subprocess.Popen(
-        ["node", str(MODULES / "@soketi/soketi/bin/server.js"), "start"],
+    server = await asyncio.create_subprocess_exec(
+        *("node", MODULES / "@soketi/soketi/bin/server.js", "start"),
         env=os.environ | settings,
         stdout=subprocess.DEVNULL,
         preexec_fn=die_with_parent,
-    ) as server:
-        try:
-            asyncio.run(until(lambda: _listens(port), "soketi listens"))
-            yield f"127.0.0.1:{port}"
-        finally:
+    )
+    try:
+        await until(lambda: _listens(port), "soketi listens")
+        yield f"127.0.0.1:{port}"
+    finally:
+        if server.returncode is None:
             server.kill()
+        await server.wait()
 
 
 async def _listens(port: int) -> bool:
@@ -72,13 +71,11 @@ def listed() -> dict[str, tuple[str, str]]:
 
 
 @pytest.mark.timeout(90)
-def test_soketi_answers_the_same_but_for_what_the_documentation_explains(soketi: str, cluster: Cluster) -> None:
-    async def story() -> dict[str, tuple[str, str]]:
-        ours = f"127.0.0.1:{cluster.nodes[0].http_port}"
-        theirs, found = await asyncio.gather(*(answers(site_of(APP.format(at))) for at in (soketi, ours)))
-        assert wrong(judged(found)) == {}
-        assert {name: verdict for name, (verdict, _) in wrong(judged(theirs)).items()} == explained(SOKETI)
-        return {title: (theirs[title], found[title]) for title in found if theirs[title] != found[title]}
-
-    differing = asyncio.run(story())
+@pytest.mark.needs("node", MODULES / "uWebSockets.js")
+async def test_soketi_answers_the_same_but_for_what_the_documentation_explains(soketi: str, cluster: Cluster) -> None:
+    ours = f"127.0.0.1:{cluster.nodes[0].http_port}"
+    theirs, found = await asyncio.gather(*(answers(site_of(APP.format(at))) for at in (soketi, ours)))
+    assert wrong(judged(found)) == {}
+    assert {name: verdict for name, (verdict, _) in wrong(judged(theirs)).items()} == explained(SOKETI)
+    differing = {title: (theirs[title], found[title]) for title in found if theirs[title] != found[title]}
     assert {title: (f"`{theirs}`", f"`{ours}`") for title, (theirs, ours) in differing.items()} == listed()

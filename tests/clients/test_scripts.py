@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from hashlib import sha1
 
 import pytest
@@ -165,6 +166,7 @@ def _setup(wire: Wire) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.needs("redis-server")
 def test_scripts_return_what_they_do_on_redis(cluster: Cluster, redis_url: str, protocol: int) -> None:
     wires = Wire(cluster.nodes[1].resp_port), Wire(int(redis_url.rpartition(":")[2]))
     for wire in wires:
@@ -189,11 +191,13 @@ def wire(cluster: Cluster) -> Iterator[Wire]:
     wire.close()
 
 
-HARMFUL = {
+ENDLESS = {
     "a loop": "redis.call('set', KEYS[1], 1) while true do end",
     "a loop that catches what ends it": "while true do pcall(function() while true do end end) end",
     "commands without end": "while true do redis.pcall('ping') end",
     "a pattern that takes for ever": "return string.find(string.rep('a', 5000), string.rep('a-', 60) .. 'b')",
+}
+HARMFUL = ENDLESS | {
     "a text without end": "local s = 'x' while true do s = s .. s end",
     "a table without end": "local t = {} while true do t[#t + 1] = {} end",
     "a huge repetition": "return #string.rep('0123456789', 1e9)",
@@ -201,7 +205,9 @@ HARMFUL = {
 
 
 @pytest.mark.parametrize("harm", HARMFUL)
-def test_harmful_scripts_end_and_nobody_waits_for_them(cluster: Cluster, wire: Wire, harm: str) -> None:
+@pytest.mark.full
+def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, wire: Wire, harm: str, is_long) -> None:
+    """The long form also bounds another client's wait, so it needs a quiet machine."""
     other = Wire(cluster.nodes[1].resp_port)
     wire.send([[b"EVAL", HARMFUL[harm].encode(), b"1", b"harm"]])
     longest = 0.0
@@ -213,8 +219,24 @@ def test_harmful_scripts_end_and_nobody_waits_for_them(cluster: Cluster, wire: W
     assert kind == "-", text
     assert wire.ask(b"EXISTS", b"harm") == (":", b"0"), "nothing of it was carried out"
     assert wire.ask(b"EVAL", b"return 5", b"0") == (":", b"5")
-    assert longest < SCRIPT_CPU_S / 2
     other.close()
+    if is_long:
+        assert longest < SCRIPT_CPU_S / 2
+
+
+@pytest.mark.parametrize("harm", ENDLESS)
+def test_other_clients_are_answered_while_a_script_runs(cluster: Cluster, wire: Wire, harm: str) -> None:
+    """SCRIPT KILL finds the script still running after the PINGs. If it has ended by itself, the test tries again."""
+    with closing(Wire(cluster.nodes[1].resp_port)) as other:
+        for _ in range(50):
+            assert wire.ask(b"EVAL", b"return 5", b"0") == (":", b"5")  # the interpreter has started
+            wire.send([[b"EVAL", ENDLESS[harm].encode(), b"1", b"harm"]])
+            for _ in range(10):
+                assert other.ask(b"PING") == ("+", b"PONG")
+            other.ask(b"SCRIPT", b"KILL")
+            if b"SCRIPT KILL" in wire.read()[1]:
+                return
+    pytest.fail("the other client was answered only after the script had ended")
 
 
 @pytest.mark.parametrize("problem", ["{}", "function() end", "true"])

@@ -21,6 +21,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.kit.programs import need
+
 HERE = Path(__file__).parent
 PATH = f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"  # the first one has the command `riverbus`
 MAKE_NETWORK = ["unshare", "--user", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child"]
@@ -87,8 +89,7 @@ class Network:
 @contextmanager
 def network(directory: Path, names: Mapping[str, str]) -> Iterator[Network]:
     """Each container's name, and the host names under which the others find it."""
-    if shutil.which("ip", path=PATH) is None:
-        pytest.skip("the command `ip` is not installed")
+    need("unshare", "nsenter", shutil.which("ip", path=PATH) or "ip")
     if subprocess.run([*MAKE_NETWORK, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this kernel does not let its users make namespaces")
     with subprocess.Popen(

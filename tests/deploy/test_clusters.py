@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from tests.deploy import image
@@ -54,6 +55,7 @@ def interpolated(text: object) -> str:
     return re.sub(r"(?<!\$)\$\{RIVERBUS_PASSWORD:\?[^}]+\}", lambda _: PASSWORD, str(text)).replace("$$", "$")
 
 
+@pytest.mark.full
 def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_told(tmp_path: Path) -> None:
     services: dict[str, Any] = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
     with network(tmp_path, {name: name for name in services}) as lan:
@@ -76,6 +78,7 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
         assert [node.ended() for node in nodes] == [0, 0, 0]
 
 
+@pytest.mark.full
 def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
     tmp_path: Path,
 ) -> None:

@@ -36,11 +36,13 @@ def test_hadolint_finds_nothing_in_the_dockerfile() -> None:
     ("schema", "files"),
     [("compose-spec", [DEPLOY / "compose.yaml"]), ("github-workflows", sorted(WORKFLOWS.iterdir()))],
 )
+@pytest.mark.full
 def test_compose_file_and_workflows_follow_their_schemas(schema: str, files: list[Path]) -> None:
     said(PROGRAMS / "check-jsonschema", "--builtin-schema", f"vendor.{schema}", *files)
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
+@pytest.mark.full
 def test_kubernetes_knows_every_field_of_the_manifests(version: str) -> None:
     folder = DEPLOY / "kubernetes"
     listed = yaml.safe_load((folder / "kustomization.yaml").read_text())["resources"]
@@ -50,9 +52,8 @@ def test_kubernetes_knows_every_field_of_the_manifests(version: str) -> None:
             kubernetes_validate.validate(resource, version, strict=True)
 
 
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_finds_nothing_in_the_unit(tmp_path: Path) -> None:
-    if shutil.which("systemd-analyze") is None:
-        pytest.skip("systemd-analyze is not installed")
     unit = (DEPLOY / "systemd" / "riverbus.service").read_text()
     installed = unit.replace("/opt/riverbus/bin/riverbus", str(PROGRAMS / "riverbus"))
     assert installed != unit
@@ -60,6 +61,7 @@ def test_systemd_finds_nothing_in_the_unit(tmp_path: Path) -> None:
     assert said("systemd-analyze", "verify", "--man=no", tmp_path / "riverbus.service") == ""
 
 
+@pytest.mark.needs("bash", "sed")
 def test_a_release_makes_links_that_work_on_the_package_index(tmp_path: Path) -> None:
     """There the README stands without the other files, and the address of the repository is known at a release only."""
     steps = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"]["packages"]["steps"]

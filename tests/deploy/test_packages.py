@@ -23,8 +23,6 @@ NAME = f"riverbus-{riverbus.__version__}"
 LICENSES = {"LICENSE", "native/LICENSES.txt"}
 NEWEST_MINOR = 20
 
-needs_packages = pytest.mark.skipif(os.environ.get("RIVERBUS_PACKAGES") != "long", reason="make wheel runs it")
-
 
 def output(*command: str | Path) -> str:
     return subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
@@ -38,6 +36,7 @@ def check_metadata(metadata: Message) -> None:
     assert metadata["Description-Content-Type"].startswith("text/markdown")
 
 
+@pytest.mark.needs("cargo", "git")
 def test_the_source_distribution_has_what_a_build_needs_and_nothing_else(tmp_path: Path) -> None:
     output(Path(sys.executable).with_name("maturin"), "sdist", "--out", tmp_path)
     with tarfile.open(tmp_path / f"{NAME}.tar.gz") as archive:
@@ -50,6 +49,7 @@ def test_the_source_distribution_has_what_a_build_needs_and_nothing_else(tmp_pat
     assert names - needed == set(output("git", "ls-files", "src", "native").splitlines()) - needed
 
 
+@pytest.mark.needs("cargo")
 def test_the_licenses_name_each_crate_in_the_wheel_that_asks_for_it() -> None:
     tree = ["cargo", "tree", "--manifest-path=native/Cargo.toml", "--locked", "--edges=normal,no-proc-macro"]
     crates = {line for line in output(*tree, "--prefix=none", "--format={p} {l}").splitlines() if "(*)" not in line}
@@ -70,7 +70,8 @@ def pythons() -> list[str]:
     return [found for name in names if (found := shutil.which(name, path=os.pathsep.join(places)))]
 
 
-@needs_packages
+@pytest.mark.long
+@pytest.mark.needs(ROOT / "dist", optional=True)
 def test_the_wheel_has_the_package_and_no_tests() -> None:
     assert wheel().name.startswith(f"{NAME}-cp311-abi3-manylinux_2_28_")
     information = f"{NAME}.dist-info"
@@ -83,7 +84,8 @@ def test_the_wheel_has_the_package_and_no_tests() -> None:
     assert {name for name in names if not name.startswith(information)} == {*modules, "riverbus/_native.abi3.so"}
 
 
-@needs_packages
+@pytest.mark.long
+@pytest.mark.needs(ROOT / "dist", optional=True)
 @pytest.mark.timeout(1200)  # the source distribution has to be compiled
 @pytest.mark.parametrize("package", ["wheel", "source"])
 @pytest.mark.parametrize("python", pythons())
@@ -103,9 +105,8 @@ def test_an_installed_package_runs_a_node_and_a_cluster(
     with processes.node(tmp_path / "data") as (url, _):
         processes.riverbus("pub", "chat", "hello", "--url", url)
         assert processes.riverbus("log", "chat", "--url", url).stdout == b"hello\n"
-    first = processes.free_port_range(40)
-    with processes.started("dev", "--nodes=3", f"--base-port={first}", f"--data={tmp_path / 'dev'}") as cluster:
-        processes.read_until(cluster, b"ready")
+    with processes.dev(tmp_path / "dev") as cluster:
+        first = cluster.base_port
         processes.riverbus("pub", "chat", "hello", "--url", f"redis://127.0.0.1:{first}")
         assert processes.riverbus("log", "chat", "--url", f"redis://127.0.0.1:{first + 2}").stdout == b"hello\n"
-        assert processes.stop(cluster) == 0
+        assert processes.stop(cluster.process) == 0

@@ -13,9 +13,14 @@ await tell(async () => {
   ann.disconnect();
   const { socket_id: first } = await isIn;
   const isAway = heard(bob.connection, "connecting");
+  const delays = [];  // how long pusher-js decides to wait before it connects again
+  const retryIn = bob.connection.retryIn.bind(bob.connection);
+  bob.connection.retryIn = (delay) => {
+    delays.push(delay);
+    retryIn(delay);
+  };
   console.log("stop");
   await isAway;
-  const away = performance.now();
   const { socket_id: second } = await heard(bob.connection, "connected");
-  return { full: error.data.code, isBack: first !== second, isQuick: performance.now() - away < 500 };
+  return { full: error.data.code, isBack: first !== second, delay: delays[0] };
 });
