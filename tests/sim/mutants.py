@@ -216,7 +216,7 @@ def subscribers_forgotten_at_install() -> Iterator[None]:
 
 @contextmanager
 def snapshot_loses_last_ids() -> Iterator[None]:
-    """A restored state does not know its channels' last ids: they begin again."""
+    """A restored state does not know its channels' last ids: subscribers miss messages, and are told of no gap."""
     finish = Restore.finish
 
     def forgetful(restore: Restore) -> StateMachine:
@@ -329,7 +329,8 @@ class Mutant:
 
 
 _FAULTY = {"fault_kinds": ("crash", "crash_all", "isolate", "halves", "pause"), "fault_pace_s": 1.0}
-_HANDOVERS = {"fault_kinds": ("clog", "full_disk"), "fault_pace_s": 0.5, "payload_bytes": 16, "shards": 3, "drift": 0.0}
+# A node leads again before a slow link has brought what was forwarded to it.
+_HANDOVERS = {"fault_kinds": ("clog", *["handover"] * 30), "fault_pace_s": 0.05, "payload_bytes": 16, "shards": 1}
 _SNAPSHOTS = {"fault_kinds": ("crash", "isolate"), "fault_pace_s": 2.0, "snapshot_log_bytes": 2_000}
 _CLOCKS = {"fault_kinds": ("clock_jump",), "fault_pace_s": 1.0, "nodes": 3, "drift": 0.0}
 
@@ -347,7 +348,7 @@ MUTANTS: dict[str, Mutant] = {
     "forwarded in any term": Mutant(
         forwarded_in_any_term,
         ("C3", "C9"),
-        {**_HANDOVERS, "nodes": 3, "publishers": 3, "in_flight": 64, "window": Window()},
+        {**_HANDOVERS, "drift": 0.0, "nodes": 3, "publishers": 3, "in_flight": 64, "window": Window()},
     ),
     "forward duplicated": Mutant(forward_duplicated, ("C3",), {"nodes": 3, "window": Window()}),
     "gap not announced": Mutant(gap_not_announced, ("C6", "C7"), {"window": Window(count=3)}),
@@ -356,7 +357,7 @@ MUTANTS: dict[str, Mutant] = {
         subscribers_forgotten_at_install, ("C6", "C7", "C15"), {**_SNAPSHOTS, "nodes": 3}
     ),
     "snapshot loses last ids": Mutant(
-        snapshot_loses_last_ids, ("C4", "C5", "C8", "C12"), {**_SNAPSHOTS, "nodes": 3, "window": Window(count=1)}
+        snapshot_loses_last_ids, ("C6", "C7"), {**_SNAPSHOTS, "nodes": 3, "window": Window(count=1)}
     ),
     "wiped node keeps its name": Mutant(
         wiped_node_keeps_its_name,

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 
 import pytest
 
 from riverbus.sim.campaign import Outcome, Totals, replay_command, run_seed, run_seeds, shrink
+from riverbus.sim.checkers import Violation
 from riverbus.sim.node import SimNode
 from riverbus.sim.world import Options
+from tests.kit.processes import riverbus
 
 
 def failing_with(needed: set[int]) -> tuple[Outcome, list[int]]:
@@ -44,21 +44,22 @@ def test_the_replay_command_says_all_that_makes_the_run() -> None:
 
 
 def test_a_rate_that_is_asked_for_is_what_clients_publish_and_the_figures_say_so() -> None:
-    done = sim("--seed", "4", "--nodes", "3", "--chaos", "20", "--rate", "70", "--no-faults", "--json")
-    assert done.returncode == 0, done.stderr
+    done = riverbus("sim", "--seed", "4", "--nodes", "3", "--chaos", "20", "--rate", "70", "--no-faults", "--json")
     figures = json.loads(done.stdout.splitlines()[-1])
     assert 40 < figures["published_per_s"] < 90  # of all simulated time: nobody publishes before the cluster is founded
     assert 0.9 * figures["published_per_s"] < figures["acked_per_s"] <= figures["published_per_s"]
 
 
-def test_what_a_world_raises_is_the_seeds_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_a_world_raises_is_reported_with_what_checkers_found_before(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(node: SimNode) -> None:
+        node._observer.violations += [Violation("C13", "shard 0", text) for text in ("the cause", "its effect")]
         raise AssertionError("broken")
 
     monkeypatch.setattr(SimNode, "walk", broken)
     outcome = run_seed(Options(1, chaos_s=1.0))
     assert outcome.is_failed
     assert outcome.report is None
+    assert outcome.problems[1:-1] == ["C13 shard 0: the cause"]
     assert "Traceback" in outcome.problems[-1]
 
 
@@ -75,15 +76,8 @@ def test_figures_add_up_over_seeds_whatever_the_number_of_processes() -> None:
     assert totals[0].acked > 0
 
 
-def sim(*args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "riverbus.cli", "sim", *args], capture_output=True, text=True, timeout=120, check=False
-    )
-
-
 def test_the_command_prints_one_object_with_the_figures_and_the_trace() -> None:
-    done = sim("--seed", "4", "--nodes", "3", "--chaos", "3", "--json")
-    assert done.returncode == 0, done.stderr
+    done = riverbus("sim", "--seed", "4", "--nodes", "3", "--chaos", "3", "--json")
     figures = json.loads(done.stdout.splitlines()[-1])
     assert figures["seeds"] == 1
     assert figures["failed"] == 0

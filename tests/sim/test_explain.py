@@ -1,13 +1,12 @@
 """`riverbus explain` against what has happened, which only a simulated world knows for certain.
 
 Of twenty subscribers one reads slowly, one's machine vanishes, one may not subscribe, others come and go, and then a
-leader dies. For each of a thousand messages, each of them has it, or the nodes say the true reason why not. Without
-IS_LONG some of the messages are asked about.
+leader dies. For each of a thousand messages, each of them has it, or the nodes say the true reason why not. The short
+forms ask about a sample of the messages.
 """
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -32,7 +31,6 @@ from tests.core.fakes import CATEGORIES
 CHANNEL = b"news"
 KEPT = 250  # messages of the history
 PACE_S = 0.02  # between two messages of a publisher
-IS_LONG = os.environ.get("RIVERBUS_EXPLAIN") == "long"  # ask about every message
 
 
 class Party:
@@ -119,11 +117,16 @@ def judge_following(story: Story, node: SimNode, messages: Sequence[tuple[Messag
 
 
 def judge(
-    story: Story, node: SimNode, messages: Sequence[tuple[MessageId, bytes]], parties: Sequence[Party], dead: int
+    story: Story,
+    node: SimNode,
+    messages: Sequence[tuple[MessageId, bytes]],
+    parties: Sequence[Party],
+    dead: int,
+    is_long: bool,
 ) -> dict[str, set[str]]:
     """The reasons that were given for each. `dead`: this node has forgotten whom it served."""
     reasons = defaultdict(set)
-    for id_, payload in messages if IS_LONG else Random(1).sample(messages, min(50, len(messages))):
+    for id_, payload in messages if is_long else Random(1).sample(messages, min(50, len(messages))):
         life = explained(story, node, id_)
         missed = {each.who.name: each for each in life.missed if not each.has_elsewhere}
         for party in parties:
@@ -148,7 +151,8 @@ def story(monkeypatch: pytest.MonkeyPatch) -> Iterator[Story]:
     story.world.free()
 
 
-def test_every_subscriber_has_each_message_or_the_true_reason(story: Story) -> None:
+@pytest.mark.timeout(1200)
+def test_every_subscriber_has_each_message_or_the_true_reason(story, is_long):
     world, clock = story.world, story.world.clock
     messages = world.observer.watched[CHANNEL] = []
     leader = world.leader_of(0, world.nodes)
@@ -177,7 +181,7 @@ def test_every_subscriber_has_each_message_or_the_true_reason(story: Story) -> N
     quick.after(0.3, SimConnection.stop_reading)
     quick.after(0.5, SimConnection.read_again)
     clock.run_until(begin + 3.5)
-    reasons = judge(story, world.nodes[one - 1], messages[:-20], parties, dead=0)
+    reasons = judge(story, world.nodes[one - 1], messages[:-20], parties, dead=0, is_long=is_long)
     assert reasons == {
         "guest": {answers.REFUSED},
         "slow": {answers.WAITING, answers.UNDER_WAY},
@@ -194,7 +198,7 @@ def test_every_subscriber_has_each_message_or_the_true_reason(story: Story) -> N
     slow.after(1.0, SimConnection.read_again)
     clock.run_until(begin + 25.0)
     assert len(messages) > 1000
-    reasons = judge(story, world.nodes[one - 1], messages, parties, dead)
+    reasons = judge(story, world.nodes[one - 1], messages, parties, dead, is_long)
     assert reasons["slow"] == {answers.GAP}
     assert reasons["vanished"] == {answers.CUT_OFF, answers.LEFT_BEHIND}
 
@@ -241,8 +245,10 @@ class Restless(Party):
         """It notices when it wants something."""
 
 
-@pytest.mark.parametrize("seed", range(100) if IS_LONG else (1,))
-def test_whatever_clients_do_each_message_that_they_lack_is_explained(seed: int, story: Story) -> None:
+@pytest.mark.parametrize(
+    ("seed", "is_long"), [(1, False), *(pytest.param(seed, True, marks=pytest.mark.long) for seed in range(100))]
+)
+def test_whatever_clients_do_each_message_that_they_lack_is_explained(seed, is_long, story):
     random, clock = Random(seed), story.world.clock
     messages = story.world.observer.watched[CHANNEL] = []
     until = clock.now + 5.0
@@ -253,7 +259,14 @@ def test_whatever_clients_do_each_message_that_they_lack_is_explained(seed: int,
     clock.after(0.1, partial(publisher.publish, until))
     for wait_s in (random.uniform(2.0, 6.0), 12.0):
         clock.run_until(clock.now + wait_s)
-        judge(story, story.world.nodes[random.randrange(3)], messages[:-10], [publisher, *parties], dead=0)
+        judge(
+            story,
+            story.world.nodes[random.randrange(3)],
+            messages[:-10],
+            [publisher, *parties],
+            dead=0,
+            is_long=is_long,
+        )
     for party in parties:
         judge_following(story, story.world.nodes[random.randrange(3)], messages, party)
 

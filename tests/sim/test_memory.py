@@ -18,6 +18,7 @@ LOSSES = {**MINORITIES, "browsers": 0}  # the checker of pages takes each event 
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.full
 def test_a_minority_that_loses_its_memory_and_comes_back_loses_no_early_acknowledgement(nodes: int) -> None:
     early = faults = 0
     for seed in range(1, 5):
@@ -31,6 +32,7 @@ def test_a_minority_that_loses_its_memory_and_comes_back_loses_no_early_acknowle
     assert faults >= 8
 
 
+@pytest.mark.full
 def test_all_nodes_that_lose_their_memory_at_once_may_lose_early_acknowledgements_and_no_others() -> None:
     lost = 0
     for seed in range(5, 9):
@@ -40,6 +42,7 @@ def test_all_nodes_that_lose_their_memory_at_once_may_lose_early_acknowledgement
     assert lost > 0
 
 
+@pytest.mark.full
 def test_nodes_that_outlive_a_majority_take_back_what_it_has_forgotten() -> None:
     rewinds = 0
     for seed in range(1, 21):
@@ -59,6 +62,7 @@ def test_an_entry_that_was_applied_early_may_be_lost_only_near_a_loss_of_a_major
     assert [violation.rule for violation in without_lost(events, [lost], [9.0])[1]] == ["C1"]
 
 
+@pytest.mark.full
 def test_a_power_loss_that_was_to_come_when_peace_began_does_not_come() -> None:
     """It struck nodes while they were read for the last time."""
     report = World(Options(13, chaos_s=40.0, changes={**MINORITIES, "nodes": 5})).run()

@@ -1,53 +1,43 @@
-"""Each seeded bug is found by the simulator, by the checker that should find it, within a minute."""
+"""The simulator finds each seeded bug at a stored seed, by a checker that the bug names."""
 
-from __future__ import annotations
-
-import time
+from dataclasses import replace
 
 import pytest
 
 from riverbus.sim.campaign import run_seed
 from riverbus.sim.world import Options
-from tests.sim.backup_mutants import BACKUP_MUTANTS
-from tests.sim.durable_mutants import DURABLE_MUTANTS
-from tests.sim.edge_mutants import EDGE_MUTANTS
-from tests.sim.group_mutants import GROUP_MUTANTS
-from tests.sim.member_mutants import MEMBER_MUTANTS
-from tests.sim.memory_mutants import MEMORY_MUTANTS
-from tests.sim.mutants import MUTANTS, Mutant
-from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
+from tests.sim import mutant_seeds
+from tests.sim.mutant_seeds import ALL, COMMAND, findings, load
 
-SECONDS = 60.0
-ALL = {
-    **MUTANTS,
-    **BACKUP_MUTANTS,
-    **DURABLE_MUTANTS,
-    **EDGE_MUTANTS,
-    **GROUP_MUTANTS,
-    **MEMORY_MUTANTS,
-    **MEMBER_MUTANTS,
-    **UPGRADE_MUTANTS,
-}
+ADVICE = f"A change to the engine shifts seeds. Search anew with `{COMMAND}`."
 
 
-def seeds_until_found(mutant: Mutant) -> tuple[int, list[str]]:
-    """How many seeds until a checker that should find it did, and its problems; (0, []) if the time was not enough."""
-    until = time.monotonic() + SECONDS
-    seed = 0
-    with mutant.plant():
-        while time.monotonic() < until:
-            seed += 1
-            outcome = run_seed(Options(seed, chaos_s=20.0, changes=mutant.changes))
-            found = {problem.split()[0] for problem in outcome.problems}
-            if found & {*mutant.rules, "AssertionError"}:  # what else it breaks may come first
-                return seed, outcome.problems
-    return 0, []
+def stored_run(name):
+    return load().get(name) or pytest.fail(f"No seed is stored. Search for one with `{COMMAND}`.")
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_a_seeded_bug_is_found_by_the_simulator(name: str) -> None:
-    mutant = ALL[name]
-    seed, problems = seeds_until_found(mutant)
-    assert seed, f"not found in {SECONDS} s"
-    found = {problem.split()[0] for problem in problems}
-    assert found & set(mutant.rules) or "AssertionError" in found, problems[:3]
+def test_a_seeded_bug_is_found_by_its_checker(name):
+    assert findings(ALL[name], stored_run(name)) & set(ALL[name].rules), ADVICE
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ALL)
+def test_without_the_bug_the_stored_run_breaks_no_rule(name):
+    assert run_seed(Options(**stored_run(name), changes=ALL[name].changes)).problems == []
+
+
+def test_the_search_replaces_only_the_runs_that_miss_and_takes_no_other_checker(monkeypatch, tmp_path, capsys):
+    mutant, run = ALL["forward duplicated"], stored_run("forward duplicated")
+    bugs = {"hits": mutant, "shifted": mutant, "misnamed": replace(mutant, rules=("E7",))}
+    monkeypatch.setattr(mutant_seeds, "ALL", bugs)
+    monkeypatch.setattr(mutant_seeds, "STORED", tmp_path / "seeds.json")
+    kept = run | {"has_faults": True}  # the same run, in a form that no search writes
+    mutant_seeds.store({"hits": kept, "shifted": run | {"chaos_s": 0}})
+
+    assert mutant_seeds.main(["hits", "shifted"]) == 0
+    assert load()["hits"] == kept
+    assert load()["shifted"]["chaos_s"] > 0
+    assert mutant_seeds.main(["misnamed", "--seeds", "1"]) == 1
+    assert "misnamed" not in load()
+    assert "misnamed: NOT FOUND by E7" in capsys.readouterr().out

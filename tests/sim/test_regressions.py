@@ -119,12 +119,14 @@ def test_a_node_whose_disk_has_hung_gets_once_what_it_lacks() -> None:
     story.end()
 
 
+@pytest.mark.full
 def test_a_publisher_that_was_stopped_publishes_no_more() -> None:
     """It connected anew and sent again what had been refused, after the final reads (seed 20122): C1, but no bug."""
     assert not run_seed(Options(seed=20122, changes=ALONE)).is_failed
 
 
 @pytest.mark.parametrize(("seed", "fault"), [(1824, 1), (1804, 5)])
+@pytest.mark.full
 def test_messages_that_grew_too_old_while_a_snapshot_was_on_its_way_are_a_gap(seed: int, fault: int) -> None:
     """The channel had no state any more where its subscriber's node looked for what the snapshot had brought: C6."""
     assert not run_seed(Options(seed=seed, only_faults=(fault,), changes=ALONE)).is_failed
@@ -135,6 +137,7 @@ def test_a_name_is_forgotten_when_the_time_of_two_nodes_leaps() -> None:
     assert not run_seed(Options(seed=1589, chaos_s=15.0, changes=ALONE)).is_failed
 
 
+@pytest.mark.full
 def test_what_a_twin_got_while_the_backup_was_made_does_not_come_again() -> None:
     """It had connected after the backup began, and the checker of the restored cluster forgot its messages: C22."""
     assert not run_seed(Options(seed=20132)).is_failed
@@ -186,6 +189,7 @@ def test_openings_of_a_durable_name_at_nodes_that_were_cut_off_have_different_ti
     assert not run_seed(Options(seed=847, chaos_s=15.0)).is_failed
 
 
+@pytest.mark.full
 def test_the_pages_of_a_node_that_was_cut_off_and_then_restarted_may_be_gone() -> None:
     """The checker counted the links of the node's next life for the life that had the page: E3, but no bug."""
     assert not run_seed(Options(seed=83, changes={"retries": True, "has_keys": True, "burst": 20})).is_failed

@@ -9,7 +9,7 @@ from riverbus.sim.campaign import run_seed
 from riverbus.sim.world import Options
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 7))])
 def test_what_waits_for_the_next_turn_is_neither_lost_nor_twice_nor_out_of_order(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,6 +9,7 @@ from riverbus.sim.world import Options, World
 
 
 @pytest.mark.parametrize("has_operator", [False, True])
+@pytest.mark.full
 def test_an_upgrade_comes_to_its_end_whatever_fails(has_operator: bool) -> None:
     returns = 0
     for seed in range(1, 7):

@@ -14,7 +14,6 @@ from riverbus.sim.world import Options, Report, World
 SLICES = 10
 SEEDS_PER_SLICE = 10
 SLICE_CHAOS_S = 15.0
-DETERMINISTIC_SEEDS = 20
 
 
 def run(options: Options) -> Report:
@@ -23,7 +22,7 @@ def run(options: Options) -> Report:
     return outcome.report
 
 
-@pytest.mark.parametrize("at", range(SLICES))
+@pytest.mark.parametrize("at", [0, *(pytest.param(at, marks=pytest.mark.full) for at in range(1, SLICES))])
 def test_no_promise_is_broken_whatever_the_seed_brings(at: int) -> None:
     for seed in range(at * SEEDS_PER_SLICE + 1, (at + 1) * SEEDS_PER_SLICE + 1):
         outcome = run_seed(Options(seed, chaos_s=SLICE_CHAOS_S))
@@ -65,6 +64,7 @@ def test_a_tiny_window_makes_gaps_and_they_are_told() -> None:
     assert report.gaps > 0
 
 
+@pytest.mark.full
 def test_a_short_log_makes_snapshots_be_installed() -> None:
     changes = {"snapshot_log_bytes": 2000, "fault_kinds": ("isolate", "crash"), "nodes": 3, "fault_pace_s": 2.0}
     reports = [run(Options(seed, chaos_s=20.0, changes=changes)) for seed in range(1, 6)]
@@ -79,10 +79,10 @@ def test_damaged_and_wiped_nodes_stay_out_and_the_others_go_on() -> None:
     assert report.nodes_lost > 0
 
 
-def traces_in_a_process(hash_seed: str) -> list[str]:
+def traces_in_a_process(hash_seed: str, seeds: int) -> list[str]:
     program = (
         "from riverbus.sim.world import *\n"
-        f"for seed in range({DETERMINISTIC_SEEDS}): print(World(Options(seed, chaos_s=5.0)).run().trace)"
+        f"for seed in range({seeds}): print(World(Options(seed, chaos_s=5.0)).run().trace)"
     )
     done = subprocess.run(
         [sys.executable, "-c", program],
@@ -95,10 +95,11 @@ def traces_in_a_process(hash_seed: str) -> list[str]:
     return done.stdout.split()
 
 
-def test_one_seed_has_one_trace_in_every_process() -> None:
-    one, other = traces_in_a_process("1"), traces_in_a_process("2")
+@pytest.mark.parametrize("seeds", [3, pytest.param(20, marks=pytest.mark.full)])
+def test_one_seed_has_one_trace_in_every_process(seeds):
+    one, other = traces_in_a_process("1", seeds), traces_in_a_process("2", seeds)
     assert one == other
-    assert len(set(one)) == DETERMINISTIC_SEEDS
+    assert len(set(one)) == seeds
 
 
 def test_the_trace_is_of_all_that_happens() -> None:

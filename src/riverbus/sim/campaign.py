@@ -142,7 +142,9 @@ def _run_world(world: World) -> Outcome:
         report = world.run()
     except Exception as error:  # noqa: BLE001 - whatever it is, it is this seed's finding, and the other seeds go on
         text = "".join(traceback.format_exception(error))
-        problems = [f"{type(error).__name__} at {world.clock.now:.3f}: {error}", text]
+        # A rule that was broken before is often the cause. The first violation of each is reported.
+        earlier = {each.rule: str(each) for each in reversed([*world.violations, *world.observed()])}
+        problems = [f"{type(error).__name__} at {world.clock.now:.3f}: {error}", *sorted(earlier.values()), text]
         return Outcome(options, None, problems, world.faults.log, world.faults.struck)
     return Outcome(options, report, [str(each) for each in report.violations], report.fault_log, report.struck)
 

@@ -292,6 +292,14 @@ class Faults:
         lasts = self._later(random, 1.0, 10.0, self._world.network.clear_up)
         return f"loss {weather.loss:.2f}, delay {weather.delay_s[1]:.3f} s for {lasts:.2f} s"
 
+    def _handover(self, random: Random) -> str:
+        """A leader passes a shard on, so terms change faster than elections make them. No swarm draws it."""
+        world = self._world
+        shard, successor = random.randrange(world.swarm.shards), random.choice(world.nodes)
+        if (leader := world.leader_of(shard, world.nodes)) is not None:
+            leader.input().shards[shard].replica.transfer(successor.id)
+        return f"shard {shard} is offered to node {successor.id}"
+
     def _clog(self, random: Random) -> str:
         way = self._pick_way(random)
         self._world.network.clog(way, random.uniform(0.1, 2.5))

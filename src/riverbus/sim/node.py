@@ -326,7 +326,8 @@ class SimNode:
             self._timer_at = next_at
             self.clock.after(max(0.0, round(next_at - now, 3)), self._timer_event)
         is_woken = self._has_turn or (next_at is not None and next_at <= now + ROUND_S)
-        assert is_woken or not engine.turns.is_gathering, "publishes wait, and nothing will wake them soon"
+        if engine.turns.is_gathering and not is_woken:
+            self._observer.on_wait_without_timer(self.id)
 
     def walk(self) -> None:
         """Check everything that the state machines can check of themselves."""

@@ -168,6 +168,12 @@ class Observer:
         """A node has met what its release can't read."""
         self.violations.append(Violation("M8", f"node {node}", f"{what} came to a node of the first release"))
 
+    def on_wait_without_timer(self, node: int) -> None:
+        """P4. It ends the run at once, so that a scenario fails at the step that caused it."""
+        violation = Violation("P4", f"node {node}", "publishes wait, and nothing will wake them soon")
+        self.violations.append(violation)
+        raise AssertionError(str(violation))
+
     def on_role(self, node: int, shard: int, role: int, term: int, leader: int) -> None:
         self.trace.add((node, shard, role, term, leader))
         if role != LEADER:

@@ -263,17 +263,7 @@ class World:
         self._make_peace()
         history, excused = without_excused(self.history, self.memory_losses)
         history, lost = without_lost(history, self.observer.uncommitted.values(), self.memory_losses)
-        self.violations += [
-            *lost,
-            *self.observer.violations,
-            *self.pages.checker.violations,
-            *self.listeners.checker.violations,
-            *check(history),
-        ]
-        if self.time_checker is not None:
-            self.violations += self.time_checker.violations.values()
-        if self.operator is not None:
-            self.violations += [Violation("M7", "", conflict) for conflict in self.operator.conflicts]
+        self.violations += [*lost, *self.observed(), *check(history)]
         self.violations += check_groups(
             self.group_history, history, is_drained=True, is_trimmed=not self.swarm.window.is_unlimited
         )
@@ -305,6 +295,15 @@ class World:
             fault_log=self.faults.log,
             struck=self.faults.struck,
         )
+
+    def observed(self) -> list[Violation]:
+        """What the checkers that watch the run have found so far. The others judge the history at its end."""
+        found = [*self.observer.violations, *self.pages.checker.violations, *self.listeners.checker.violations]
+        if self.time_checker is not None:
+            found += self.time_checker.violations.values()
+        if self.operator is not None:
+            found += [Violation("M7", "", conflict) for conflict in self.operator.conflicts]
+        return found
 
     def _restore(self, saved: Saved, random: Random) -> list[Violation]:
         """M9: this cluster ends, and another one of another size goes on with its history, from a backup on."""
