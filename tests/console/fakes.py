@@ -6,7 +6,7 @@ from riverbus.console.topics import add_topics
 from tests.core.fakes import FakeNode
 
 
-def console_node() -> FakeNode:
-    node = FakeNode()
+def console_node(shards: int = 1) -> FakeNode:
+    node = FakeNode(shards=shards)
     add_topics(node.registry)
     return node

@@ -13,9 +13,9 @@ from tests.core.fakes import FakeNode, ask, publish, xadd
 from tests.core.topics import told
 
 
-@pytest.fixture
-def node() -> FakeNode:
-    node = console_node()
+@pytest.fixture(params=[1, 2], ids="shards{}".format)
+def node(request) -> FakeNode:
+    node = console_node(request.param)
     client = node.connect()
     client.do(*[publish(b"orders.many", b"x")] * 30)
     node.advance(10)
@@ -62,7 +62,7 @@ def test_what_makes_no_sense_is_refused(node: FakeNode, given: dict[str, str]) -
 
 
 def test_subscribers_of_all_nodes_are_joined(node: FakeNode) -> None:
-    other = console_node()
+    other = console_node(len(node.machines))
     other.connect().do(Subscribe("channel", (b"orders.many", b"far")))
     answers = [told(each, "channels") for each in (node, other)]
     found = joined_channels(answers, {"order": "messages"})

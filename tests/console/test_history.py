@@ -12,9 +12,9 @@ from tests.core.fakes import FakeNode, publish, xadd
 from tests.core.topics import told
 
 
-@pytest.fixture
-def node() -> FakeNode:
-    return console_node()
+@pytest.fixture(params=[1, 2], ids="shards{}".format)
+def node(request) -> FakeNode:
+    return console_node(request.param)
 
 
 def texts(found: Any) -> list[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from time import thread_time
 
 from riverbus._native import Log
 from riverbus.core.consensus.members import Members
@@ -105,17 +104,15 @@ class Client:
 
 
 class Node:
-    """`turn` is one turn of the loop, TURN_S long; `longest_s` the longest step of any since it was set to 0."""
+    """`turn` is one turn of the loop, TURN_S long."""
 
     def __init__(
-        self, age_ms: int, snapshot_log_s: float, shards: int = 8, touch: Callable[[], None] = lambda: None
+        self, age_ms: int, snapshot_log_s: float, shards: int = 1, touch: Callable[[], None] = lambda: None
     ) -> None:
         self.now = 700.0
         self.counts = Counter[str]()
         self.snapshots = _Snapshots()
         self.snapshots_at_once = 0  # being made in one turn, at most
-        self.longest_s = 0.0
-        self.longest = ""
         self._ticks_due = self.now
         rules = Rules((ChannelRule(age_ms=age_ms),))
         settings = Settings(
@@ -139,26 +136,19 @@ class Node:
     def _begin(self) -> None:
         self.engine.begin_turn(self.now, START_MS + int(self.now * 1000))
 
-    def _step(self, name: str, work: Callable[[], None]) -> None:
-        begun = thread_time()
-        work()
-        taken = thread_time() - begun
-        if taken > self.longest_s:
-            self.longest_s, self.longest = taken, name
-
     def turn(self, inputs: Callable[[], None] = lambda: None) -> None:
         engine = self.engine
         self._begin()
-        self._step("inputs", inputs)
+        inputs()
         if self.now >= self._ticks_due:
             self._ticks_due += TICK_S
-            self._step("tick", engine.on_tick)
+            engine.on_tick()
         busy = sum(shard.keeper.is_busy for shard in engine.shards)
         self.snapshots_at_once = max(self.snapshots_at_once, busy)
-        self._step("end of turn", self._end_turn)
+        self._end_turn()
         self.log.sync()
-        self._step("log", engine.on_log)
-        self._step("end of turn", self._end_turn)
+        engine.on_log()
+        self._end_turn()
         committed, self.snapshots.committed = self.snapshots.committed, []
         for done in committed:
             done(None)

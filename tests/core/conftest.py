@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from tests.core.fakes import FakeClient, FakeNode
+from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
+
+
+@pytest.fixture(params=[SHIPPED, pytest.param(SHARDED_OLD, marks=pytest.mark.full)], ids=name_of)
+def shape(request):
+    return request.param
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode()
+def make_node(shape):
+    shards, level = shape
+    return partial(FakeNode, shards=shards, level=level)
+
+
+@pytest.fixture
+def node(make_node) -> FakeNode:
+    return make_node()
 
 
 @pytest.fixture

@@ -29,6 +29,7 @@ from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import ROWS, noun_of
 from riverbus.wire.redis.users import categories_of
+from tests.core.state.shard import machine_at
 
 RESP2 = Resp2Encoder()
 RESP3 = Resp3Encoder()
@@ -131,8 +132,8 @@ Queued = tuple[bytes, int, list[bytes], Published] | tuple[Command, Written]
 class FakeNode:
     """The backend, its sessions, and the world around them in one. `peers` are asked PUBSUB's questions."""
 
-    def __init__(self, rules: Rules | None = None, shards: int = 2) -> None:
-        self.machines = [StateMachine(rules or Rules()) for _ in range(shards)]
+    def __init__(self, rules: Rules | None = None, shards: int = 1, level: int = LEVEL) -> None:
+        self.machines = [machine_at(level, rules or Rules()) for _ in range(shards)]
         self.queues: list[list[Queued]] = [[] for _ in range(shards)]
         self.now = 100.0
         self.users: dict[str, bytes] = {}
@@ -345,7 +346,7 @@ class FakeNode:
         raise AssertionError("never quiet")
 
     def finish_upgrade(self) -> None:
-        """The shards are at the level of a new cluster. Without this they are at the lowest."""
+        """Raises the shards to the newest level, by an entry in their logs."""
         for machine in self.machines:
             builder = BatchBuilder(1)
             builder.add_write(LevelSet(LEVEL))

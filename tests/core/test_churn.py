@@ -17,12 +17,16 @@ from tests.core.churn import Churn, Node
 from tests.faults.tables import table_sizes
 
 LIFE_S = 2  # of channels and keys
-REMEMBERED = {"ShardMap._known"}  # names, up to a bound of its own
+BOUNDED = {
+    "ShardMap._known",  # names, up to a bound of its own
+    "SnapshotWriter._key_partitions",  # a fixed number, seen only if a snapshot is being written just then
+}
 
 
-def test_what_came_and_went_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("shards", [1, pytest.param(8, marks=pytest.mark.full)])
+def test_what_came_and_went_leaves_nothing_behind(shards: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "TOMBSTONES_MAX", 20)
-    node = Node(age_ms=1000 * LIFE_S, snapshot_log_s=1.0)
+    node = Node(age_ms=1000 * LIFE_S, snapshot_log_s=1.0, shards=shards)
     churn = Churn(node, 0.2, LIFE_S)
     churn.run(3 * LIFE_S + 12)  # a shard without traffic of its own sweeps every CLOCK_ENTRY_S
     before = _largest_sizes(node, churn)
@@ -36,7 +40,8 @@ def test_what_came_and_went_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatc
     assert not node.counts["errors"]
     assert garbage == 0, "nobody collects cycles that lived long (runtime/collector.py)"
     grown = {name: (before[name], size) for name, size in after.items() if size > 1.25 * before[name] + 20}
-    assert not grown.keys() - REMEMBERED, grown
+    assert not grown.keys() - BOUNDED, grown
+    assert after["SnapshotWriter._key_partitions"] <= 1024
 
 
 def _largest_sizes(node: Node, churn: Churn) -> Counter[str]:
@@ -48,7 +53,7 @@ def _largest_sizes(node: Node, churn: Churn) -> Counter[str]:
 
 
 def test_shards_that_grow_old_together_take_their_snapshots_one_after_the_other() -> None:
-    node = Node(age_ms=1000, snapshot_log_s=1.0)
+    node = Node(age_ms=1000, snapshot_log_s=1.0, shards=8)
     Churn(node, 0.2).run(5.0)
     assert all(shard.keeper.taken >= 2 for shard in node.engine.shards)
     assert node.snapshots_at_once == 1

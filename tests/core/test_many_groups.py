@@ -26,7 +26,8 @@ from riverbus.limits import GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.churn import Client, Node
 from tests.core.fakes import FakeClient, FakeNode
-from tests.core.test_long_turns import ENTRY, TimedNode
+from tests.core.heavy import ENTRY, MeteredNode
+from tests.core.seeds import seeds
 from tests.core.test_stored_bytes import node_with, send
 from tests.faults.churn import request
 
@@ -98,7 +99,7 @@ def test_a_trim_does_not_ask_each_group_about_each_id(monkeypatch: pytest.Monkey
     assert client.do(XLen(b"s")) == 0
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_a_trim_keeps_exactly_the_entries_that_groups_need(seed: int) -> None:
     chance = random.Random(seed)
     client, ids = stream_of(20)
@@ -115,12 +116,13 @@ def test_a_trim_keeps_exactly_the_entries_that_groups_need(seed: int) -> None:
 
 @pytest.mark.parametrize("question", [XPending(b"s", b"g0"), XInfoGroups(b"s")])
 def test_pipelined_questions_about_many_consumers_or_groups_take_turns(question: Command) -> None:
-    node = TimedNode()
+    node = MeteredNode()
     client = node.connect()
     client.do(XAdd(b"s", ENTRY), *[XGroupCreate(b"s", b"g%d" % number, ID_MIN) for number in range(1000)])
     client.do(*[XGroupCreateConsumer(b"s", b"g0", b"c%d" % number) for number in range(2000)])
     client.do(XClaim(b"s", b"g0", b"c0", 0, (node.machine(b"s").last_id(b"s"),), force=True))
-    node.ask(client, *[question] * 40)
+    node.turns = 0
+    client.do(*[question] * 40)
     assert node.turns >= 10
 
 

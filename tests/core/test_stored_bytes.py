@@ -13,7 +13,6 @@ from riverbus.commands.fields import encode_fields
 from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
 from riverbus.limits import MIB, READ_GROUP_BYTES_MAX
 from tests.core.churn import Client, Node
-from tests.core.fakes import FakeNode
 from tests.faults.churn import request
 
 LARGE = "x" * MIB
@@ -147,9 +146,9 @@ def test_claims_of_one_large_entry_among_small_ones_do_not_share_an_entry_by_the
     assert not node.counts["errors"]
 
 
-def test_large_strings_that_one_entry_answers_with_are_encoded_in_several_turns() -> None:
+def test_large_strings_that_one_entry_answers_with_are_encoded_in_several_turns(make_node) -> None:
     """A write of another node has made the key large, so this one could not know."""
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     client.do(SetString(b"k", LARGE.encode()))
     client.session.handle([GetEx(b"k")] * 20)
@@ -159,8 +158,8 @@ def test_large_strings_that_one_entry_answers_with_are_encoded_in_several_turns(
     assert client.read() == [LARGE.encode()] * 20
 
 
-def test_long_replies_of_a_pipeline_are_not_all_made_in_one_turn() -> None:
-    node = FakeNode()
+def test_long_replies_of_a_pipeline_are_not_all_made_in_one_turn(make_node) -> None:
+    node = make_node()
     client = node.connect()
     client.do(XAdd(b"s", encode_fields([b"field"] * 1200)))
     machine = node.machine(b"s")

@@ -26,7 +26,7 @@ NOW_S = START_MS // 1000 + 400  # about, by the clock of FakeNode
 
 class ApiSubject:
     def __init__(self, seed: int) -> None:
-        self.world = World()
+        self.world = World(seed)
         self.config = self.world.server._server.config
         self.config.load()
         self.state = ServerState()

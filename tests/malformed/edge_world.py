@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from random import Random
 from typing import Any, cast
 
 from websockets.client import ClientProtocol
@@ -18,6 +19,7 @@ from riverbus.edge_messages import App
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.turn import Turn
 from tests.core.fakes import FakeNode
+from tests.core.shapes import SHAPES
 from tests.malformed.http_edge import errors_of
 
 APP = App(id="1", key="key", secret="secret", prefix=b"1:")
@@ -69,15 +71,17 @@ class Transport:
 class Node(FakeNode):
     """As much of an engine as the port needs."""
 
-    def __init__(self) -> None:
-        super().__init__(Rules(default=ChannelRule(count=50, bytes=200_000), shard_bytes_max=1_000_000))
+    def __init__(self, seed: int) -> None:
+        super().__init__(
+            Rules(default=ChannelRule(count=50, bytes=200_000), shard_bytes_max=1_000_000), *Random(seed).choice(SHAPES)
+        )
         self.edge = Edge(self.registry, ORIGIN)
         self.members = Members.founding(1, (1,))
 
 
 class World:
-    def __init__(self) -> None:
-        self.node = Node()
+    def __init__(self, seed: int) -> None:
+        self.node = Node(seed)
         self.loop = asyncio.new_event_loop()
         self.errors = errors_of(self.loop)
         self.turn = Turn(self.loop, lambda: None, self._end_turn)

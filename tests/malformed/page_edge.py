@@ -26,7 +26,7 @@ CHANNELS = ("chat", "cache-a", "private-a", "private-encrypted-a", "presence-a",
 
 class PageSubject:
     def __init__(self, seed: int) -> None:
-        self.world = World()
+        self.world = World(seed)
         self.pages = [self.world.open_page() for _ in range(PAGES)]
 
     def feed(self, data: bytes) -> str:

@@ -22,6 +22,7 @@ from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.table import ROWS
 from tests.core.fakes import RESP2, RESP3, FakeNode, FakeOutput
+from tests.core.shapes import SHAPES
 from tests.malformed.driver import kind_of
 from tests.malformed.mutations import BYTES, Mutation, double_part, mutate, pick, splice
 
@@ -97,7 +98,7 @@ HEAVY = frozenset({b"command", b"info"})  # their long answers would be most of 
 class RespSubject:
     def __init__(self, seed: int) -> None:
         rule = ChannelRule(count=50, bytes=200_000)
-        self.node = FakeNode(Rules(default=rule, shard_bytes_max=1_000_000))
+        self.node = FakeNode(Rules(default=rule, shard_bytes_max=1_000_000), *Random(seed).choice(SHAPES))
         self.has_users = seed % 4 == 0
         if self.has_users:
             self.node.users["default"] = b"default"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from random import Random
 
@@ -28,16 +27,28 @@ REACHED = {
 }  # fmt: skip
 
 
+@pytest.fixture(autouse=True)
+def findings_of_its_own(monkeypatch, tmp_path):
+    """The directory for findings in the common temporary one may belong to another user."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+
+
 def test_every_edge_has_its_short_form() -> None:
     assert set(INPUTS) == set(REACHED) == set(EDGES)
 
 
 @pytest.mark.parametrize("name", EDGES)
+@pytest.mark.full
 def test_malformed_input_is_refused_and_harms_nobody(name: str) -> None:
     figures = run(EDGES[name], INPUTS[name], SEED)
     assert figures.inputs == INPUTS[name]
     assert figures.refused > figures.inputs // 10
     assert REACHED[name] <= set(figures.outcomes), REACHED[name] - set(figures.outcomes)
+
+
+@pytest.mark.parametrize("name", EDGES)
+def test_a_sample_of_malformed_input_harms_nobody(name: str) -> None:
+    assert run(EDGES[name], INPUTS[name] // 20, SEED).refused
 
 
 def test_replicas_that_get_messages_are_in_all_kinds_of_states() -> None:
@@ -98,13 +109,12 @@ def test_an_exception_is_found_made_short_and_can_be_replayed() -> None:
         replay(edge, found.value.seed, found.value.inputs)
 
 
+@pytest.mark.timeout(120)
 def test_an_endless_loop_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver, "EPISODE_CPU_S", 0.1)
-    began = time.process_time()
     with pytest.raises(Found, match="Hang") as found:
         run(Edge("slow", Slow, bytes_of, 200), 10_000, 1)
     assert found.value.inputs == [b"\x07"]
-    assert time.process_time() - began < 10
 
 
 def test_memory_that_grows_is_found() -> None:

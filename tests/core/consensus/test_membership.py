@@ -1,6 +1,5 @@
 """How a group comes to what is wanted: each case by itself, and real Raft groups under drawn wishes and faults."""
 
-import os
 import random
 from collections.abc import Iterable, Mapping
 
@@ -11,7 +10,6 @@ from riverbus.core.consensus.membership import ConfChange, Progress, RaftGroup, 
 from tests.core.consensus.changing_group import PLACES, World
 
 ROUNDS_TO_HEAL = 1000
-SEEDS = 3000 if os.environ.get("RIVERBUS_MEMBERS") == "long" else 60
 THREE_AGAIN = 1 << 32 | 3
 
 
@@ -158,8 +156,9 @@ def test_any_group_comes_to_any_wish_by_safe_steps() -> None:
 
 
 @pytest.mark.parametrize("part", range(4))
-def test_real_groups_follow_their_wishes_and_lose_nothing(part: int) -> None:
-    for seed in range(part, SEEDS, 4):
+@pytest.mark.timeout(1800)
+def test_real_groups_follow_their_wishes_and_lose_nothing(part: int, is_long: bool) -> None:
+    for seed in range(part, 3000 if is_long else 60, 4):
         world = World(seed)
         try:
             for _ in range(300):

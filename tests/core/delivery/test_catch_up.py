@@ -20,6 +20,7 @@ from riverbus.limits import BEHIND_READ_BYTES, BEHIND_VISITS_MAX
 from riverbus.messages import ID_MIN, Kind
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 from tests.core.fakes import FakeClient, FakeNode, publish
+from tests.core.shapes import SHAPES
 
 CHANNELS = [b"a", b"b", b"ab"]
 PATTERNS = [b"a*", b"*"]
@@ -69,10 +70,10 @@ class Reader:
 class SlowSubscribers(RuleBasedStateMachine):
     """Commits, turns, full and drained sockets, subscriptions and snapshot installs in any order."""
 
-    @initialize(versions=st.lists(st.sampled_from([2, 3]), min_size=2, max_size=3))
-    def start(self, versions: list[int]) -> None:
+    @initialize(shape=st.sampled_from(SHAPES), versions=st.lists(st.sampled_from([2, 3]), min_size=2, max_size=3))
+    def start(self, shape, versions: list[int]) -> None:
         limits.BEHIND_READ_BYTES, limits.BEHIND_VISITS_MAX = 12, 2
-        self.node = FakeNode(SMALL)
+        self.node = FakeNode(SMALL, *shape)
         self.publisher = self.node.connect(name="publisher")
         self.readers = [Reader(self.node.connect(version)) for version in versions]
         self.numbers: dict[tuple[bytes, str], int] = defaultdict(int)
@@ -193,6 +194,7 @@ class SlowSubscribers(RuleBasedStateMachine):
     @rule(shard=st.integers(0, 1), counts=st.lists(st.integers(0, 8), min_size=3, max_size=3))
     def install_snapshot(self, shard: int, counts: list[int]) -> None:
         """The shard's state jumps ahead over messages that were never applied here one by one."""
+        shard %= len(self.node.machines)
         old = self.node.machines[shard]
         writer = old.begin_snapshot()
         restore = Restore(SMALL)
@@ -236,8 +238,8 @@ TestSlowSubscribers = SlowSubscribers.TestCase
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode(Rules(default=ChannelRule(count=100)))
+def node(make_node) -> FakeNode:
+    return make_node(Rules(default=ChannelRule(count=100)))
 
 
 def test_a_blocked_subscriber_costs_a_cursor_and_catches_up(node: FakeNode) -> None:
@@ -356,9 +358,9 @@ def test_who_gives_the_pattern_up_in_which_it_lags_too_much_may_stay(
     assert not slow.output.is_aborted
 
 
-def test_what_a_snapshot_does_not_even_remember_is_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_a_snapshot_does_not_even_remember_is_a_gap(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "TOMBSTONES_MAX", 1)
-    node, other = [FakeNode(Rules(default=ChannelRule(age_ms=1000)), shards=1) for _ in range(2)]
+    node, other = [make_node(Rules(default=ChannelRule(age_ms=1000)), shards=1) for _ in range(2)]
     client, publisher = node.connect(3), other.connect()
     client.do(Subscribe("channel", (b"a",)), Subscribe("pattern", (b"a*",)))
     for name in (b"a", b"b", b"c", b"d", b"d"):

@@ -7,15 +7,17 @@ import pytest
 from riverbus import limits
 from riverbus.commands import Subscribe
 from riverbus.core.state.rules import ChannelRule, Rules
-from tests.core.fakes import FakeNode, publish
+from tests.core.fakes import publish
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
-def test_a_turn_does_not_copy_a_large_message_for_every_pattern(monkeypatch: pytest.MonkeyPatch, is_kept: bool) -> None:
+def test_a_turn_does_not_copy_a_large_message_for_every_pattern(
+    make_node, monkeypatch: pytest.MonkeyPatch, is_kept: bool
+) -> None:
     payload, patterns = b"x" * 100_000, [b"*" * stars for stars in range(1, 41)]
     monkeypatch.setattr(limits, "PATTERN_BYTES_PER_TURN", 3 * len(payload))
     monkeypatch.setattr(limits, "BEHIND_READ_BYTES", len(payload))
-    node = FakeNode(Rules(default=ChannelRule(durability="quorum" if is_kept else "none")))
+    node = make_node(Rules(default=ChannelRule(durability="quorum" if is_kept else "none")))
     greedy, plain = node.connect(), node.connect()
     greedy.do(Subscribe("pattern", tuple(patterns)))
     plain.do(Subscribe("channel", (b"a",)))

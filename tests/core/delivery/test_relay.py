@@ -17,15 +17,14 @@ from riverbus.messages import Kind
 from riverbus.peer_messages import Relay
 from riverbus.wire.peers.frames import LINK, FrameDecoder, encode
 from tests.core.delivery.links import FakeLinks
-from tests.core.fakes import FakeNode
 
 
 def runs_of(frame: Any) -> list[tuple[bytes, list[bytes]]]:
     return [(run.channel, run.payloads()) for run in decode_batch(frame.batch).ops]
 
 
-def test_a_turns_messages_are_one_frame_to_each_peer_in_their_order() -> None:
-    links, node = FakeLinks(2, 3), FakeNode()
+def test_a_turns_messages_are_one_frame_to_each_peer_in_their_order(make_node) -> None:
+    links, node = FakeLinks(2, 3), make_node()
     fleeting = Relayer(links, Members.founding(1, (1, 2, 3)), node.registry)
     for channel, payload in ((b"a", b"1"), (b"a", b"2"), (b"b", b"3"), (b"a", b"4")):
         fleeting.publish(channel, Kind.PUBLISH, [payload])
@@ -37,8 +36,8 @@ def test_a_turns_messages_are_one_frame_to_each_peer_in_their_order() -> None:
     assert links.sent[0][1] == links.sent[1][1]
 
 
-def test_a_peer_without_a_link_or_with_too_much_waiting_is_passed_over_and_counted() -> None:
-    links, node = FakeLinks(2, 3), FakeNode()
+def test_a_peer_without_a_link_or_with_too_much_waiting_is_passed_over_and_counted(make_node) -> None:
+    links, node = FakeLinks(2, 3), make_node()
     links.backlogs[2] = limits.RELAY_BACKLOG_BYTES_MAX
     fleeting = Relayer(links, Members.founding(1, (1, 2, 3, 4)), node.registry)
     fleeting.publish(b"a", Kind.PUBLISH, [b"1", b"2"])
@@ -47,8 +46,8 @@ def test_a_peer_without_a_link_or_with_too_much_waiting_is_passed_over_and_count
     assert node.registry.counters.dropped[RELAY_DROPPED] == 4
 
 
-def test_a_large_turn_is_several_frames() -> None:
-    links, node = FakeLinks(2), FakeNode()
+def test_a_large_turn_is_several_frames(make_node) -> None:
+    links, node = FakeLinks(2), make_node()
     fleeting = Relayer(links, Members.founding(1, (1, 2)), node.registry)
     for _ in range(5):
         fleeting.publish(b"a", Kind.SPUBLISH, [b"x" * (limits.RELAY_BYTES_TARGET // 2)])
@@ -56,11 +55,11 @@ def test_a_large_turn_is_several_frames() -> None:
     assert len(links.sent) == 3
 
 
-def test_what_comes_from_a_peer_is_delivered_to_the_subscribers_here() -> None:
-    links, node = FakeLinks(2), FakeNode()
+def test_what_comes_from_a_peer_is_delivered_to_the_subscribers_here(make_node) -> None:
+    links, node = FakeLinks(2), make_node()
     listener = node.connect()
     listener.do(Subscribe("shard", (b"a",)))
-    sender = Relayer(links, Members.founding(1, (1, 2)), FakeNode().registry)
+    sender = Relayer(links, Members.founding(1, (1, 2)), make_node().registry)
     sender.publish(b"a", Kind.SPUBLISH, [b"1"])
     sender.flush()
     decoder = FrameDecoder(LINK)
@@ -73,7 +72,7 @@ def test_what_comes_from_a_peer_is_delivered_to_the_subscribers_here() -> None:
 
 
 @pytest.mark.parametrize("what", ["garbage", "rules", "write", "xadd", "future"])
-def test_a_relay_of_anything_else_is_damaged(what: str) -> None:
+def test_a_relay_of_anything_else_is_damaged(make_node, what: str) -> None:
     builder = BatchBuilder(0)
     if what == "rules":
         builder.add_rules(rules_to_bytes(Rules()))
@@ -84,6 +83,6 @@ def test_a_relay_of_anything_else_is_damaged(what: str) -> None:
     batch = b"garbage" if what == "garbage" else builder.finish(0)
     if what == "future":
         batch = batch.replace(b"\x01\x02\x01\x00", b"\x09\x02\x01\x00", 1)
-    node = FakeNode()
+    node = make_node()
     with pytest.raises(DamagedEntry):
         Relayer(FakeLinks(2), Members.founding(1, (1, 2)), node.registry).on_relay(Relay(batch))

@@ -23,8 +23,8 @@ def errors(page: Browser) -> list[int]:
     return [message["data"]["code"] for message in page.read() if message["event"] == "pusher:error"]
 
 
-def test_the_others_in_the_channel_get_it_on_all_nodes_and_history_does_not() -> None:
-    here, there = FakeNode(), FakeNode()
+def test_the_others_in_the_channel_get_it_on_all_nodes_and_history_does_not(make_node) -> None:
+    here, there = make_node(), make_node()
     here.peers.append(there)
     edge = edge_of(here)
     ann, bob, cas = Browser(edge), Browser(edge), Browser(edge_of(there))
@@ -49,8 +49,8 @@ def test_the_others_in_the_channel_get_it_on_all_nodes_and_history_does_not() ->
     ],
     ids=["public", "encrypted", "not subscribed", "long name", "much data"],
 )
-def test_some_are_refused_and_the_page_goes_on(refused: ClientEvent) -> None:
-    node = FakeNode()
+def test_some_are_refused_and_the_page_goes_on(make_node, refused: ClientEvent) -> None:
+    node = make_node()
     edge = edge_of(node)
     ann, bob = Browser(edge), Browser(edge)
     for page in (ann, bob):
@@ -64,8 +64,8 @@ def test_some_are_refused_and_the_page_goes_on(refused: ClientEvent) -> None:
     assert [name for name, _ in bob.take()] == ["client-typing"]
 
 
-def test_a_page_may_send_some_a_second() -> None:
-    node = FakeNode()
+def test_a_page_may_send_some_a_second(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     page.subscribe("private-room")
     for seconds in (0.0, 1.0):
@@ -75,9 +75,9 @@ def test_a_page_may_send_some_a_second() -> None:
         assert errors(page) == [4301, 4301]
 
 
-def test_the_others_in_a_presence_channel_learn_who_sent_it_as_his_backend_signed_it() -> None:
+def test_the_others_in_a_presence_channel_learn_who_sent_it_as_his_backend_signed_it(make_node) -> None:
     """Pages compare it with the ids of the members, of which some are numbers."""
-    node = FakeNode()
+    node = make_node()
     edge = attending.edge_of(node)
     for user in (7, "7up"):
         sender, other = attending.Page(edge), attending.Page(edge)
@@ -92,9 +92,9 @@ def test_the_others_in_a_presence_channel_learn_who_sent_it_as_his_backend_signe
             page.session.on_closed()
 
 
-def test_an_app_has_limits_of_its_own_and_what_is_above_them_is_counted() -> None:
+def test_an_app_has_limits_of_its_own_and_what_is_above_them_is_counted(make_node) -> None:
     app = msgspec.structs.replace(APP, client_events_per_second=1, data_max=10)
-    node = FakeNode()
+    node = make_node()
     page = Browser(edge_of(node, app), app)
     page.subscribe("private-room")
     page.say(event("private-room", data=b'"%b"' % bytes(9)), event("private-room", data=b"1"), event("private-room"))
@@ -105,9 +105,9 @@ def test_an_app_has_limits_of_its_own_and_what_is_above_them_is_counted() -> Non
     assert (dropped["event_large"], dropped["client_events_fast"]) == (2, 1)
 
 
-def test_an_app_may_have_none() -> None:
+def test_an_app_may_have_none(make_node) -> None:
     app = msgspec.structs.replace(APP, has_client_events=False)
-    node = FakeNode()
+    node = make_node()
     page = Browser(edge_of(node, app), app)
     page.subscribe("private-room")
     page.say(event("private-room"))
@@ -135,8 +135,8 @@ def queued(node: FakeNode) -> list[str]:
     return [hook.more.decode() for hook in hooks if hook.name == "client_event"]
 
 
-def test_the_others_hear_of_an_event_once_the_log_has_its_webhook() -> None:
-    node = FakeNode()
+def test_the_others_hear_of_an_event_once_the_log_has_its_webhook(make_node) -> None:
+    node = make_node()
     ann, bob = two_pages(node, "private-room")
     ann.say(event("private-room"), event("private-room", "client-second"))
     node.end_turn()
@@ -146,8 +146,8 @@ def test_the_others_hear_of_an_event_once_the_log_has_its_webhook() -> None:
     assert ["client-typing" in each for each in queued(node)] == [True, False]
 
 
-def test_a_webhook_for_other_channels_costs_an_event_no_entry() -> None:
-    node = FakeNode()
+def test_a_webhook_for_other_channels_costs_an_event_no_entry(make_node) -> None:
+    node = make_node()
     ann, bob = two_pages(node, "private-other")
     node.refusal = NotAccepted("no majority")
     ann.say(event("private-other"))
@@ -155,8 +155,8 @@ def test_a_webhook_for_other_channels_costs_an_event_no_entry() -> None:
     assert [name for name, _ in bob.take()] == ["client-typing"]
 
 
-def test_an_outcome_that_nobody_knows_makes_no_second_webhook() -> None:
-    node = FakeNode()
+def test_an_outcome_that_nobody_knows_makes_no_second_webhook(make_node) -> None:
+    node = make_node()
     ann, bob = two_pages(node, "private-room")
     ann.say(event("private-room"))
     queue: list[Any] = node.queues[node.shard_of(b"1:private-room")]
@@ -171,8 +171,8 @@ def test_an_outcome_that_nobody_knows_makes_no_second_webhook() -> None:
     assert len(queued(node)) == 1
 
 
-def test_what_the_log_does_not_take_in_time_reaches_nobody_and_the_page_is_told() -> None:
-    node = FakeNode()
+def test_what_the_log_does_not_take_in_time_reaches_nobody_and_the_page_is_told(make_node) -> None:
+    node = make_node()
     ann, bob = two_pages(node, "private-room")
     node.refusal = NotAccepted("no majority")
     ann.say(event("private-room"))
@@ -188,10 +188,11 @@ def test_what_the_log_does_not_take_in_time_reaches_nobody_and_the_page_is_told(
 
 
 def test_a_flood_of_events_becomes_few_entries_and_what_webhooks_cannot_take_is_refused(
+    make_node,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "HOOKS_SEEN_PER_SECOND", 50)
-    node = FakeNode()
+    node = make_node()
     ann, bob = two_pages(node, "private-room")
     before = node.machine(b"1:private-room").applied_index
     ann.say(*[event("private-room")] * 80)

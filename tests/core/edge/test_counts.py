@@ -9,7 +9,6 @@ from riverbus import limits
 from riverbus.core.edge.counts import COUNT
 from riverbus.edge_messages import Join, Quit, Webhook
 from tests.core.edge.attending import APP, Page, edge_of
-from tests.core.fakes import FakeNode
 
 COUNTED = msgspec.structs.replace(APP, has_counts=True)
 
@@ -18,8 +17,8 @@ def counts(page: Page) -> list[int]:
     return [data["subscription_count"] for event, data in page.take() if event == COUNT]
 
 
-def test_pages_are_told_the_count_of_all_nodes_when_it_changes() -> None:
-    node, other = FakeNode(), FakeNode()
+def test_pages_are_told_the_count_of_all_nodes_when_it_changes(make_node) -> None:
+    node, other = make_node(), make_node()
     node.peers = [other]
     edge, there = edge_of(node), edge_of(other)
     page, plain = Page(edge, COUNTED), Page(edge)
@@ -46,8 +45,8 @@ def test_pages_are_told_the_count_of_all_nodes_when_it_changes() -> None:
     assert counts(plain) == []
 
 
-def test_a_page_that_takes_the_place_of_another_is_told_the_count() -> None:
-    node = FakeNode()
+def test_a_page_that_takes_the_place_of_another_is_told_the_count(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     old, new = Page(edge, COUNTED), Page(edge, COUNTED)
     old.join("chat", "ann")
@@ -59,8 +58,8 @@ def test_a_page_that_takes_the_place_of_another_is_told_the_count() -> None:
     assert counts(new) == [1]
 
 
-def test_a_large_channel_is_told_less_often() -> None:
-    node = FakeNode()
+def test_a_large_channel_is_told_less_often(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     pages = [Page(edge, COUNTED) for _ in range(120)]
     told = []
@@ -73,8 +72,8 @@ def test_a_large_channel_is_told_less_often() -> None:
     assert sum(count > 100 for count in told) <= 3
 
 
-def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page() -> None:
-    node, other = FakeNode(), FakeNode()
+def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page(make_node) -> None:
+    node, other = make_node(), make_node()
     node.peers = [other]
     hooked = msgspec.structs.replace(COUNTED, webhooks=(Webhook(url="https://a.example", events=("subscription_*",)),))
     edge, there = edge_of(node, hooked), edge_of(other, COUNTED)
@@ -99,9 +98,9 @@ def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page() -> N
     assert told() == counts
 
 
-def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "COUNTED_CHANNELS_MAX", 8)
-    node = FakeNode()
+    node = make_node()
     edge = edge_of(node)
     page, stranger = Page(edge, COUNTED), Page(edge, COUNTED)
     page.join("chat", "ann")

@@ -20,6 +20,7 @@ from riverbus.limits import HOOKS_AT_ONCE
 from riverbus.messages import Kind
 from tests.core.edge.attending import APP, Nobody, Page, edge_of
 from tests.core.fakes import FakeNode
+from tests.core.shapes import SHAPES
 
 URL, OTHER = "https://a.example/hook", "https://b.example/hook"
 
@@ -47,8 +48,8 @@ class FakePoster:
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode()
+def node(make_node) -> FakeNode:
+    return make_node()
 
 
 def edge_with(node: FakeNode, *webhooks: Webhook) -> tuple[Edge, FakePoster, App]:
@@ -315,9 +316,9 @@ STEPS = st.one_of(
 
 
 @settings(max_examples=150, deadline=None)
-@given(st.lists(STEPS, max_size=60), st.integers(1, 4))
-def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(steps: list[tuple[str, int]], batch: int) -> None:
-    node = FakeNode()
+@given(st.sampled_from(SHAPES), st.lists(STEPS, max_size=60), st.integers(1, 4))
+def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: list[tuple[str, int]], batch: int) -> None:
+    node = FakeNode(None, *shape)
     edge, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), batch=batch))
     page = Page(edge, app)
     inside: set[int] = set()

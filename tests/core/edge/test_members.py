@@ -19,6 +19,7 @@ from riverbus.core.state import attendance
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
 from tests.core.edge.attending import APP, LISTED, Nobody, Page, edge_of
 from tests.core.fakes import FakeNode
+from tests.core.shapes import oldest_level
 
 ROOM = "presence-room"
 CHANNEL = b"1:presence-room"
@@ -26,8 +27,8 @@ SMALL = msgspec.structs.replace(APP, members_max=1)
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode()
+def node(make_node) -> FakeNode:
+    return make_node()
 
 
 @pytest.fixture
@@ -126,9 +127,11 @@ def test_who_leaves_before_the_log_knows_leaves_nothing_there(node: FakeNode, ed
         assert page.take() == []
 
 
-def test_pages_of_all_shards_together_are_subscribed_over_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pages_of_all_shards_together_are_subscribed_over_several_turns(
+    make_node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "PAGES_JOINED_PER_TURN", 5)
-    node = FakeNode(shards=4)
+    node = make_node(shards=4)
     edge = edge_of(node)
     pages = [Page(edge) for _ in range(40)]
     for number, page in enumerate(pages):
@@ -213,10 +216,10 @@ def test_a_page_that_comes_back_while_its_end_is_in_doubt_waits_until_that_is_kn
     assert (event, data["presence"]["ids"]) == (LISTED, ["ann", "bob"])
 
 
-def test_after_a_snapshot_from_another_node_pages_get_the_list_again(node: FakeNode, edge: Edge) -> None:
+def test_after_a_snapshot_from_another_node_pages_get_the_list_again(make_node, node: FakeNode, edge: Edge) -> None:
     ann = joined(node, edge, "ann")
     ann.take()
-    shard, other = node.shard_of(CHANNEL), FakeNode()
+    shard, other = node.shard_of(CHANNEL), make_node()
     edge_of(other)
     old, node.machines[shard] = node.machines[shard], other.machines[0]
     node.registry.on_state_replaced(shard, old, node.machines[shard])
@@ -237,8 +240,9 @@ def test_without_a_majority_pages_are_sent_elsewhere(node: FakeNode, edge: Edge)
     assert [(event, data["code"]) for event, data in page.take()] == [("pusher:error", 4100)]
 
 
-def test_nothing_is_written_that_a_node_of_the_release_before_could_not_read() -> None:
-    node = FakeNode()
+@oldest_level
+def test_nothing_is_written_that_a_node_of_the_release_before_could_not_read(make_node) -> None:
+    node = make_node()
     edge = Edge(node.registry, 7)
     edge.configure([APP])
     page = joined(node, edge, "ann")

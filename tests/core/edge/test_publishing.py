@@ -55,8 +55,8 @@ def test_a_request_with_a_key_that_comes_again_has_no_second_effect(node: FakeNo
     assert len(history(node, b"1:a")) == len(history(node, b"1:b")) == 1
 
 
-def test_a_channel_that_keeps_nothing_gets_its_event_at_once() -> None:
-    node = FakeNode(Rules(channels=(ChannelRule("1:fleeting*", durability=NONE), ChannelRule("1:small", payload=50))))
+def test_a_channel_that_keeps_nothing_gets_its_event_at_once(make_node) -> None:
+    node = make_node(Rules(channels=(ChannelRule("1:fleeting*", durability=NONE), ChannelRule("1:small", payload=50))))
     assert ask(node, NewEvent("news", "x", channel="fleeting")) == [[ID_MIN]]
     with pytest.raises(BadRequest, match="remembers no idempotency keys"):
         ask(node, NewEvent("news", "x", ["a", "fleeting"], idempotency_key="k"))

@@ -15,8 +15,8 @@ def pass_seconds(node: FakeNode, seconds: int) -> None:
         node.settle()
 
 
-def test_pages_leave_a_node_without_a_majority_and_come_back_when_it_has_one() -> None:
-    node = FakeNode()
+def test_pages_leave_a_node_without_a_majority_and_come_back_when_it_has_one(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     pages = [Page(edge) for _ in range(10)]
     pass_seconds(node, 10)

@@ -16,6 +16,7 @@ from riverbus.messages import NotAccepted
 from tests.core.edge import attending
 from tests.core.edge.browser import SUCCEEDED, Browser, say
 from tests.core.fakes import FakeNode, FakeOutput
+from tests.core.shapes import oldest_level
 
 
 class Named(Browser):
@@ -58,8 +59,8 @@ def let(node: FakeNode, *pages: Named, seconds: float = 0.0) -> None:
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode(shards=1)
+def node(make_node) -> FakeNode:
+    return make_node(shards=1)
 
 
 def heard(page: Named) -> list[str]:
@@ -221,6 +222,7 @@ def test_pages_that_come_together_with_one_name_are_all_greeted(node: FakeNode) 
     assert [page.read()[0]["event"] for page in pages] == ["pusher:connection_established"] * 3
 
 
+@oldest_level
 def test_without_a_name_and_before_the_end_of_an_upgrade_the_log_has_nothing_of_it(node: FakeNode) -> None:
     old = Edge(node.registry, 1)
     old.configure([attending.APP])

@@ -17,8 +17,8 @@ def pass_time(node: FakeNode, seconds: float) -> None:
         node.advance(1.0)
 
 
-def test_a_page_learns_its_socket_id_and_gets_an_answer_to_a_ping() -> None:
-    node = FakeNode()
+def test_a_page_learns_its_socket_id_and_gets_an_answer_to_a_ping(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     page.session.greet({"node": "1"})
     page.say(Ping(), Malformed("it is no JSON"))
@@ -33,8 +33,8 @@ def test_a_page_learns_its_socket_id_and_gets_an_answer_to_a_ping() -> None:
     assert error["data"] == {"code": 4302, "message": "it is no JSON"}
 
 
-def test_a_silent_page_is_asked_and_one_that_does_not_answer_is_sent_away() -> None:
-    node = FakeNode()
+def test_a_silent_page_is_asked_and_one_that_does_not_answer_is_sent_away(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     silent, alive = Browser(edge), Browser(edge)
     pass_time(node, limits.PAGE_SILENT_S + limits.PAGE_LOOK_S)
@@ -49,9 +49,9 @@ def test_a_silent_page_is_asked_and_one_that_does_not_answer_is_sent_away() -> N
     assert node.registry.counters.dropped[PAGE_SILENT] == 1
 
 
-def test_no_connection_is_silent_until_a_proxy_cuts_it() -> None:
+def test_no_connection_is_silent_until_a_proxy_cuts_it(make_node) -> None:
     """Whenever it began, and however many others there are. Its client only answers."""
-    node = FakeNode()
+    node = make_node()
     edge = edge_of(node)
     pages, streams, encoder = [], [], EventStreamEncoder("1")
     for _ in range(3 * limits.PAGE_LOOK_S):
@@ -73,8 +73,8 @@ def test_no_connection_is_silent_until_a_proxy_cuts_it() -> None:
             stream.data.clear()
 
 
-def test_an_event_stream_gets_a_sign_of_life_and_is_asked_for_none() -> None:
-    node = FakeNode()
+def test_an_event_stream_gets_a_sign_of_life_and_is_asked_for_none(make_node) -> None:
+    node = make_node()
     output, encoder = FakeOutput(), EventStreamEncoder("1")
     edge_of(node).open(output, (encoder, encoder), APP, "test", is_mute=True)
     pass_time(node, 600)
@@ -82,8 +82,8 @@ def test_an_event_stream_gets_a_sign_of_life_and_is_asked_for_none() -> None:
     assert not output.is_closed
 
 
-def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind() -> None:
-    node = FakeNode()
+def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     page = Browser(edge)
     page.subscribe("news")
@@ -99,8 +99,8 @@ def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind() -> No
     assert not node.registry.fanout.held_bytes
 
 
-def test_an_event_to_many_pages_is_written_in_slices_and_redis_clients_are_answered_meanwhile() -> None:
-    node = FakeNode()
+def test_an_event_to_many_pages_is_written_in_slices_and_redis_clients_are_answered_meanwhile(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     pages = [Browser(edge) for _ in range(3 * limits.RECEIVERS_PER_TURN)]
     for page in pages:
@@ -118,8 +118,8 @@ def test_an_event_to_many_pages_is_written_in_slices_and_redis_clients_are_answe
     assert pages[-1].take() == [("said", "all of you")]
 
 
-def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later() -> None:
-    node = FakeNode()
+def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     page.subscribe("news")
     node.settle()
@@ -134,8 +134,8 @@ def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later() -> N
     assert page.take() == [("said", str(number)) for number in range(100)]
 
 
-def test_pages_of_an_app_that_is_gone_or_disabled_are_sent_away() -> None:
-    node = FakeNode()
+def test_pages_of_an_app_that_is_gone_or_disabled_are_sent_away(make_node) -> None:
+    node = make_node()
     other = msgspec.structs.replace(APP, id="2", key="other", prefix=b"2:")
     edge = edge_of(node, APP, other)
     ours, theirs = Browser(edge), Browser(edge, other)
@@ -148,8 +148,8 @@ def test_pages_of_an_app_that_is_gone_or_disabled_are_sent_away() -> None:
     assert [message.get("close") for message in theirs.read()] == [None, 4001]
 
 
-def test_pages_that_are_connected_follow_a_changed_app() -> None:
-    node = FakeNode()
+def test_pages_that_are_connected_follow_a_changed_app(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     page = Browser(edge)
     page.app = msgspec.structs.replace(APP, secret="new", old_secret=APP.secret)
@@ -167,8 +167,8 @@ def test_pages_that_are_connected_follow_a_changed_app() -> None:
     assert page.read()[-1] == {"close": 4200}
 
 
-def test_apps_do_not_hear_each_other() -> None:
-    node = FakeNode()
+def test_apps_do_not_hear_each_other(make_node) -> None:
+    node = make_node()
     other = msgspec.structs.replace(APP, id="2", key="other", prefix=b"2:")
     edge = edge_of(node, APP, other)
     ours, theirs = Browser(edge), Browser(edge, other)

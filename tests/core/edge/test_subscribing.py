@@ -18,8 +18,8 @@ def told(browser: Browser) -> list[str]:
     return [message["event"] for message in browser.read()]
 
 
-def test_a_page_gets_what_is_published_from_then_on_without_ids() -> None:
-    node = FakeNode()
+def test_a_page_gets_what_is_published_from_then_on_without_ids(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     say(node, "news", "old")
     node.settle()
@@ -42,8 +42,8 @@ def test_a_page_gets_what_is_published_from_then_on_without_ids() -> None:
 
 
 @pytest.mark.parametrize(("since", "count"), [("-2", 2), ("-50", 3), ("now", 0), (None, 0)])
-def test_a_subscription_may_begin_with_the_newest_events(since: str | None, count: int) -> None:
-    node = FakeNode()
+def test_a_subscription_may_begin_with_the_newest_events(make_node, since: str | None, count: int) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     say(node, "news", 1, 2, 3)
     node.settle()
@@ -53,8 +53,8 @@ def test_a_subscription_may_begin_with_the_newest_events(since: str | None, coun
     assert page.take() == [("said", str(number)) for number in range(4 - count, 5)]
 
 
-def test_a_cache_channel_begins_with_its_newest_event_or_says_that_there_is_none() -> None:
-    node = FakeNode()
+def test_a_cache_channel_begins_with_its_newest_event_or_says_that_there_is_none(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     page = Browser(edge)
     page.subscribe("cache-price", "private-cache-price")
@@ -73,8 +73,8 @@ def test_a_cache_channel_begins_with_its_newest_event_or_says_that_there_is_none
     assert sorted(told(resuming)) == [*["pusher:cache_miss"], SUCCEEDED, SUCCEEDED, "said"]
 
 
-def test_a_page_that_comes_back_to_a_cache_channel_gets_also_the_event_that_it_was_spared() -> None:
-    node = FakeNode()
+def test_a_page_that_comes_back_to_a_cache_channel_gets_also_the_event_that_it_was_spared(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     page.subscribe("cache-doc")
     say(node, "cache-doc", "first")
@@ -88,8 +88,8 @@ def test_a_page_that_comes_back_to_a_cache_channel_gets_also_the_event_that_it_w
     assert page.take() == [("said", "its own"), ("said", "next")]
 
 
-def test_a_connection_that_ends_before_what_was_missed_has_arrived_loses_nothing() -> None:
-    node = FakeNode()
+def test_a_connection_that_ends_before_what_was_missed_has_arrived_loses_nothing(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     page = Browser(edge)
     page.subscribe("news", since=0)
@@ -109,8 +109,8 @@ def test_a_connection_that_ends_before_what_was_missed_has_arrived_loses_nothing
     assert page.take() == [("said", "1"), ("said", "2")]
 
 
-def test_what_a_page_had_from_a_node_that_is_ahead_does_not_come_again() -> None:
-    node = FakeNode()
+def test_what_a_page_had_from_a_node_that_is_ahead_does_not_come_again(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     say(node, "news", 1)
     node.settle()
@@ -125,8 +125,8 @@ def test_what_a_page_had_from_a_node_that_is_ahead_does_not_come_again() -> None
     assert page.take() == [("said", "4")]
 
 
-def test_a_gap_is_told_once_with_the_place_behind_it() -> None:
-    node = FakeNode(Rules((), ChannelRule(count=2)))
+def test_a_gap_is_told_once_with_the_place_behind_it(make_node) -> None:
+    node = make_node(Rules((), ChannelRule(count=2)))
     edge = edge_of(node)
     page = Browser(edge)
     page.subscribe("news", since=0)
@@ -147,8 +147,8 @@ def test_a_gap_is_told_once_with_the_place_behind_it() -> None:
     assert [event["data"] for event in events] == ["4", "5"]
 
 
-def test_an_event_spares_a_page_whose_socket_it_names_also_after_a_reconnect_and_in_history() -> None:
-    node = FakeNode()
+def test_an_event_spares_a_page_whose_socket_it_names_also_after_a_reconnect_and_in_history(make_node) -> None:
+    node = make_node()
     edge = edge_of(node)
     ann, bob = Browser(edge), Browser(edge)
     former = ann.session.socket_id
@@ -167,8 +167,8 @@ def test_an_event_spares_a_page_whose_socket_it_names_also_after_a_reconnect_and
 
 
 @pytest.mark.parametrize("name", ["private-room", "presence-room", "private-encrypted-room", "private-cache-room"])
-def test_a_page_without_the_signature_hears_nothing(name: str) -> None:
-    node = FakeNode()
+def test_a_page_without_the_signature_hears_nothing(make_node, name: str) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     other = Browser(page.edge)
     for auth in ("", "key:", page.auth("private-other"), other.auth(name), page.auth(name).replace("key", "yek")):
@@ -180,8 +180,8 @@ def test_a_page_without_the_signature_hears_nothing(name: str) -> None:
     assert '"status":401' in messages[0]["data"]
 
 
-def test_names_and_numbers_of_channels_are_bounded() -> None:
-    node = FakeNode()
+def test_names_and_numbers_of_channels_are_bounded(make_node) -> None:
+    node = make_node()
     page = Browser(edge_of(node))
     for name in ("", "ü", "a b", "x" * (limits.PAGE_CHANNEL_LENGTH_MAX + 1), "#server-to-user-1", "1:news"):
         page.subscribe(name)
@@ -232,8 +232,8 @@ def test_a_page_that_resumes_hears_each_event_once_and_in_order(steps: list[str]
     assert page.take() == [("said", str(number)) for number in range(count)]
 
 
-def test_a_page_cannot_make_its_node_keep_ever_more_socket_ids() -> None:
-    page = Browser(edge_of(FakeNode()))
+def test_a_page_cannot_make_its_node_keep_ever_more_socket_ids(make_node) -> None:
+    page = Browser(edge_of(make_node()))
     for at in range(100):
         page.subscribe(f"news-{at}", was=(f"1.{at}", f"{at}." + "1" * 60_000))
     assert len(page.session.sockets) <= 3 * limits.PAGE_SOCKETS_MAX

@@ -19,8 +19,8 @@ from tests.core.fakes import FakeNode
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode()
+def node(make_node) -> FakeNode:
+    return make_node()
 
 
 @pytest.fixture
@@ -72,7 +72,8 @@ def test_a_watchlist_may_have_numbers(node: FakeNode, edge: Edge) -> None:
     signed_in(node, edge, "8")
     (signed, _), first, *later = page.take()
     assert (signed, first) == ("pusher:signin_success", changed("offline", "7", "8"))
-    assert sorted(later, key=str) == [changed("online", "7"), changed("online", "8")]
+    by_shard = [["7", "8"]] if len(node.machines) == 1 else [["7"], ["8"]]
+    assert sorted(later, key=str) == [changed("online", *users) for users in by_shard]
 
 
 def test_a_page_sees_who_of_its_watchlist_is_online(node: FakeNode, edge: Edge) -> None:

@@ -48,8 +48,8 @@ def test_the_first_are_those_with_the_most(busy: FakeNode, order: str, first: by
     assert [row[0] for row in channels(busy.connect(3), order, limit=1)] == [first]
 
 
-def test_subscribers_of_all_nodes_count(busy: FakeNode) -> None:
-    other = FakeNode()
+def test_subscribers_of_all_nodes_count(make_node, busy: FakeNode) -> None:
+    other = make_node()
     busy.peers = [other]
     other.connect().do(Subscribe("channel", (b"many",)), BusSubscribe(b"far", None))
     found = {row[0]: row[4] for row in channels(busy.connect(3))}
@@ -90,8 +90,8 @@ def test_in_another_database_its_own_stream_is_erased_or_else_the_shared_channel
     assert [ask(one, "XLEN s"), ask(zero, "XLEN s")] == [0, 2]
 
 
-def test_a_node_whose_disk_has_it_or_that_is_behind_is_counted(node: FakeNode, client: FakeClient) -> None:
-    other = FakeNode()
+def test_a_node_whose_disk_has_it_or_that_is_behind_is_counted(make_node, node: FakeNode, client: FakeClient) -> None:
+    other = make_node()
     node.peers = [other]
     assert client.do(BusErased()) == 0
     client.do(publish(b"c", b"1"), Erase((b"c",)))

@@ -27,6 +27,7 @@ from riverbus.core.handlers.groups import GroupRead
 from riverbus.limits import READ_GROUP_NEW_MAX
 from riverbus.messages import ID_MIN, NULL_ARRAY, Kind, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, xadd
+from tests.core.shapes import several_shards
 
 ENTRY = [b"f", b"v"]
 
@@ -53,6 +54,7 @@ def waiting(node: FakeNode, count: int, *keys: bytes, limit: int | None = 1, blo
     return readers
 
 
+@several_shards
 def test_keys_of_several_shards_are_read_apart_and_joined(node: FakeNode, client: FakeClient) -> None:
     assert node.shard_of(b"a") != node.shard_of(b"b")
     first, second = client.do(xadd(b"b"), xadd(b"a"))
@@ -224,6 +226,7 @@ def test_in_a_transaction_it_does_not_wait(client: FakeClient) -> None:
     assert client.do(Multi(), read(b"a", block=0), Exec())[-1] == [None]
 
 
+@several_shards
 def test_a_blocked_read_over_two_shards(node: FakeNode, client: FakeClient) -> None:
     (reader,) = waiting(node, 1, b"a", b"b")
     id_ = client.do(xadd(b"b"))

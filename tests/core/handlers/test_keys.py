@@ -51,8 +51,8 @@ def set_(key: bytes, value: bytes = b"v") -> SetString:
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode(shards=3)
+def node(make_node) -> FakeNode:
+    return make_node(shards=3)
 
 
 def test_commands_of_many_keys_are_split_by_shard_and_put_together(node: FakeNode, client: FakeClient) -> None:
@@ -317,8 +317,8 @@ def test_blocking_reads_do_not_wait_in_a_transaction(client: FakeClient) -> None
 # --- the rest ---------------------------------------------------------------------------------------------------------
 
 
-def test_wait_counts_the_nodes_that_have_applied_as_much(node: FakeNode, client: FakeClient) -> None:
-    behind = FakeNode(shards=3)
+def test_wait_counts_the_nodes_that_have_applied_as_much(make_node, node: FakeNode, client: FakeClient) -> None:
+    behind = make_node(shards=3)
     node.peers = [behind, behind]
     assert client.do(Wait(0, 100)) == 2
     client.do(set_(b"a"))

@@ -18,6 +18,7 @@ from riverbus.commands import (
 from riverbus.core.delivery import census
 from riverbus.messages import ID_MIN, Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
+from tests.core.shapes import several_shards
 
 
 def test_confirmations_count_channels_and_patterns_together_and_shards_apart(client: FakeClient) -> None:
@@ -60,6 +61,7 @@ def test_replies_in_each_style(node: FakeNode, client: FakeClient) -> None:
     assert [error_text(each) for each in errors] == ["CLUSTERDOWN no  majority"] * 2
 
 
+@several_shards
 def test_a_publisher_that_subscribes_sees_its_message_after_the_reply(node: FakeNode) -> None:
     client = node.connect(3)
     client.do(Subscribe("channel", (b"a", b"b")))
@@ -109,8 +111,8 @@ def test_publishes_of_a_killed_connection_are_dropped_before_they_are_proposed(n
     assert node.machine(b"c").length(b"c") == 0
 
 
-def test_pubsub_counts_the_whole_cluster(node: FakeNode, client: FakeClient) -> None:
-    other = FakeNode()
+def test_pubsub_counts_the_whole_cluster(make_node, node: FakeNode, client: FakeClient) -> None:
+    other = make_node()
     node.peers = [other]
     here, there = node.connect(), other.connect()
     here.do(Subscribe("channel", (b"news.a", b"b")), Subscribe("pattern", (b"x*",)), Subscribe("shard", (b"s",)))

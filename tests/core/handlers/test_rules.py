@@ -32,14 +32,15 @@ from riverbus.limits import RULES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
+from tests.core.shapes import several_shards
 from tests.core.state.shard import Shard
 
 NONE = Rules(channels=(ChannelRule("live.*", durability="none"), ChannelRule("small.*", payload=4)))
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    return FakeNode(NONE)
+def node(make_node) -> FakeNode:
+    return make_node(NONE)
 
 
 # --- durability none --------------------------------------------------------------------------------------------------
@@ -139,6 +140,7 @@ def rule(client: FakeClient, text: str) -> object:
     return client.do(noun_of([word.encode() for word in text.split(" ")]))
 
 
+@several_shards
 def test_a_rule_that_is_set_holds_in_every_shard_before_it_is_answered(node: FakeNode, client: FakeClient) -> None:
     assert rule(client, "BUS.RULE SET fast.* DURABILITY none WINDOW 10m PAYLOAD 1KiB") == b"OK"
     assert [machine.rule_of(b"fast.x").durability for machine in node.machines] == ["none", "none"]

@@ -39,6 +39,7 @@ from riverbus.core.ports import Caller
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, Reply
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
+from tests.core.shapes import several_shards
 
 Script = Callable[..., Generator[Any, Any, Reply]]
 
@@ -187,6 +188,7 @@ def test_a_script_sees_its_own_writes_and_nobody_does_before_it_ends(node: FakeN
     assert 0 < client.do(Ttl(b"sk", False)) <= 1000
 
 
+@several_shards
 def test_a_broadcast_reaches_channels_of_all_shards(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, broadcast=broadcast)
     listener = node.connect(3)
@@ -195,8 +197,8 @@ def test_a_broadcast_reaches_channels_of_all_shards(node: FakeNode, client: Fake
     assert sorted(listener.read()) == [[b"message", b"a", b"hi"], [b"message", b"b", b"hi"]]
 
 
-def test_a_broadcast_to_a_channel_without_a_log() -> None:
-    node = FakeNode(Rules((ChannelRule("f*", durability="none"),)))
+def test_a_broadcast_to_a_channel_without_a_log(make_node) -> None:
+    node = make_node(Rules((ChannelRule("f*", durability="none"),)))
     with_scripts(node, broadcast=broadcast)
     listener = node.connect(3)
     listener.do(Subscribe("channel", (b"fast", b"kept")))
@@ -204,6 +206,7 @@ def test_a_broadcast_to_a_channel_without_a_log() -> None:
     assert sorted(listener.read()) == [[b"message", b"fast", b"hi"], [b"message", b"kept", b"hi"]]
 
 
+@several_shards
 def test_keys_of_several_shards(node: FakeNode, client: FakeClient) -> None:
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         for key in keys:
@@ -379,8 +382,8 @@ def test_a_watched_key_ends_a_transaction_with_scripts(node: FakeNode, client: F
 
 
 @pytest.fixture
-def nodes() -> list[FakeNode]:
-    nodes = [FakeNode(), FakeNode()]
+def nodes(make_node) -> list[FakeNode]:
+    nodes = [make_node(), make_node()]
     for node, other in zip(nodes, reversed(nodes), strict=True):
         node.peers = [other]
         with_scripts(node, add=add)

@@ -26,6 +26,7 @@ from riverbus.core.state.entries import Run
 from riverbus.messages import Kind, MessageId, NotAccepted
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
+from tests.core.shapes import oldest_level
 
 
 def test_a_monitor_is_shown_commands_until_it_resets(node: FakeNode, client: FakeClient) -> None:
@@ -117,11 +118,11 @@ def test_flags_of_events_are_shown_in_the_order_of_redis() -> None:
             NodeSettings().check("stream-node-max-entries", text)
 
 
-def test_a_setting_holds_on_all_nodes_and_after_a_restart(node: FakeNode, client: FakeClient) -> None:
+def test_a_setting_holds_on_all_nodes_and_after_a_restart(make_node, node: FakeNode, client: FakeClient) -> None:
     node.finish_upgrade()
     assert ask(client, "CONFIG SET notify-keyspace-events Egx stream-node-max-entries 7") == b"OK"
     assert ask(client, "CONFIG REWRITE") == b"OK"
-    later = FakeNode()
+    later = make_node()
     later.machines = node.machines  # the same log, applied by another node, or by this one when it starts again
     later.end_turn()
     for each in (client, later.connect()):
@@ -137,6 +138,7 @@ def test_a_setting_of_a_newer_node_is_passed_over() -> None:
     assert settings.shown == {**NodeSettings().shown, "stream-node-max-entries": "5"}
 
 
+@oldest_level
 def test_a_setting_is_the_nodes_own_until_the_upgrade_is_finished(node: FakeNode, client: FakeClient) -> None:
     assert ask(client, "CONFIG SET notify-keyspace-events KEA") == b"OK"
     assert not node.machines[0].settings

@@ -74,10 +74,10 @@ def test_long_ranges_are_read_by_pages(client: FakeClient, monkeypatch: pytest.M
 @pytest.mark.parametrize("is_stream", [False, True])
 @pytest.mark.parametrize("reverse", [False, True])
 def test_a_long_reply_is_made_over_several_turns_and_is_of_one_moment(
-    monkeypatch: pytest.MonkeyPatch, is_stream: bool, reverse: bool
+    make_node, monkeypatch: pytest.MonkeyPatch, is_stream: bool, reverse: bool
 ) -> None:
     monkeypatch.setattr(history_commands, "_PAGE", 3)
-    node = FakeNode(Rules(channels=(ChannelRule("c", count=10),)))
+    node = make_node(Rules(channels=(ChannelRule("c", count=10),)))
     client, other = node.connect(), node.connect()
     add = xadd if is_stream else partial(publish, style="id")
     ids = [other.do(add(b"c", b"f", b"%d" % at) if is_stream else add(b"c", b"%d" % at)) for at in range(10)]
@@ -100,9 +100,9 @@ def test_a_long_reply_is_made_over_several_turns_and_is_of_one_moment(
     assert len(other.do(everything(b"c"))) == (5 if is_stream else 10)
 
 
-def test_whoever_reads_many_channels_at_length_gets_all_of_each(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_whoever_reads_many_channels_at_length_gets_all_of_each(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_commands, "_PAGE", 3)
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     for name, count in ((b"a", 7), (b"b", 2), (b"c", 9)):
         client.do(publish(name, *[b"%d" % at for at in range(count)]))
@@ -114,9 +114,11 @@ def test_whoever_reads_many_channels_at_length_gets_all_of_each(monkeypatch: pyt
     assert [len(found) for _, found in client.do(Multi(), xread(b"a", b"c"), everything(b"b"), Exec())[-1][0]] == [7, 9]
 
 
-def test_a_client_that_leaves_in_the_middle_of_a_long_reply_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_that_leaves_in_the_middle_of_a_long_reply_is_forgotten(
+    make_node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(history_commands, "_PAGE", 3)
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     client.do(publish(b"c", *[b"x"] * 10))
     client.send(everything(b"c"))
@@ -295,8 +297,8 @@ def test_xinfo_stream(node: FakeNode, client: FakeClient) -> None:
     assert client.do(XInfoStream(b"c", False, 10))[:2] == [b"length", 2]
 
 
-def test_a_log_without_messages_that_only_publish_has_made_is_no_key() -> None:
-    node = FakeNode(Rules(default=ChannelRule(count=0)))
+def test_a_log_without_messages_that_only_publish_has_made_is_no_key(make_node) -> None:
+    node = make_node(Rules(default=ChannelRule(count=0)))
     client = node.connect(3)
     client.do(publish(b"c", b"1"))
     assert error_text(client.do(XInfoStream(b"c", False, 10))) == "ERR no such key"

@@ -13,8 +13,8 @@ FIRST, SECOND, THIRD = (NodeAddress(number, f"10.0.0.{number}", 6380) for number
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    node = FakeNode(shards=3)
+def node(make_node) -> FakeNode:
+    node = make_node(shards=3)
     node.nodes = [SECOND, FIRST, THIRD]
     node.leaders = [1, 2, 1]
     return node

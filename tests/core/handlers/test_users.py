@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import time
 from typing import NamedTuple
 
 import pytest
@@ -12,7 +11,9 @@ from riverbus import limits
 from riverbus.commands import FACTS, Command, Eval, Order, command, name_of
 from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.table import ROWS, noun_of
+from tests.core import heavy
 from tests.core.fakes import CATEGORIES, FakeNode, ask, error_text
+from tests.core.meters import Lines
 from tests.core.sessions.test_rights import refused, user
 
 # --- ACL's own commands -----------------------------------------------------------------------------------------------
@@ -128,14 +129,9 @@ def test_rules_beyond_the_bound_are_refused_before_they_are_anyones_work(node: F
     assert "would take more than" in error_text(client.read()[0])
 
 
-def test_a_user_of_many_patterns_is_made_in_time_for_the_next_heartbeat(node: FakeNode) -> None:
-    """A look at all patterns before, for each, took 2.6 s of every node, and again at each change of the user."""
-    client = node.connect()
-    patterns = [b"%x" % number for number in range(10_000)]
-    begun = time.process_time()
-    assert client.do(noun_of([b"ACL", b"SETUSER", b"u", *(b"~" + each for each in patterns)])) == b"OK"
-    assert time.process_time() - begun < 1.5
-    assert ask(client, "ACL GETUSER u")[7] == b" ".join(b"~" + each for each in patterns)
+def test_a_new_pattern_of_a_user_is_not_compared_with_all_before_it() -> None:
+    heavy.set_user(lines := Lines(), 10_000)
+    assert lines.most < 200 * 10_000
 
 
 def test_the_log_is_bounded(node: FakeNode) -> None:

@@ -7,10 +7,7 @@ are compared by what they allow. With a server of 7.2's behaviour in RIVERBUS_TE
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,11 +18,11 @@ from hypothesis import strategies as st
 from riverbus.core.access.redis_names import ABSENT
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode
-from tests.kit.cluster import die_with_parent
-from tests.kit.ports import free_ports
+from tests.kit.redis_server import redis_server
 
 VALKEY = os.environ.get("RIVERBUS_TEST_VALKEY")
-SERVER = VALKEY or shutil.which("redis-server")
+SERVER = VALKEY or "redis-server"
+pytestmark = pytest.mark.needs(SERVER)
 COMMANDS = ("get", "set", "del", "xadd", "xread", "publish", "subscribe", "client|id", "client|kill", "client", "ping")
 CATEGORIES = ("@read", "@write", "@stream", "@pubsub", "@dangerous", "@connection", "@string", "@keyspace")
 PROBES = (
@@ -118,14 +115,11 @@ RULES = st.one_of(
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[redis.Redis]:
-    if SERVER is None:
-        pytest.skip("there is no redis-server here")
-    (port,) = free_ports(1)
-    folder: Path = tmp_path_factory.mktemp("redis")
-    command = [SERVER, "--port", str(port), "--save", "", "--dir", str(folder)]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, preexec_fn=die_with_parent) as process:
-        yield redis.Redis(port=port, protocol=2, retry=redis.retry.Retry(redis.backoff.ConstantBackoff(0.05), 200))
-        process.kill()
+    with (
+        redis_server(tmp_path_factory.mktemp("redis"), program=SERVER) as port,
+        redis.Redis("127.0.0.1", port, protocol=2) as client,
+    ):
+        yield client
 
 
 def theirs(server: redis.Redis, *words: str) -> Any:
@@ -189,16 +183,16 @@ def test_users_are_what_redis_makes_of_the_same_rules(server: redis.Redis, chang
 @pytest.mark.parametrize(
     "rules", [[], ["~a"], ["%R~a"], ["%W~a"], ["%RW~a"], ["%R~a", "%W~b"], ["%W~a", "%R~b"], ["~b"]]
 )
-def test_a_command_reads_and_writes_the_keys_that_redis_says(server: redis.Redis, rules: list[str]) -> None:
-    client = FakeNode().connect()
+def test_a_command_reads_and_writes_the_keys_that_redis_says(make_node, server: redis.Redis, rules: list[str]) -> None:
+    client = make_node().connect()
     words = ("ACL", "SETUSER", "u", "reset", "allcommands", *rules)
     assert text(ours(client, *words)) == text(theirs(server, *words))
     for probe in KEY_PROBES:
         check_verdict(client, server, probe)
 
 
-def test_the_default_user_and_the_categories_are_redis_own(server: redis.Redis) -> None:
-    client = FakeNode().connect()
+def test_the_default_user_and_the_categories_are_redis_own(make_node, server: redis.Redis) -> None:
+    client = make_node().connect()
     for words in (("ACL", "CAT"), ("ACL", "USERS"), ("ACL", "LIST"), ("ACL", "WHOAMI"), ("ACL", "GETUSER", "nobody")):
         theirs(server, "ACL", "DELUSER", "u")
         assert ours(client, *words) == theirs(server, *words)
@@ -210,9 +204,9 @@ def test_the_default_user_and_the_categories_are_redis_own(server: redis.Redis) 
         assert {each for each in known if each.partition(b"|")[0] in everything} <= its, category
 
 
-def test_the_commands_that_rules_may_name_are_redis_own(server: redis.Redis) -> None:
+def test_the_commands_that_rules_may_name_are_redis_own(make_node, server: redis.Redis) -> None:
     """Every command of Redis is one of ours, or known as one that is not here; and no command is both."""
-    ours = FakeNode().registry.users
+    ours = make_node().registry.users
     its = {name.decode() for name in theirs(server, "COMMAND", "LIST")}
     assert {name for name in its if not ours.has_command(name)} <= ABSENT
     assert not {name for name in ABSENT if ours.has_command(name)}

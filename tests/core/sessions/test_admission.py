@@ -9,12 +9,13 @@ from riverbus.core.consensus.pace import Pace
 from riverbus.limits import KIB, UNDER_WAY_S
 from riverbus.messages import Kind
 from tests.core.fakes import FakeNode, publish
+from tests.core.shapes import several_shards
 
 KEY = b"a"
 
 
-def node_with_a_full_shard() -> FakeNode:
-    node = FakeNode()
+def node_with_a_full_shard(make_node) -> FakeNode:
+    node = make_node()
     node.full_shards.add(node.shard_of(KEY))
     return node
 
@@ -24,8 +25,8 @@ def let_in(node: FakeNode) -> int:
 
 
 @pytest.mark.parametrize("command", [publish(KEY, b"x"), Del((KEY,), "del")])
-def test_a_burst_for_a_full_shard_waits_with_its_client(command: Command) -> None:
-    node = node_with_a_full_shard()
+def test_a_burst_for_a_full_shard_waits_with_its_client(make_node, command: Command) -> None:
+    node = node_with_a_full_shard(make_node)
     client = node.connect()
     client.send(*[command] * 10)
     assert let_in(node) == 1
@@ -38,8 +39,8 @@ def test_a_burst_for_a_full_shard_waits_with_its_client(command: Command) -> Non
     assert len(client.read()) == 10
 
 
-def test_transactions_for_a_full_shard_wait_as_other_writes_do() -> None:
-    node = node_with_a_full_shard()
+def test_transactions_for_a_full_shard_wait_as_other_writes_do(make_node) -> None:
+    node = node_with_a_full_shard(make_node)
     client = node.connect()
     for _ in range(10):
         client.send(Multi(), SetString(KEY, b"x"), Exec())
@@ -51,8 +52,8 @@ def test_transactions_for_a_full_shard_wait_as_other_writes_do() -> None:
     assert client.read()[2::3] == [[b"OK"]] * 10
 
 
-def test_one_command_after_the_other_never_waits_behind_a_burst() -> None:
-    node = node_with_a_full_shard()
+def test_one_command_after_the_other_never_waits_behind_a_burst(make_node) -> None:
+    node = node_with_a_full_shard(make_node)
     burst, single = node.connect(), node.connect()
     burst.send(*[publish(KEY, b"x")] * 10)
     single.send(publish(KEY, b"x"))
@@ -60,8 +61,9 @@ def test_one_command_after_the_other_never_waits_behind_a_burst() -> None:
     assert single.session.wants_read
 
 
-def test_a_shard_with_room_takes_what_comes_while_another_is_full() -> None:
-    node = node_with_a_full_shard()
+@several_shards
+def test_a_shard_with_room_takes_what_comes_while_another_is_full(make_node) -> None:
+    node = node_with_a_full_shard(make_node)
     client = node.connect()
     other = b"b"
     assert node.shard_of(other) != node.shard_of(KEY)
@@ -69,8 +71,9 @@ def test_a_shard_with_room_takes_what_comes_while_another_is_full() -> None:
     assert len(node.queues[node.shard_of(other)]) == 10
 
 
-def test_a_transaction_of_publishes_is_held_back_too_and_ends() -> None:
-    node = node_with_a_full_shard()
+@several_shards
+def test_a_transaction_of_publishes_is_held_back_too_and_ends(make_node) -> None:
+    node = node_with_a_full_shard(make_node)
     client = node.connect()
     client.send(Multi(), *[publish(KEY, b"x")] * 10, Exec())
     assert let_in(node) == 1
@@ -78,8 +81,8 @@ def test_a_transaction_of_publishes_is_held_back_too_and_ends() -> None:
     assert client.read()[-1] == [0] * 10
 
 
-def test_a_burst_goes_on_one_by_one_when_its_shard_stays_full() -> None:
-    node = node_with_a_full_shard()
+def test_a_burst_goes_on_one_by_one_when_its_shard_stays_full(make_node) -> None:
+    node = node_with_a_full_shard(make_node)
     client = node.connect()
     client.send(*[publish(KEY, b"x")] * 5)
     node.settle()

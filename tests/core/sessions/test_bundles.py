@@ -23,6 +23,7 @@ from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.scenario import Story
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import CATEGORIES
+from tests.core.seeds import seeds
 
 SETUP = (
     "cluster nodes=3",
@@ -115,7 +116,7 @@ def in_turn(names: Sequence[str], count: int, form: str = FORMS[0]) -> str:
 
 
 @pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8))
 def test_any_pipeline(seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OpenAccess, "categories", lambda _: CATEGORIES)
     dice, lines = Random(seed), []
@@ -184,7 +185,7 @@ def test_the_state_of_the_connection_holds_for_each(frame: str, form: str, monke
 
 
 @pytest.mark.parametrize("setup", [(), RULES, KEY_RIGHTS], ids=["plain", "rules", "rights"])
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8))
 def test_any_pipeline_with_trims_and_transactions(
     seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -205,7 +206,7 @@ def test_any_pipeline_with_trims_and_transactions(
 
 
 @pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 def test_any_numbered_runs(seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OpenAccess, "categories", lambda _: CATEGORIES)
     dice, commands, number = Random(seed), [in_turn("ab", 4, NUMBERED)], 4

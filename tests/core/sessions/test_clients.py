@@ -52,8 +52,8 @@ def test_clients_are_found_by_name_address_and_channel(node: FakeNode) -> None:
             clients(node, **wrong)
 
 
-def test_a_slow_subscriber_is_told_with_what_it_will_lose_and_when() -> None:
-    node = FakeNode(Rules(default=ChannelRule(count=20, age_ms=10**9)))
+def test_a_slow_subscriber_is_told_with_what_it_will_lose_and_when(make_node) -> None:
+    node = make_node(Rules(default=ChannelRule(count=20, age_ms=10**9)))
     publisher, slow = node.connect(), node.connect(name="slow")
     slow.do(Subscribe("channel", (b"a",)))
     publisher.do(*[publish(b"a", b"x")] * 5)
@@ -71,9 +71,9 @@ def test_a_slow_subscriber_is_told_with_what_it_will_lose_and_when() -> None:
     assert clients(node, late="") == []
 
 
-def test_a_bound_that_is_reached_counts_and_so_does_the_age() -> None:
+def test_a_bound_that_is_reached_counts_and_so_does_the_age(make_node) -> None:
     for rule, left_s in ((ChannelRule(count=10), 10), (ChannelRule(age_ms=15_000), 5), (ChannelRule(bytes=10), 10)):
-        node = FakeNode(Rules(default=rule))
+        node = make_node(Rules(default=rule))
         publisher, slow = node.connect(), node.connect()
         slow.do(Subscribe("channel", (b"a",)))
         publisher.do(*[publish(b"a", b"x")] * 5)
@@ -92,8 +92,8 @@ def test_a_bound_that_is_reached_counts_and_so_does_the_age() -> None:
             assert found.late.left_s == 0, "it has lost some"
 
 
-def test_who_came_too_late_for_the_history_is_remembered() -> None:
-    node = FakeNode(Rules(default=ChannelRule(count=2)))
+def test_who_came_too_late_for_the_history_is_remembered(make_node) -> None:
+    node = make_node(Rules(default=ChannelRule(count=2)))
     client = node.connect(3)
     client.do(*[publish(b"a", b"x")] * 5)
     node.advance(60)

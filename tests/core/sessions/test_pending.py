@@ -18,8 +18,8 @@ MEMORY = Rules(channels=(ChannelRule("ticks.*", durability="memory"),))
 class Early(FakeNode):
     """Publishes wait until the test says what becomes of them."""
 
-    def __init__(self) -> None:
-        super().__init__(MEMORY)
+    def __init__(self, shape) -> None:
+        super().__init__(MEMORY, *shape)
         self.early: list[Any] = []
 
     def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Any) -> None:
@@ -28,8 +28,8 @@ class Early(FakeNode):
 
 
 @pytest.fixture
-def node() -> Early:
-    return Early()
+def node(shape) -> Early:
+    return Early(shape)
 
 
 @pytest.fixture
@@ -103,7 +103,7 @@ def test_a_transaction_behind_it_waits_for_it(node: Early, client: FakeClient) -
     held(node)
     assert client.read() == [0, b"OK", b"QUEUED"]
     client.send(Exec())
-    assert len(node.queues[0] + node.queues[1]) == 1
+    assert sum(map(len, node.queues)) == 1
     node.settle()
     assert client.read() == [[0]]
 

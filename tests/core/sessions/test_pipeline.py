@@ -30,6 +30,7 @@ from riverbus.commands import (
 )
 from riverbus.messages import ID_MIN
 from tests.core.fakes import FakeNode, publish
+from tests.core.shapes import SHAPES
 
 CHANNELS = [b"a", b"b", b"c", b"d"]
 
@@ -94,9 +95,9 @@ steps = st.one_of(
 
 
 @settings(max_examples=150, deadline=None)
-@given(st.lists(steps, min_size=3, max_size=20))
-def test_replies_are_those_of_a_server_that_does_one_thing_after_the_other(plan: list[tuple[str, Any]]) -> None:
-    node = FakeNode()
+@given(st.sampled_from(SHAPES), st.lists(steps, min_size=3, max_size=20))
+def test_replies_are_those_of_a_server_that_does_one_thing_after_the_other(shape, plan: list[tuple[str, Any]]) -> None:
+    node = FakeNode(None, *shape)
     client = node.connect(3)
     model = Model()
     expected: list[Any] = []
@@ -111,9 +112,9 @@ def test_replies_are_those_of_a_server_that_does_one_thing_after_the_other(plan:
                 replies = [reply for command in what for reply in model.answers(command)]
                 expected += [b"OK", *[b"QUEUED"] * len(replies), replies]
             case "commit":
-                node.commit(what)
+                node.commit(what % len(node.machines))
             case "commit one":
-                node.commit(what, most=1)
+                node.commit(what % len(node.machines), most=1)
             case "reads":
                 node.release_reads()
             case "questions":
@@ -139,8 +140,8 @@ def _comparable(reply: Any) -> Any:
     return False if reply is None else reply
 
 
-def test_ten_thousand_publishes_are_in_flight_at_once() -> None:
-    node = FakeNode()
+def test_ten_thousand_publishes_are_in_flight_at_once(make_node) -> None:
+    node = make_node()
     client = node.connect()
     client.send(*[publish(CHANNELS[at % 4], b"%d" % at) for at in range(10_000)])
     assert sum(map(len, node.queues)) == 10_000
@@ -160,9 +161,9 @@ def test_ten_thousand_publishes_are_in_flight_at_once() -> None:
     ],
     ids=["elsewhere", "its own", "a read first", "of all", "behind one of all", "one of two", "moved"],
 )
-def test_only_what_is_about_the_same_names_waits(commands: list[Command], count: int) -> None:
+def test_only_what_is_about_the_same_names_waits(make_node, commands: list[Command], count: int) -> None:
     """So an application that shares one connection does many things at once."""
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     client.session.handle(commands)
     assert client.session.pipeline.inflight.commands == count
@@ -171,10 +172,10 @@ def test_only_what_is_about_the_same_names_waits(commands: list[Command], count:
     assert len(client.read()) == len(commands)
 
 
-def test_a_session_with_too_much_in_flight_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_session_with_too_much_in_flight_is_not_read(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SESSION_INFLIGHT_COMMANDS_MAX", 10)
     monkeypatch.setattr(limits, "SESSION_INFLIGHT_BYTES_MAX", 1000)
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     client.send(publish(b"a", *[b"x"] * 9))
     assert client.session.wants_read
@@ -191,9 +192,9 @@ def test_a_session_with_too_much_in_flight_is_not_read(monkeypatch: pytest.Monke
     client.disconnect()
 
 
-def test_large_replies_wait_until_the_ones_before_are_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_replies_wait_until_the_ones_before_are_written(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OUTBOX_HIGH_BYTES", 1000)
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     client.do(*[publish(b"a", b"x" * 600)] * 2)
     sizes: list[int] = []
@@ -210,9 +211,9 @@ def test_large_replies_wait_until_the_ones_before_are_written(monkeypatch: pytes
     assert len(client.read()) == 1
 
 
-def test_a_client_that_never_reads_its_replies_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_that_never_reads_its_replies_is_disconnected(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 10_000)
-    node = FakeNode()
+    node = make_node()
     client = node.connect()
     client.session.on_blocked()
     for _ in range(30):
@@ -223,8 +224,8 @@ def test_a_client_that_never_reads_its_replies_is_disconnected(monkeypatch: pyte
     assert node.registry.counters.dropped["replies_unread"] == 1
 
 
-def test_quit_in_a_pipeline_waits_for_a_blocked_read() -> None:
-    node = FakeNode()
+def test_quit_in_a_pipeline_waits_for_a_blocked_read(make_node) -> None:
+    node = make_node()
     client = node.connect()
     client.do(XRead((b"a",), (None,), None, 1000), Quit(), Ping(None))
     assert not client.output.is_closed

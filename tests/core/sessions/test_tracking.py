@@ -119,8 +119,8 @@ def test_what_a_client_caches_is_what_the_bus_has(story: list[tuple[str, str]], 
         (["CLIENT TRACKING ON", "GET k", "HELLO 2"], False),
     ],
 )
-def test_a_client_is_told_once_of_what_it_may_cache(lines: list[str], is_told: bool) -> None:
-    node = FakeNode()
+def test_a_client_is_told_once_of_what_it_may_cache(make_node, lines: list[str], is_told: bool) -> None:
+    node = make_node()
     client, other = node.connect(version=3), node.connect()
     for line in lines:
         ask(client, line)
@@ -130,8 +130,8 @@ def test_a_client_is_told_once_of_what_it_may_cache(lines: list[str], is_told: b
     assert client.read() == (expected if is_told else [])
 
 
-def test_keys_that_clients_cache_block_nobody_and_go_with_their_client() -> None:
-    node = FakeNode()
+def test_keys_that_clients_cache_block_nobody_and_go_with_their_client(make_node) -> None:
+    node = make_node()
     client, other = node.connect(version=3), node.connect()
     ask(client, "CLIENT TRACKING ON")
     ask(client, "MGET a b c")

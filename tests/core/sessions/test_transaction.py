@@ -26,6 +26,7 @@ from riverbus.commands import (
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, NotAccepted
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
+from tests.core.shapes import several_shards
 
 UNKNOWN = Answered(ErrorReply("ERR unknown command 'x', with args beginning with: "))
 
@@ -72,6 +73,7 @@ def test_transactions_that_only_write_are_under_way_together(node: FakeNode, cli
     assert replies == [[1] * len(keys), [2] * len(keys), [3] * len(keys), None, b"3"]
 
 
+@several_shards
 def test_own_messages_come_behind_the_array(node: FakeNode) -> None:
     client = node.connect(3)
     client.do(Subscribe("channel", (b"a",)))
@@ -181,8 +183,8 @@ def test_watch_is_looked_at_in_the_order_of_the_log(node: FakeNode, client: Fake
     assert client.do(Ping(None)) == b"PONG"
 
 
-def test_questions_in_a_transaction(node: FakeNode, client: FakeClient) -> None:
-    node.peers = [FakeNode()]
+def test_questions_in_a_transaction(make_node, node: FakeNode, client: FakeClient) -> None:
+    node.peers = [make_node()]
     assert client.do(Multi(), PubsubNumpat(), publish(b"a", b"1"), Exec())[-1] == [0, 0]
 
 

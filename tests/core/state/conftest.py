@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from riverbus.core.state.levels import LEVEL, LEVEL_MIN
 from tests.core.state.shard import Shard
 
 
+@pytest.fixture(params=[LEVEL, LEVEL_MIN], ids=["shipped", "old"])
+def level(request):
+    return request.param
+
+
 @pytest.fixture
-def shard() -> Shard:
-    return Shard()
+def shard(level) -> Shard:
+    return Shard(level=level)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from riverbus.commands import Pairs, XAdd
 from riverbus.commands.fields import encode_fields
 from riverbus.core.state.entries import BatchBuilder, encode_entry, message_fields
+from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
@@ -51,11 +52,18 @@ def plain(reply: object) -> object:
     return reply
 
 
+def machine_at(level: int, rules: Rules) -> StateMachine:
+    """An empty one, whose log is still to begin."""
+    machine = StateMachine(rules)
+    machine._keyspace.level = level
+    return machine
+
+
 class Shard:
     """`at_ms` is the time of the entries."""
 
-    def __init__(self, rules: Rules = FOREVER) -> None:
-        self.machine = StateMachine(rules)
+    def __init__(self, rules: Rules = FOREVER, level: int = LEVEL) -> None:
+        self.machine = machine_at(level, rules)
         self.at_ms = START_MS
         self.entries: list[bytes] = []
         self.last: WriteResult | None = None

@@ -13,6 +13,7 @@ from riverbus.core.state.entries import BatchBuilder, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import SEQ_MAX, MessageId
+from tests.core.seeds import seeds
 from tests.core.state.shard import body
 
 NAMES = [b"a", b"b", b"", b"long" * 50]
@@ -47,7 +48,7 @@ def digest_of_life(seed: int) -> int:
     return digest.intdigest()
 
 
-@pytest.mark.parametrize("seed", range(100, 130))
+@pytest.mark.parametrize("seed", seeds(100, 130))
 def test_python_alone_comes_to_the_same_state(seed: int) -> None:
     with patch("riverbus.core.state.execute.append_runs", lambda *_: (0,) * 6):
         expected = digest_of_life(seed)

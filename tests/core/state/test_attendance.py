@@ -35,8 +35,7 @@ def told(shard: Shard, noun: Attend) -> list[MemberChange]:
     return cast("list[MemberChange]", shard.last.outcome)
 
 
-def test_a_member_comes_with_its_first_node_and_goes_with_its_last() -> None:
-    shard = Shard()
+def test_a_member_comes_with_its_first_node_and_goes_with_its_last(shard: Shard) -> None:
     assert told(shard, come(1, ANN, BOB)) == [MemberChange(*ANN[:3], True), MemberChange(*BOB[:3], True)]
     assert told(shard, come(1, ANN)) == []
     assert told(shard, come(2, ANN._replace(info=b"new"))) == []
@@ -60,8 +59,7 @@ def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.Monk
     ]
 
 
-def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself() -> None:
-    shard = Shard()
+def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Shard) -> None:
     nobody = Attendee(b"d", b"", hooks=OCCUPANCY | MEMBERS)
     shard.do(come(1, ANN._replace(hooks=OCCUPANCY | MEMBERS), BOB, nobody))
     shard.do(come(2, ANN, Attendee(b"e", b"cleo")))

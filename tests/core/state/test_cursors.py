@@ -39,8 +39,7 @@ def at(ms: int, seq: int = 0) -> DurablePlace:
     return DurablePlace(MessageId(ms, seq))
 
 
-def test_a_new_cursor_is_where_its_shard_is() -> None:
-    shard = Shard()
+def test_a_new_cursor_is_where_its_shard_is(shard: Shard) -> None:
     first = shard.publish(b"c", b"1")
     shard.tick(5)
     assert shard.do(opening(1, C, P)) == plain([[[first, []], False], [[whole_ms(START_MS + 4), []], False]])
@@ -48,7 +47,7 @@ def test_a_new_cursor_is_where_its_shard_is() -> None:
 
 
 def test_who_opens_begins_at_the_earliest_place_and_the_others_are_forgotten() -> None:
-    shard = Shard()
+    shard = Shard(level=1)  # with a place for each connection
     shard.do(opening(1, C))
     shard.do(save(1, C, at(50)))
     shard.do(save(2, C, at(70)))
@@ -57,8 +56,7 @@ def test_who_opens_begins_at_the_earliest_place_and_the_others_are_forgotten() -
     assert shard.do(opening(4, C)) == [[[[60, 0], []], True]]
 
 
-def test_a_cursor_lasts_from_its_last_save_and_ends_with_the_subscription() -> None:
-    shard = Shard()
+def test_a_cursor_lasts_from_its_last_save_and_ends_with_the_subscription(shard: Shard) -> None:
     shard.do(opening(1, C, P))
     shard.tick(KEEP_MS - 1)
     shard.do(save(1, C, at(50)))
@@ -89,11 +87,13 @@ def test_the_further_of_two_places_has_what_one_or_the_other_has() -> None:
     assert len(further(many, more).exact) == DURABLE_EXACT_MAX
 
 
-def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(
+    level: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(cursors, "DURABLE_NAMES_MAX", 3)
     monkeypatch.setattr(cursors, "DURABLE_CURSORS_PER_NAME_MAX", 2)
     monkeypatch.setattr(cursors, "DURABLE_CONNECTIONS_MAX", 2)
-    shard = Shard()
+    shard = Shard(level=level)
     state = shard.machine._keyspace.cursors
     for name in (b"1", b"2", b"3"):
         shard.do(opening(1, C, name=name))
@@ -104,8 +104,11 @@ def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(monkeypatch
     assert [target.name for target in state.names[b"default", b"1"]] == [b"2", b"3"]
     for token in range(5):
         shard.do(save(token, C, at(token), name=b"4"))
-    assert list(state.names[b"default", b"4"][C].places) == [3, 4]
-    assert state.dropped == 1 + 3 + 3
+    places = state.names[b"default", b"4"][C].places
+    if level == LEVEL:  # all connections share one place
+        assert (len(places), state.dropped) == (1, 1 + 3)
+    else:
+        assert (list(places), state.dropped) == ([3, 4], 1 + 3 + 3)
 
 
 def test_a_user_with_many_names_pushes_out_his_own_and_nobody_elses(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -118,8 +121,7 @@ def test_a_user_with_many_names_pushes_out_his_own_and_nobody_elses(monkeypatch:
     assert list(state.names) == [(b"ann", b"1"), (b"bob", b"1"), (b"eve", b"17"), (b"eve", b"18"), (b"eve", b"19")]
 
 
-def test_a_snapshot_has_the_cursors_in_their_order() -> None:
-    shard = Shard()
+def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
     for number in range(40):
         shard.do(opening(number, C, P, name=b"%d" % (number % 7)))
         exact = DurablePlace(whole_ms(number), ((b"x", MessageId(number + 1, 3)),))
@@ -161,9 +163,7 @@ def test_what_is_malformed_never_reaches_the_state(noun: DurableOpen | DurableSa
 @pytest.fixture
 def new_shard() -> Shard:
     """At the newest level."""
-    shard = Shard()
-    shard.do(LevelSet(LEVEL))
-    return shard
+    return Shard()
 
 
 def test_the_furthest_report_counts_whoever_makes_it_and_however_late(new_shard: Shard) -> None:
@@ -188,7 +188,7 @@ def test_a_late_unsubscribe_does_not_end_a_newer_subscription(new_shard: Shard) 
 
 
 def test_a_cursor_of_the_level_before_goes_on_with_one_place() -> None:
-    shard = Shard()
+    shard = Shard(level=1)
     for token, ms in ((1, 50), (2, 70), (3, 60)):
         shard.do(save(token, C, at(ms)))
     shard.do(LevelSet(LEVEL))

@@ -33,8 +33,7 @@ def idmp(producer: bytes, key: bytes | None, value: bytes = b"x") -> XAdd:
     return XAdd(b"s", body(value), producer=producer, idempotent_id=key)
 
 
-def test_a_key_that_was_used_gives_the_id_of_then() -> None:
-    shard = Shard()
+def test_a_key_that_was_used_gives_the_id_of_then(shard: Shard) -> None:
     first = shard.do(idmp(b"p", b"1"))
     shard.tick(5)
     assert shard.do(idmp(b"p", b"1", b"other")) == first
@@ -55,8 +54,7 @@ def test_a_key_that_was_used_gives_the_id_of_then() -> None:
     }
 
 
-def test_a_window_that_was_set_is_shown_before_any_key() -> None:
-    shard = Shard()
+def test_a_window_that_was_set_is_shown_before_any_key(shard: Shard) -> None:
     shard.do(XAdd(b"s", body(b"x")))
     plain = shard.ask(XInfoStream(b"s", False, 0))
     assert isinstance(plain, dict)
@@ -67,14 +65,12 @@ def test_a_window_that_was_set_is_shown_before_any_key() -> None:
     assert (info[b"idmp-duration"], info[b"idmp-maxsize"], info[b"iids-added"]) == (200, 100, 0)
 
 
-def test_without_a_key_the_fields_are_the_key() -> None:
-    shard = Shard()
+def test_without_a_key_the_fields_are_the_key(shard: Shard) -> None:
     assert shard.do(idmp(b"p", None)) == shard.do(idmp(b"p", None))
     assert shard.do(idmp(b"p", None)) != shard.do(idmp(b"p", None, b"y"))
 
 
-def test_keys_are_forgotten_by_age_by_number_and_by_configuration() -> None:
-    shard = Shard()
+def test_keys_are_forgotten_by_age_by_number_and_by_configuration(shard: Shard) -> None:
     first = shard.do(idmp(b"p", b"1"))
     shard.tick(99_999)
     assert shard.do(idmp(b"p", b"1")) == first
@@ -90,8 +86,7 @@ def test_keys_are_forgotten_by_age_by_number_and_by_configuration() -> None:
     assert shard.do(XCfgSet(b"none", 5, 3)) == "ERR no such key"
 
 
-def test_producers_are_bounded_and_the_silent_ones_go_first() -> None:
-    shard = Shard()
+def test_producers_are_bounded_and_the_silent_ones_go_first(shard: Shard) -> None:
     made = [shard.do(idmp(b"%d" % number, b"k")) for number in range(IDMP_PRODUCERS_MAX)]
     shard.do(idmp(b"0", b"another"))
     shard.do(idmp(b"new", b"k"))
@@ -99,8 +94,7 @@ def test_producers_are_bounded_and_the_silent_ones_go_first() -> None:
     assert shard.do(idmp(b"1", b"k")) != made[1]
 
 
-def test_a_trimmed_or_refused_first_try_counts_only_if_it_was_added() -> None:
-    shard = Shard()
+def test_a_trimmed_or_refused_first_try_counts_only_if_it_was_added(shard: Shard) -> None:
     assert shard.do(idmp(b"p", b"1")._replace(no_mkstream=True)) is None
     first = shard.do(idmp(b"p", b"1")._replace(trim=Trim(maxlen=0)))
     assert first is not None
@@ -111,8 +105,7 @@ def test_a_trimmed_or_refused_first_try_counts_only_if_it_was_added() -> None:
 # --- channels ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_keyed_publish_is_delivered_once() -> None:
-    shard = Shard()
+def test_a_keyed_publish_is_delivered_once(shard: Shard) -> None:
     noun = PublishOnce(b"c", 0, b"hello", b"key")
     first = shard.do(noun)
     assert shard.last is not None
@@ -149,8 +142,7 @@ def test_the_newest_keys_of_a_bucket_are_remembered(numbers: list[int], bucket: 
 # --- transactions -----------------------------------------------------------------------------------------------------
 
 
-def test_a_transaction_is_one_operation_with_one_array_of_replies() -> None:
-    shard = Shard()
+def test_a_transaction_is_one_operation_with_one_array_of_replies(shard: Shard) -> None:
     version = shard.machine.version(b"k", 0)
     commands = (
         SetString(b"k", b"v"),
@@ -202,8 +194,7 @@ def test_a_watched_key_that_changed_aborts_it(between: SetString | Del | Transac
     assert shard.ask(GetString(b"x")) == b"1"
 
 
-def test_a_key_that_came_and_went_or_expired_aborts_it_too() -> None:
-    shard = Shard()
+def test_a_key_that_came_and_went_or_expired_aborts_it_too(shard: Shard) -> None:
     shard.do(SetString(b"e", b"v", 50))
     none, due = shard.machine.version(b"none", 0), shard.machine.version(b"e", 0)
     shard.do(SetString(b"none", b"v"))

@@ -179,8 +179,7 @@ def test_any_bytes_are_a_command_or_an_error(code: int, fields: bytes, depth: in
     assert isinstance(noun, codes.TYPES[code])
 
 
-def test_a_damaged_command_changes_nothing() -> None:
-    shard = Shard()
+def test_a_damaged_command_changes_nothing(shard: Shard) -> None:
     shard.add(b"s", "1-0")
     before = shard.machine.running_hash
     builder = BatchBuilder(1)

@@ -35,8 +35,7 @@ def opened(shard: Shard, page: bytes, socket: bytes, origin: int = 1, mark: tupl
     return cast(PagePlace, shard.last.outcome)
 
 
-def test_a_page_goes_on_where_it_was_and_keeps_its_sockets() -> None:
-    shard = Shard()
+def test_a_page_goes_on_where_it_was_and_keeps_its_sockets(shard: Shard) -> None:
     assert opened(shard, b"p", b"1", mark=(5, 6)) == PagePlace((5, 6), (b"1",), (), 1, 1, 0)
     assert shard.do(PageLeft(b"p", b"1", (7, 8), (3,))) == 1
     assert opened(shard, b"p", b"2", 2) == PagePlace((7, 8), (b"1", b"2"), (3,), 2, 2, 0)
@@ -48,8 +47,7 @@ def test_a_page_goes_on_where_it_was_and_keeps_its_sockets() -> None:
     assert place.sockets == tuple(b"%d" % number for number in range(20 - PAGE_SOCKETS_MAX, 20))
 
 
-def test_what_is_said_again_changes_nothing() -> None:
-    shard = Shard()
+def test_what_is_said_again_changes_nothing(shard: Shard) -> None:
     first = opened(shard, b"p", b"1", mark=(5, 6))
     assert opened(shard, b"p", b"1", mark=(7, 7)) == first
     for _ in range(2):
@@ -57,8 +55,7 @@ def test_what_is_said_again_changes_nothing() -> None:
     assert opened(shard, b"p", b"2").mark == (7, 8)
 
 
-def test_a_page_whose_node_is_gone_goes_on_where_the_last_of_its_pages_was() -> None:
-    shard = Shard()
+def test_a_page_whose_node_is_gone_goes_on_where_the_last_of_its_pages_was(shard: Shard) -> None:
     opened(shard, b"early", b"1", mark=(5, 6))
     shard.do(PagesAt(1, 1, (7, 5)))
     opened(shard, b"late", b"2", mark=(6, 6))
@@ -68,8 +65,7 @@ def test_a_page_whose_node_is_gone_goes_on_where_the_last_of_its_pages_was() -> 
     assert opened(shard, b"late", b"4", 2) == PagePlace((6, 6), (b"2", b"4"), None, 5, 2, 0)
 
 
-def test_a_page_is_forgotten_after_some_time_but_not_while_it_is_connected() -> None:
-    shard = Shard()
+def test_a_page_is_forgotten_after_some_time_but_not_while_it_is_connected(shard: Shard) -> None:
     for page in (b"away", b"here"):
         opened(shard, page, b"1", mark=(1, 1))
     shard.do(PageLeft(b"away", b"1", (2, 2), ()))
@@ -109,8 +105,7 @@ def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room
     assert (len(shard.machine.hooks.waiting), shard.machine.hooks.dropped) == (3, 2)
 
 
-def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page_has_gone() -> None:
-    shard = Shard()
+def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page_has_gone(shard: Shard) -> None:
     shard.do(Attend(1, (Attendee(b"c", b"", hooks=COUNTS), Attendee(b"d", b""))))
     for count in (3, 3, 0, 5):
         shard.do(CountSubscribers(((b"c", count), (b"d", count))))

@@ -308,8 +308,7 @@ def test_the_running_hash_has_an_error_as_the_first_release_worded_it() -> None:
     assert effect_of(OUT_OF_MEMORY) == (194111310,)
 
 
-def test_one_read_hands_out_a_bounded_part_and_the_next_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    shard = Shard()
+def test_one_read_hands_out_a_bounded_part_and_the_next_goes_on(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.core.state.streams.deliveries.READ_GROUP_BYTES_MAX", 500)
     shard.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True))
     for number in range(1, 6):
@@ -319,8 +318,7 @@ def test_one_read_hands_out_a_bounded_part_and_the_next_goes_on(monkeypatch: pyt
         assert reply == [[b"s", [entry(each, b"x" * 200) for each in expected]]]
 
 
-def test_pending_entries_are_moved_a_bounded_part_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    shard = Shard()
+def test_pending_entries_are_moved_a_bounded_part_at_a_time(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.core.state.streams.deliveries.READ_GROUP_PENDING_MAX", 2)
     shard.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True))
     for number in range(1, 6):

@@ -12,6 +12,7 @@ from riverbus.core.state.keys import pending
 from riverbus.core.state.machine import StateMachine, WriteResult
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rehearsal import Rehearsal
+from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.shard import START_MS, plain
 from tests.core.state.traffic import RULES, some_entry, some_noun, visible
@@ -20,7 +21,7 @@ _NOT_IN_SCRIPTS = (Erase, FlushAll, FlushDatabase, PublishOnce, Transaction)
 
 
 @pytest.mark.parametrize("has_snapshots", [False, True])
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8))
 def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
     seed: int, has_snapshots: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,8 +25,7 @@ def texts(*seqs: int, ms: int) -> list[bytes]:
     return [b"%d-%d" % (ms, seq) for seq in seqs]
 
 
-def test_a_run_that_is_sent_again_is_answered_by_the_ids_of_then() -> None:
-    shard = Shard()
+def test_a_run_that_is_sent_again_is_answered_by_the_ids_of_then(shard: Shard) -> None:
     ms = shard.at_ms
     assert shard.do(run(0, 3)) == texts(0, 1, 2, ms=ms)
     assert shard.last is not None
@@ -41,8 +40,7 @@ def test_a_run_that_is_sent_again_is_answered_by_the_ids_of_then() -> None:
     assert shard.ask(XLen(b"c")) == 8
 
 
-def test_a_run_that_comes_late_fills_its_hole() -> None:
-    shard = Shard()
+def test_a_run_that_comes_late_fills_its_hole(shard: Shard) -> None:
     shard.do(run(5, 2))
     shard.tick(1)
     shard.do(run(9, 1))
@@ -57,8 +55,7 @@ def test_a_run_that_comes_late_fills_its_hole() -> None:
     assert shard.ask(XLen(b"c")) == 8
 
 
-def test_what_is_older_than_the_window_is_refused_not_published_again() -> None:
-    shard = Shard()
+def test_what_is_older_than_the_window_is_refused_not_published_again(shard: Shard) -> None:
     shard.do(run(0, 2))
     shard.tick(PUBLISH_KEYS_MS)
     ids = shard.do(run(2, 1))
@@ -66,13 +63,11 @@ def test_what_is_older_than_the_window_is_refused_not_published_again() -> None:
     assert shard.ask(XLen(b"c")) == 3
 
 
-def test_a_transaction_may_hold_a_run() -> None:
-    shard = Shard()
+def test_a_transaction_may_hold_a_run(shard: Shard) -> None:
     assert shard.do(Transaction((), (run(0, 2), run(0, 2)))) == [texts(0, 1, ms=shard.at_ms)] * 2
 
 
-def test_runs_of_one_entry_that_go_on_are_remembered_as_one() -> None:
-    shard = Shard()
+def test_runs_of_one_entry_that_go_on_are_remembered_as_one(shard: Shard) -> None:
     for first in range(0, 100, 10):
         shard.do(run(first, 10))
     assert shard.machine._keyspace.sequences.count == 1

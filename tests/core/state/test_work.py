@@ -45,8 +45,7 @@ def test_the_work_of_a_usual_read_is_that_of_any_read(before: list[Noun], read: 
             assert (machine.field_counts(read, b"s"), machine.group_work(read, b"s", 0)) == ([], 0)
 
 
-def test_a_consumer_of_new_entries_gets_the_quick_estimate() -> None:
-    shard = Shard()
+def test_a_consumer_of_new_entries_gets_the_quick_estimate(shard: Shard) -> None:
     shard.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True))
     shard.do(XAdd(b"s", body(bytes(2 * COPIED_BYTES_OF_WRITE)), None))
     assert shard.machine.read_work(XReadGroup(b"g", b"c", (b"s",), (None,), 100)) == 2

@@ -271,6 +271,7 @@ def fill_disk(log: Log, raft: Raft) -> int:
     return 400
 
 
+@pytest.mark.needs("mount", "umount")
 def test_a_full_disk_stalls_the_writer_and_nothing_is_lost(small_disk: Path) -> None:
     ballast = small_disk / "ballast"
     ballast.write_bytes(bytes(2 << 20))
@@ -299,6 +300,7 @@ def test_a_full_disk_stalls_the_writer_and_nothing_is_lost(small_disk: Path) -> 
 
 
 @pytest.mark.parametrize("ending", ["close", "kill"])
+@pytest.mark.needs("mount", "umount")
 def test_a_stop_while_the_disk_is_full_keeps_what_was_completed(small_disk: Path, ending: str) -> None:
     path = str(small_disk / "log")
     log = Log.open(path)
@@ -350,9 +352,8 @@ print(len(errors), syncs, log.statistics()["syncs"], errors[0])
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "pwrite64"])
+@pytest.mark.needs("strace")
 def test_an_io_error_poisons_the_log_and_is_never_retried(tmp_path: Path, call: str) -> None:
-    if shutil.which("strace") is None:
-        pytest.skip("needs strace")
     trace = tmp_path / "trace"
     strace = ("strace", "-f", "-o", str(trace), "-e", f"trace={call}", "-e", f"inject={call}:error=EIO:when=20+")
     child = run_child(FAIL_TO_SYNC, str(tmp_path / "log"), prefix=strace)

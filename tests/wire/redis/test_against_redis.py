@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
-import subprocess
-import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import hiredis
@@ -16,30 +12,16 @@ import pytest
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.table import ROWS
+from tests.kit.redis_server import redis_server
 from tests.wire.redis.answers import answer_of
 
-pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server isn't installed")
+pytestmark = pytest.mark.needs("redis-server")
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, int]]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    directory: Path = tmp_path_factory.mktemp("redis")
-    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(directory)]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-    try:
-        deadline = time.monotonic() + 10
-        while True:
-            try:
-                socket.create_connection(("127.0.0.1", port), 1).close()
-                break
-            except ConnectionRefusedError:
-                assert time.monotonic() < deadline
+    with redis_server(tmp_path_factory.mktemp("redis")) as port:
         yield "127.0.0.1", port
-    finally:
-        process.kill()
-        process.wait()
 
 
 def ask(server: tuple[str, int], data: bytes) -> bytes:

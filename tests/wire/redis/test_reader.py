@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import tracemalloc
 
 import pytest
@@ -22,6 +21,7 @@ from riverbus.limits import (
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.reader import ProtocolError, split_line
+from tests.kit.work import Work
 from tests.wire.redis import fuzz_reader as fuzz_resp
 from tests.wire.redis import slow_reader as resp_reference
 from tests.wire.redis.slow_reader import encode
@@ -313,7 +313,8 @@ def test_what_a_half_read_command_holds_is_known_without_a_look_at_its_arguments
     protocol = RedisProtocol(authenticated=True)
     protocol.receive_data(b"*60000\r\n" + b"$2\r\nab\r\n" * 50_000)
     assert protocol.held_bytes > 50_000 * 40, "short arguments take more than their bytes"
-    began = time.thread_time()
-    for _ in range(1000):
-        assert protocol.held_bytes
-    assert time.thread_time() - began < 0.05
+    held = protocol.held_bytes
+    protocol._reader._args = range(50_000)  # as many arguments, but none has a length to add up
+    with Work() as work:
+        assert protocol.held_bytes == held
+    assert work.lines < 10

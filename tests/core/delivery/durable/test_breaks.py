@@ -15,6 +15,7 @@ from riverbus.core.glob import Glob
 from riverbus.messages import Kind
 from tests.core.delivery.durable.test_connection import NAME, come_back
 from tests.core.fakes import FakeNode, publish
+from tests.core.seeds import seeds
 
 SPACES = (("channel", b"a"), ("channel", b"b"), ("pattern", b"*"), ("pattern", b"a*"), ("shard", b"a"))
 CHANNELS = (b"a", b"b", b"ab", b"ac")
@@ -23,9 +24,9 @@ CHANNELS = (b"a", b"b", b"ab", b"ac")
 class Story:
     """One durable subscriber that loses its connection over and over, and what it must have got."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, node: FakeNode, seed: int) -> None:
         self.dice = random.Random(seed)
-        self.node = FakeNode(shards=2)
+        self.node = node
         self.publisher = self.node.connect()
         self.published: dict[tuple[int, bytes], list[bytes]] = {}
         self.seen: dict[tuple[str, bytes, bytes], list[bytes]] = {}
@@ -101,9 +102,9 @@ class Story:
                     assert self.seen.get((space, name, channel), []) == self.published.get((kind, channel), [])
 
 
-@pytest.mark.parametrize("seed", range(30))
-def test_whatever_breaks_nothing_is_missed(seed: int) -> None:
-    story = Story(seed)
+@pytest.mark.parametrize("seed", seeds(30))
+def test_whatever_breaks_nothing_is_missed(node, seed: int) -> None:
+    story = Story(node, seed)
     for _ in range(300):
         story.step()
     story.check()

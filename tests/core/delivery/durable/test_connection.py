@@ -19,6 +19,7 @@ from riverbus.commands import (
     XAdd,
 )
 from riverbus.commands.fields import encode_fields
+from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
@@ -43,8 +44,8 @@ def received(client: FakeClient) -> list[bytes]:
     return messages(client.read())
 
 
-def test_what_was_missed_follows_the_confirmation_and_live_messages_follow_that() -> None:
-    node = FakeNode()
+def test_what_was_missed_follows_the_confirmation_and_live_messages_follow_that(make_node) -> None:
+    node = make_node()
     publisher = node.connect()
     client = node.connect()
     client.do(ClientSetName(NAME))
@@ -61,8 +62,8 @@ def test_what_was_missed_follows_the_confirmation_and_live_messages_follow_that(
     assert received(other) == [b"4"]
 
 
-def test_the_first_time_a_name_subscribes_it_gets_nothing_old() -> None:
-    node = FakeNode()
+def test_the_first_time_a_name_subscribes_it_gets_nothing_old(make_node) -> None:
+    node = make_node()
     node.connect().do(publish(b"c", b"old"))
     node.advance(1)
     client = come_back(node, Subscribe("channel", (b"c",)), Subscribe("pattern", (b"*",)))
@@ -71,8 +72,8 @@ def test_the_first_time_a_name_subscribes_it_gets_nothing_old() -> None:
 
 
 @pytest.mark.parametrize("space", ["channel", "pattern", "shard"])
-def test_each_space_has_cursors(space: str) -> None:
-    node = FakeNode()
+def test_each_space_has_cursors(make_node, space: str) -> None:
+    node = make_node()
     kind = Kind.SPUBLISH if space == "shard" else Kind.PUBLISH
     name = b"c*" if space == "pattern" else b"c1"
     publisher = node.connect()
@@ -90,8 +91,8 @@ def test_each_space_has_cursors(space: str) -> None:
     assert messages(items) == ([b"2", b"3"] if space == "pattern" else [b"2"])
 
 
-def test_what_the_kernel_has_not_acknowledged_comes_again_and_nothing_else() -> None:
-    node = FakeNode()
+def test_what_the_kernel_has_not_acknowledged_comes_again_and_nothing_else(make_node) -> None:
+    node = make_node()
     publisher = node.connect()
     client = come_back(node, Subscribe("channel", (b"c",)), Subscribe("pattern", (b"*",)))
     publisher.do(publish(b"c", b"1"))
@@ -110,8 +111,8 @@ def test_what_the_kernel_has_not_acknowledged_comes_again_and_nothing_else() -> 
     assert messages(items).count(b"1") == 0
 
 
-def test_what_is_published_behind_quit_is_left_to_the_next_connection() -> None:
-    node = FakeNode()
+def test_what_is_published_behind_quit_is_left_to_the_next_connection(make_node) -> None:
+    node = make_node()
     client = come_back(node, Subscribe("channel", (b"c",)))
     client.session.handle([Quit()])
     node.connect().do(publish(b"c", b"1"))  # the same turn answers both
@@ -121,9 +122,9 @@ def test_what_is_published_behind_quit_is_left_to_the_next_connection() -> None:
     assert messages(client.do(Subscribe("channel", (b"c",)))) == [b"1"]
 
 
-def test_nothing_acknowledged_since_the_last_save_is_an_overlap_and_never_a_gap() -> None:
+def test_nothing_acknowledged_since_the_last_save_is_an_overlap_and_never_a_gap(make_node) -> None:
     """The client's machine died: the node learns it much later, and the kernel says what never arrived."""
-    node = FakeNode()
+    node = make_node()
     publisher = node.connect()
     client = come_back(node, Subscribe("channel", (b"c",)))
     client.output.is_silent = True
@@ -135,8 +136,8 @@ def test_nothing_acknowledged_since_the_last_save_is_an_overlap_and_never_a_gap(
     assert messages(again.do(Subscribe("channel", (b"c",)))) == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_saves_are_batched_and_no_more_frequent_than_their_interval() -> None:
-    node = FakeNode(shards=1)
+def test_saves_are_batched_and_no_more_frequent_than_their_interval(make_node) -> None:
+    node = make_node(shards=1)
     publisher = node.connect()
     clients = [come_back(node, Subscribe("channel", (b"c",)), name=b"durable:%d" % at) for at in range(20)]
     node.advance(1)
@@ -149,9 +150,9 @@ def test_saves_are_batched_and_no_more_frequent_than_their_interval() -> None:
     assert node.registry.durable.saves - before <= 1 + 1000 / node.registry.durable.save_ms
 
 
-def test_a_save_that_failed_is_tried_again_soon() -> None:
+def test_a_save_that_failed_is_tried_again_soon(make_node) -> None:
     """The timer of the next refresh stood already, minutes away, and was taken for that of the retry."""
-    node = FakeNode(shards=1)
+    node = make_node(shards=1)
     client = come_back(node, Subscribe("channel", (b"c",)))
     node.connect().do(publish(b"c", b"1"))
     assert received(client) == [b"1"]
@@ -163,8 +164,8 @@ def test_a_save_that_failed_is_tried_again_soon() -> None:
     assert len(node.queues[0]) == 1
 
 
-def test_a_trimmed_history_is_a_marker_in_place() -> None:
-    node = FakeNode(Rules(default=ChannelRule(count=2)))
+def test_a_trimmed_history_is_a_marker_in_place(make_node) -> None:
+    node = make_node(Rules(default=ChannelRule(count=2)))
     publisher = node.connect()
     come_back(node, Subscribe("channel", (b"c",))).disconnect()
     publisher.do(publish(b"c", b"1", b"2", b"3"))
@@ -176,8 +177,8 @@ def test_a_trimmed_history_is_a_marker_in_place() -> None:
     assert messages(items)[1:] == [b"2", b"3"]
 
 
-def test_the_marker_may_be_a_message_of_the_channel_itself() -> None:
-    node = FakeNode(Rules(default=ChannelRule(count=1)))
+def test_the_marker_may_be_a_message_of_the_channel_itself(make_node) -> None:
+    node = make_node(Rules(default=ChannelRule(count=1)))
     node.registry.durable.marker = b"#gap"
     publisher = node.connect()
     come_back(node, Subscribe("pattern", (b"c*",))).disconnect()
@@ -191,8 +192,8 @@ def test_the_marker_may_be_a_message_of_the_channel_itself() -> None:
     assert items[2] == [b"pmessage", b"c*", b"c", b"2"]
 
 
-def test_a_pattern_is_told_of_channels_that_lost_all_they_had() -> None:
-    node = FakeNode(Rules(default=ChannelRule(age_ms=1000)), shards=1)
+def test_a_pattern_is_told_of_channels_that_lost_all_they_had(make_node) -> None:
+    node = make_node(Rules(default=ChannelRule(age_ms=1000)), shards=1)
     publisher = node.connect()
     come_back(node, Subscribe("pattern", (b"c*",))).disconnect()
     node.advance(1)
@@ -208,12 +209,14 @@ def test_a_pattern_is_told_of_channels_that_lost_all_they_had() -> None:
     assert items[1][3].startswith(b"c1 ")
 
 
-def test_unsubscribe_gives_the_cursor_up_and_reset_does_not() -> None:
-    node = FakeNode()
+def test_unsubscribe_gives_the_cursor_up_and_reset_does_not(make_node) -> None:
+    node = make_node()
     publisher = node.connect()
     client = come_back(node, Subscribe("channel", (b"a", b"b")))
     client.do(Unsubscribe("channel", (b"a",)))
     client.do(Reset())
+    if node.machines[0].level >= AT_HOME:  # the cursor waits for a subscription that moves to another connection
+        node.advance(limits.DURABLE_LEAVE_S)
     node.settle()
     publisher.do(publish(b"a", b"1"), publish(b"b", b"1"))
     node.settle()
@@ -223,8 +226,8 @@ def test_unsubscribe_gives_the_cursor_up_and_reset_does_not() -> None:
     assert [item for item in items if item[0] == b"message"] == [[b"message", b"b", b"1"]]
 
 
-def test_a_connection_that_ends_saves_what_could_not_be_saved_before() -> None:
-    node = FakeNode()
+def test_a_connection_that_ends_saves_what_could_not_be_saved_before(make_node) -> None:
+    node = make_node()
     publisher = node.connect()
     client = come_back(node, Subscribe("channel", (b"c",)))
     publisher.do(publish(b"c", b"1"))
@@ -240,15 +243,15 @@ def test_a_connection_that_ends_saves_what_could_not_be_saved_before() -> None:
 
 
 @pytest.mark.parametrize("name", [b"durable:", b"durable:" + b"x" * 129])
-def test_a_bad_durable_name_is_refused(name: bytes) -> None:
-    client = FakeNode().connect()
+def test_a_bad_durable_name_is_refused(make_node, name: bytes) -> None:
+    client = make_node().connect()
     assert "a durable name is" in error_text(client.do(ClientSetName(name)))
     assert "a durable name is" in error_text(client.do(Hello(3, None, None, name)))
     assert client.session.name == b""
 
 
-def test_a_name_does_not_become_durable_under_a_subscription() -> None:
-    node = FakeNode()
+def test_a_name_does_not_become_durable_under_a_subscription(make_node) -> None:
+    node = make_node()
     client = node.connect(3)
     client.do(Subscribe("channel", (b"c",)))
     assert "with subscriptions" in error_text(client.do(ClientSetName(NAME)))
@@ -264,8 +267,8 @@ def test_a_name_does_not_become_durable_under_a_subscription() -> None:
     assert received(client) == [b"1"]
 
 
-def test_without_a_leader_a_subscribe_waits_and_then_goes_elsewhere() -> None:
-    node = FakeNode()
+def test_without_a_leader_a_subscribe_waits_and_then_goes_elsewhere(make_node) -> None:
+    node = make_node()
     client = come_back(node)
     node.refusal = NotAccepted("no leader")
     client.send(Subscribe("channel", (b"c",)))
@@ -282,8 +285,8 @@ def test_without_a_leader_a_subscribe_waits_and_then_goes_elsewhere() -> None:
     assert node.registry.counters.dropped["durable_unavailable"] == 1
 
 
-def test_a_cursor_expires() -> None:
-    node = FakeNode()
+def test_a_cursor_expires(make_node) -> None:
+    node = make_node()
     publisher = node.connect()
     come_back(node, Subscribe("channel", (b"c",))).disconnect()
     node.settle()
@@ -293,8 +296,8 @@ def test_a_cursor_expires() -> None:
     assert messages([client.do(Subscribe("channel", (b"c",)))]) == []
 
 
-def test_a_closed_connection_leaves_nothing_for_a_garbage_collector() -> None:
-    node = FakeNode()
+def test_a_closed_connection_leaves_nothing_for_a_garbage_collector(make_node) -> None:
+    node = make_node()
     client = come_back(node, Subscribe("channel", (b"c",)), Subscribe("pattern", (b"*",)))
     node.connect().do(publish(b"c", b"1"))
     named = come_back(node)
@@ -310,8 +313,8 @@ def test_a_closed_connection_leaves_nothing_for_a_garbage_collector() -> None:
         gc.enable()
 
 
-def test_a_quiet_connection_keeps_its_cursor() -> None:
-    node = FakeNode()
+def test_a_quiet_connection_keeps_its_cursor(make_node) -> None:
+    node = make_node()
     publisher = node.connect()
     client = come_back(node, Subscribe("channel", (b"c",)))
     for _ in range(40):
@@ -324,8 +327,8 @@ def test_a_quiet_connection_keeps_its_cursor() -> None:
     assert messages(client.do(Subscribe("channel", (b"c",)))) == [b"1"]
 
 
-def test_a_stream_whose_ids_are_ahead_of_the_time_hides_no_other_channel_of_a_pattern() -> None:
-    node = FakeNode(shards=1)
+def test_a_stream_whose_ids_are_ahead_of_the_time_hides_no_other_channel_of_a_pattern(make_node) -> None:
+    node = make_node(shards=1)
     publisher = node.connect()
     client = come_back(node, Subscribe("pattern", (b"c*",)))
     ahead = MessageId(9_999_999_999_999, 0)
@@ -340,8 +343,10 @@ def test_a_stream_whose_ids_are_ahead_of_the_time_hides_no_other_channel_of_a_pa
     assert messages(again.do(Subscribe("pattern", (b"c*",)))) == [b"1", b"2"]
 
 
-def test_who_is_given_up_in_the_middle_of_a_delivery_gets_all_of_it_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = FakeNode(shards=1)
+def test_who_is_given_up_in_the_middle_of_a_delivery_gets_all_of_it_later(
+    make_node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = make_node(shards=1)
     publisher = node.connect()
     subscriptions = [Subscribe("pattern", (pattern,)) for pattern in (b"c*", b"*")]
     client = come_back(node, *subscriptions)

@@ -13,7 +13,8 @@ from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import MessageId
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 from tests.core.delivery.durable.test_connection import NAME, come_back
-from tests.core.fakes import FakeNode, publish
+from tests.core.fakes import publish
+from tests.core.seeds import seeds
 
 PATTERN = b"young:*"
 AGE_MS = 2000
@@ -28,8 +29,8 @@ def read_id(text: bytes) -> MessageId:
 class Away:
     """One pattern subscriber, and all that was published for it since it first subscribed."""
 
-    def __init__(self) -> None:
-        self.node = FakeNode(YOUNG, shards=2)
+    def __init__(self, make_node) -> None:
+        self.node = make_node(YOUNG)
         self.publisher = self.node.connect()
         self.published: dict[tuple[bytes, bytes], MessageId] = {}
         self.got: set[tuple[bytes, bytes]] = set()
@@ -87,10 +88,11 @@ class Away:
 
 
 def test_a_channel_that_is_made_anew_while_the_subscriber_comes_back_has_its_gap_told(
+    make_node,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(durable_lag, "DURABLE_SCAN_CHANNELS", 500)  # a small part of the registry in each turn
-    story = Away()
+    story = Away(make_node)
     story.leave()
     channels = [b"young:%d" % number for number in range(60)]
     for channel in channels:
@@ -105,14 +107,14 @@ def test_a_channel_that_is_made_anew_while_the_subscriber_comes_back_has_its_gap
     assert story.unexplained() == []
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", seeds(10))
 def test_whatever_is_forgotten_and_made_anew_every_message_comes_or_is_in_a_gap(
-    seed: int, monkeypatch: pytest.MonkeyPatch
+    make_node, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dice = random.Random(seed)
     monkeypatch.setattr(durable_lag, "DURABLE_SCAN_CHANNELS", dice.choice((200, 2000, 20_000)))
     monkeypatch.setattr(store, "TOMBSTONES_MAX", dice.choice((3, 1000)))
-    story = Away()
+    story = Away(make_node)
     for _ in range(250):
         what = dice.random()
         if what < 0.5:

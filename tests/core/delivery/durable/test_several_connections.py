@@ -11,12 +11,13 @@ from riverbus.core.state.entries import BatchBuilder, encode_entry
 from riverbus.limits import DURABLE_LEAVE_S
 from tests.core.delivery.durable.test_connection import NAME, come_back, messages, received
 from tests.core.fakes import FakeClient, FakeNode, publish
+from tests.core.shapes import several_shards
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    """At the newest level, with the channel `c` in shard 1 and `d` in shard 0."""
-    node = FakeNode()
+def node(make_node) -> FakeNode:
+    """At the newest level. Of two shards, one has the channel `c` and the other `d`."""
+    node = make_node()
     node.finish_upgrade()
     return node
 
@@ -96,10 +97,11 @@ def test_a_save_that_is_due_is_not_put_off_by_a_connection_that_ends(node: FakeN
 
 
 def test_last_words_that_do_not_fit_into_one_write_follow_though_nobody_is_connected(
+    make_node,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("riverbus.core.delivery.durable.names.DURABLE_SAVE_BYTES_TARGET", 100)
-    node = FakeNode(shards=1)
+    node = make_node(shards=1)
     names = tuple(b"c%d" % number for number in range(5))
     client = come_back(node, Subscribe("channel", names))
     node.connect().do(*(publish(name, b"1") for name in names))
@@ -147,7 +149,7 @@ def test_names_are_per_user(node: FakeNode) -> None:
 def give_up_untold(node: FakeNode, client: FakeClient, target: DurableTarget) -> None:
     """As in a snapshot: shard 1 gives the subscription up, and nobody is told of the entry."""
     assert client.session.durable is not None
-    machine, builder = node.machines[1], BatchBuilder(1)
+    machine, builder = node.machine(b"c"), BatchBuilder(1)
     builder.add_write(DurableSave((DurableCursor(*client.session.durable.owner, 1, 1000, target, None),)))
     machine.apply(machine.applied_index + 1, encode_entry(node.wall_ms(), [builder.finish(1)]))
 
@@ -155,7 +157,7 @@ def give_up_untold(node: FakeNode, client: FakeClient, target: DurableTarget) ->
 def test_a_subscription_that_was_given_up_in_a_snapshot_is_remembered_for_who_still_has_it(node: FakeNode) -> None:
     client = come_back(node, Subscribe("channel", (b"c",)))
     give_up_untold(node, client, DurableTarget("channel", b"c"))
-    node.registry.on_state_replaced(1, node.machines[1], node.machines[1])
+    node.registry.on_state_replaced(node.shard_of(b"c"), node.machine(b"c"), node.machine(b"c"))
     node.advance(1)
     node.settle()
     node.registry = Registry(node, HANDLERS)  # the node was killed, and is started again
@@ -163,6 +165,7 @@ def test_a_subscription_that_was_given_up_in_a_snapshot_is_remembered_for_who_st
     assert missed(node, b"c", b"d") == [b"1"]
 
 
+@several_shards
 def test_a_pattern_that_one_shard_does_not_know_begins_there_with_the_others_however_often_it_breaks(
     node: FakeNode,
 ) -> None:
@@ -184,7 +187,7 @@ def test_connections_that_subscribe_at_once_all_succeed_in_whatever_order_they_a
     clients = [come_back(node) for _ in range(4)]
     for client, other in zip(clients, (b"e", b"g", b"i", b"k"), strict=True):
         client.send(Subscribe("channel", (b"c", other)), Subscribe("pattern", (b"*",)))
-    node.queues[1].reverse()
+    node.queues[node.shard_of(b"c")].reverse()
     node.settle()
     assert [len(client.read()) for client in clients] == [3] * 4
     node.connect().do(publish(b"c", b"1"))
@@ -197,7 +200,7 @@ def test_an_opening_that_comes_late_leaves_no_place_if_its_client_has_gone(node:
     gone.output.is_silent = True
     for each in (gone, client):
         each.send(Subscribe("channel", (b"c",)))
-    node.queues[1].reverse()
+    node.queues[node.shard_of(b"c")].reverse()
     node.settle()
     publisher.do(publish(b"c", b"1"))
     assert received(client) == [b"1"]

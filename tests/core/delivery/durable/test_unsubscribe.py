@@ -18,8 +18,8 @@ SUBSCRIBE, UNSUBSCRIBE = Subscribe("channel", (b"c",)), Unsubscribe("channel", (
 
 
 @pytest.fixture
-def node() -> FakeNode:
-    node = FakeNode()
+def node(make_node) -> FakeNode:
+    node = make_node()
     node.finish_upgrade()
     return node
 
@@ -90,8 +90,8 @@ def test_who_does_not_come_back_in_time_begins_with_new_messages(
 
 
 def test_thousands_of_places_are_given_up_by_one_timer_and_some_at_a_time(node: FakeNode) -> None:
-    names = tuple(b"c%d" % number for number in range(1000))
-    clients = [come_back(node, Subscribe("channel", names), name=b"durable:%d" % number) for number in range(3)]
+    names = tuple(b"c%d" % number for number in range(500))
+    clients = [come_back(node, Subscribe("channel", names), name=b"durable:%d" % number) for number in range(6)]
     timers = len(node.timers)
     for client in clients:
         client.do(Unsubscribe("channel", ()))

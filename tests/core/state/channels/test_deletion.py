@@ -49,8 +49,7 @@ def test_what_is_deleted_is_gone_and_the_rest_is_read_as_before(
         assert machine.length(b"s") == len(there)
 
 
-def test_a_deletion_is_no_gap_but_trimming_is() -> None:
-    shard = Shard()
+def test_a_deletion_is_no_gap_but_trimming_is(shard: Shard) -> None:
     shard.add(b"s", "1-0 2-0 3-0")
     shard.do(XDel(b"s", (MessageId(1, 0), MessageId(3, 0))))
     read = shard.machine.read_after(b"s", ID_MIN)

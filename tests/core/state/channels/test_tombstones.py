@@ -56,7 +56,9 @@ def test_the_shards_of_a_node_divide_its_tombstones_once_the_level_allows_it(
 ) -> None:
     monkeypatch.setattr(store, "TOMBSTONES_MIN", 5)
     monkeypatch.setattr(store, "TOMBSTONES_MAX", 40)
-    shard = Shard(Rules(default=ChannelRule(age_ms=1), shard_bytes_max=64 * RETAINED_BYTES_PER_TOMBSTONE // shards))
+    shard = Shard(
+        Rules(default=ChannelRule(age_ms=1), shard_bytes_max=64 * RETAINED_BYTES_PER_TOMBSTONE // shards), level=1
+    )
     for level, expected in ((SHARED_TOMBSTONES - 1, 40), (SHARED_TOMBSTONES, kept)):
         shard.do(LevelSet(level))
         names = [b"%d.%d" % (level, number) for number in range(50)]

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import time
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,7 +9,8 @@ from hypothesis import strategies as st
 from riverbus.core.state.keys import expiries
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import NO_EXPIRY, StringKey
-from tests.pace import assert_brief
+from tests.core import heavy
+from tests.core.meters import lines_and_bytes
 
 NAMES = [b"%d" % number for number in range(12)]
 CHANGES = st.tuples(st.sampled_from(NAMES), st.sampled_from([NO_EXPIRY, 1, 1, 2, 5, 30]))
@@ -76,25 +74,8 @@ def test_what_is_due_comes_in_order_once(steps: list[tuple[str, object]], tidy_s
             assert all(keys.next_ms <= key.expire_ms for key in expiring if keys.next_ms is not None)
 
 
-def test_no_change_of_a_million_keys_is_long() -> None:
-    assert_brief(longest_change_s, 0.02)
-
-
-def longest_change_s() -> float:
-    there = {b"%d" % at: StringKey(b"%d" % at, 0, 0, b"", 10**9 + at) for at in range(1_000_000)}
-    keys = Expiries()
-    for key in there.values():
-        keys.enter(key)
-    worst_s = 0.0
-    gc.collect()
-    gc.disable()
-    try:
-        for at in range(600_000):
-            begun = time.thread_time()
-            del there[b"%d" % at]
-            keys.leave(there.get)
-            worst_s = max(worst_s, time.thread_time() - begun)
-    finally:
-        gc.enable()
-    print(f"the longest {worst_s * 1000:.1f} ms")
-    return worst_s
+@pytest.mark.parametrize("keys", [20_000, pytest.param(1_000_000, marks=pytest.mark.full)])
+def test_no_change_of_many_keys_is_long(keys):
+    lines, size = lines_and_bytes(heavy.delete_expiring, keys)
+    assert lines < 500
+    assert size < 6 * keys, "a copy of the heap takes 8 bytes a key; a list that shrinks frees half of that"

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 import random
-import time
 
 import pytest
 
@@ -22,19 +20,19 @@ from riverbus.commands import (
     XLen,
     XRange,
 )
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import BatchBuilder
 from riverbus.core.state.keys import keyspace
-from riverbus.core.state.levels import AT_HOME
+from riverbus.core.state.levels import AT_HOME, LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.rules import Rules
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
-from tests.core.state.shard import FOREVER, START_MS, Shard, body, entry
-from tests.pace import assert_brief
+from tests.core import heavy
+from tests.core.meters import lines_and_bytes
+from tests.core.seeds import seeds
+from tests.core.state.shard import START_MS, Shard, body, entry
 
-KEYS = 1_000_000
-ENTRY_S_MAX = 0.020
 SLICE_BYTES = 1 << 20
 
 
@@ -48,8 +46,8 @@ def whole(name: bytes) -> XRange:
     return XRange(name, ID_MIN, ID_MAX, None, False)
 
 
-def filled(count: int) -> Shard:
-    shard = Shard()
+def filled(count: int, level: int = LEVEL) -> Shard:
+    shard = Shard(level=level)
     for number in range(count):
         shard.add(b"s%d" % number, "1-0 2-0")
         shard.do(SetString(b"k%d" % number, b"v", 10_000 if number % 2 else None))
@@ -67,14 +65,15 @@ def settle(shard: Shard) -> int:
     return entries
 
 
-def test_a_flush_hides_all_keys_at_once_and_frees_them_later(slow: None) -> None:
-    shard = filled(20)
+def test_a_flush_hides_all_keys_at_once_and_frees_them_later(slow: None, level: int) -> None:
+    shard = filled(20, level)
+    history = 0 if level >= AT_HOME else 1
     shard.do(XGroupCreate(b"s1", b"g", ID_MIN))
     assert shard.do(FlushAll()) == "OK"
     assert shard.machine.is_flushing
     memory = shard.machine.memory_bytes
     assert shard.ask(DbSize()) == 0
-    assert shard.machine.length(b"log") == 1
+    assert shard.machine.length(b"log") == history
     for number in range(20):
         name = b"s%d" % number
         assert shard.ask(Exists((name, b"k%d" % number))) == 0
@@ -84,7 +83,7 @@ def test_a_flush_hides_all_keys_at_once_and_frees_them_later(slow: None) -> None
         assert shard.machine.read_after(name, ID_MIN).runs == []
     assert settle(shard) > 10
     assert shard.machine.memory_bytes < memory
-    assert shard.machine.length(b"log") == 1
+    assert shard.machine.length(b"log") == history
 
 
 def test_a_name_that_was_flushed_is_free_at_once(slow: None) -> None:
@@ -174,10 +173,10 @@ def test_a_snapshot_that_is_given_up_lets_go_of_what_was_flushed(slow: None) -> 
     finish(shard.machine.begin_snapshot(), [])
 
 
-@pytest.mark.parametrize("seed", range(8))
-def test_replicas_agree_through_any_flushes(slow: None, seed: int) -> None:
+@pytest.mark.parametrize("seed", seeds(8))
+def test_replicas_agree_through_any_flushes(slow: None, seed: int, level: int) -> None:
     dice = random.Random(seed)
-    shard = Shard()
+    shard = Shard(level=level)
     followers: list[StateMachine] = []
     names = [b"n%d" % number for number in range(12)]
     for _ in range(150):
@@ -205,49 +204,16 @@ def test_replicas_agree_through_any_flushes(slow: None, seed: int) -> None:
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_no_entry_is_long_in_a_flush_of_a_million_keys(has_snapshot: bool) -> None:
-    assert_brief(lambda: longest_entry_of_flush_s(has_snapshot), ENTRY_S_MAX)
-
-
-def longest_entry_of_flush_s(has_snapshot: bool) -> float:
-    machine = StateMachine(FOREVER)
-    space = machine._keyspace
-    worst_s, entries = 0.0, 0
-
-    def apply(builder: BatchBuilder) -> None:
-        nonlocal worst_s, entries
-        data = encode_entry(START_MS, [builder.finish(1)])
-        begun = time.thread_time()
-        machine.apply(machine.applied_index + 1, data)
-        worst_s, entries = max(worst_s, time.thread_time() - begun), entries + 1
-
-    gc.collect()
-    gc.disable()
-    try:
-        for number in range(KEYS):
-            key = space.new_string(b"key:%d" % number, b"v")
-            if number % 2:
-                space.set_expiry(key, START_MS * 2 + number)
-        space.events.clear()
-        writer = machine.begin_snapshot() if has_snapshot else None
-        builder = BatchBuilder(1)
-        builder.add_write(FlushAll())
-        apply(builder)
-        assert machine.query(DbSize(), START_MS) == 0
-        while space.has_flushed or writer is not None:
-            begun = time.thread_time()
-            if writer is not None and writer.next_slice(SLICE_BYTES) is None:
-                writer = None
-            worst_s = max(worst_s, time.thread_time() - begun)
-            apply(BatchBuilder(1))
-    finally:
-        gc.enable()
-    print(f"{entries} entries, the longest {worst_s * 1000:.1f} ms")
-    return worst_s
+@pytest.mark.parametrize("keys", [40_000, pytest.param(1_000_000, marks=pytest.mark.full)])
+@pytest.mark.timeout(900)
+def test_no_entry_is_long_in_a_flush_of_many_keys(keys, has_snapshot):
+    lines, size = lines_and_bytes(heavy.flush, keys, has_snapshot)
+    assert lines < 30_000
+    assert size < max(1_200_000, 3.5 * keys), "a copy of the heap of expiries takes 4 bytes a key"
 
 
 def test_flushall_takes_the_history_of_channels_and_flushdb_leaves_it() -> None:
-    shard = Shard(Rules())
+    shard = Shard(Rules(), level=AT_HOME - 1)
     publish_run(shard, b"c", 5)
     publish_run(shard, b"d", 5)
     shard.do(XAdd(b"s", body(b"x")))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from riverbus.commands import (
     DbSize,
@@ -27,6 +27,7 @@ from riverbus.commands import (
     XLen,
 )
 from riverbus.core.state.keys import expiries, keyspace
+from riverbus.core.state.levels import AT_HOME, LEVEL, LEVEL_MIN
 from tests.core.state.shard import Shard, body
 
 NAMES = [b"a", b"b", b"c"]
@@ -47,11 +48,14 @@ class Value:
 class Keyspace(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.shard = Shard()
         self.model: dict[bytes, Value] = {}
         self.versions: dict[bytes, tuple[int, int]] = {}
         self.changes = dict.fromkeys(NAMES, 0)
         self.published = dict.fromkeys(NAMES, 0)  # messages of names without a stream: the first entries of a later one
+
+    @initialize(level=st.sampled_from([LEVEL, LEVEL_MIN]))
+    def start(self, level: int) -> None:
+        self.shard = Shard(level=level)
 
     def _changed(self, *names: bytes) -> None:
         for name in names:
@@ -206,6 +210,8 @@ class Keyspace(RuleBasedStateMachine):
         assert self.shard.do(FlushAll()) == "OK"
         self._changed(*self.model)
         self.model = {}
+        if self.shard.machine.level >= AT_HOME:
+            self.published = dict.fromkeys(NAMES, 0)
 
     @invariant()
     def all_questions_are_answered_as_by_the_model(self) -> None:
@@ -258,6 +264,7 @@ TestKeyspace.settings = settings(max_examples=80, stateful_step_count=40, deadli
     changes=st.lists(st.tuples(st.integers(0, 30), st.sampled_from([None, 5, 20, 100])), min_size=10, max_size=120),
     steps=st.integers(1, 3),
 )
+@pytest.mark.full
 def test_many_keys_expire_in_order_of_time_whatever_became_stale(
     changes: list[tuple[int, int | None]], steps: int
 ) -> None:

@@ -182,8 +182,7 @@ def test_an_aborted_snapshot_lets_the_next_begin_and_gives_its_memory_back() -> 
     machine.invariants()
 
 
-def test_a_snapshot_that_is_given_up_while_its_channels_change_gives_all_back() -> None:
-    shard = Shard()
+def test_a_snapshot_that_is_given_up_while_its_channels_change_gives_all_back(shard: Shard) -> None:
     names = [name for name in (b"%d" % number for number in range(9000)) if crc32(name) % PARTITIONS == 7][:3]
     for name in names:
         shard.publish(name, b"x" * 500)

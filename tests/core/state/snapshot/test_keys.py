@@ -24,6 +24,7 @@ from riverbus.core.state.rules import Rules
 from riverbus.core.state.snapshot import records
 from riverbus.core.state.snapshot.writer import END, FRAME, HEAD, MAGIC_WITHOUT_KEYS, RECORD, RECORD_END, RECORD_HEAD
 from riverbus.messages import ID_MAX, ID_MIN
+from tests.core.seeds import seeds
 from tests.core.state.shard import START_MS, body, plain
 from tests.core.state.traffic import RULES, some_entry, visible
 
@@ -37,7 +38,7 @@ def restore(slices: Sequence[bytes]) -> StateMachine:
     return machine
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12))
 def test_a_snapshot_in_the_middle_of_traffic_is_the_state_where_it_began(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -34,6 +34,7 @@ from riverbus.core.state.rules import Rules
 from riverbus.core.state.work import grown_by
 from riverbus.limits import COPIED_BYTES_OF_WRITE
 from riverbus.messages import PUBLISH, SEQ_MAX, XADD, MessageId
+from tests.core.seeds import seeds
 from tests.core.state.shard import Shard, body
 
 NAMES = [b"a", b"b", b"", b"long" * 50]
@@ -100,7 +101,7 @@ def life_of(seed: int, is_bundled: bool) -> list[object]:
     return seen
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", seeds(40))
 def test_single_commands_in_python_come_to_the_same(seed: int) -> None:
     with patch("riverbus.core.state.execute.append_runs", lambda *_: (0,) * 6):
         expected = life_of(seed, is_bundled=False)

@@ -9,6 +9,7 @@ import pytest
 from riverbus.commands import BusAck, MemoryShare, RuleSet, XAck, XGroupCreate, XGroupDestroy, XLen, XReadGroup
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
+from tests.core.seeds import seeds
 from tests.core.state.shard import Shard, id_
 
 KEY = b"orders"
@@ -71,7 +72,7 @@ def test_who_reads_too_late_is_told_of_a_gap() -> None:
     assert sum(len(payloads) for _, _, payloads in read.runs) == 10
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", seeds(5))
 def test_a_message_stays_while_any_group_needs_it_or_the_rule_keeps_it(seed: int) -> None:
     dice = random.Random(seed)
     shard = shard_with(ChannelRule(count=30, age_ms=2000, bytes=UNLIMITED), b"g", b"h")

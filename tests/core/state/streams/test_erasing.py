@@ -48,8 +48,7 @@ def test_any_messages_of_a_channel_can_be_erased_while_others_come_and_grow_old(
     assert content(shard, b"c")[0].id > last
 
 
-def test_a_stream_keeps_its_groups() -> None:
-    shard = Shard()
+def test_a_stream_keeps_its_groups(shard: Shard) -> None:
     publish(shard, b"s", b"\x00" * 4, kind=Kind.PUBLISH)
     shard.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True))
     shard.do(XReadGroup(b"g", b"me", (b"s",), (None,), 10))
@@ -64,7 +63,6 @@ def test_a_stream_keeps_its_groups() -> None:
     assert shard.ask(XPending(b"s", b"g"))
 
 
-def test_what_does_not_exist_is_nothing() -> None:
-    shard = Shard()
+def test_what_does_not_exist_is_nothing(shard: Shard) -> None:
     shard.do(Expire(b"none", 5, False))
     assert shard.do(Erase((b"none", b"nothing"))) == 0

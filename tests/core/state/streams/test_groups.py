@@ -301,8 +301,7 @@ TestGroups = Groups.TestCase
 TestGroups.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 
-def test_a_group_that_has_seen_four_billion_consumers_takes_more() -> None:
-    shard = Shard()
+def test_a_group_that_has_seen_four_billion_consumers_takes_more(shard: Shard) -> None:
     shard.add(KEY, "1 2 3 4 5")
     shard.do(XGroupCreate(KEY, b"g", ID_MIN))
     names = [b"first", b"last", b"next", b"one more", b"and another"]

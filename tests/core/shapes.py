@@ -1,0 +1,15 @@
+"""The shards and the level of a test's nodes. By default it runs on what ships, and on several shards at level 1."""
+
+import pytest
+
+from riverbus.core.state.levels import LEVEL, LEVEL_MIN
+
+SHAPES = SHIPPED, SHARDED_OLD, SHARDED, OLD = (1, LEVEL), (2, LEVEL_MIN), (2, LEVEL), (1, LEVEL_MIN)
+
+
+def name_of(shape):
+    return "shards{}-level{}".format(*shape)
+
+
+several_shards = pytest.mark.parametrize("shape", [SHARDED, SHARDED_OLD], ids=name_of)
+oldest_level = pytest.mark.parametrize("shape", [OLD, SHARDED_OLD], ids=name_of)
