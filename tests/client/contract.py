@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import pytest
 
 from riverbus import Bus, Gap, Message, MessageId, Refused, Unreachable
 
-OpenBus = Callable[[], AbstractAsyncContextManager[Bus]]
 Check = Callable[[Bus], Awaitable[None]]
 
 
@@ -192,11 +190,6 @@ CHECKS: list[Check] = [
 ]
 
 each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
-
-
-async def run(open_bus: OpenBus, check: Check) -> None:
-    async with asyncio.timeout(20), open_bus() as bus:
-        await check(bus)
 
 
 async def take(subscription: object, count: int) -> list[Message]:

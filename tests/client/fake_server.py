@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import fnmatch
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -17,7 +17,6 @@ from typing import Any
 import hiredis
 
 from riverbus.messages import ID_MIN, MessageId
-from tests.kit import virtual_time
 
 
 @dataclass
@@ -306,27 +305,10 @@ def served(count: int = 1) -> Iterator[list[Node]]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Turns the loop until it holds; each story has a deadline."""
+    """Turns the loop until it holds; each test has a deadline."""
     while not condition():  # noqa: ASYNC110 - what is awaited has no event
         await asyncio.sleep(0)
 
 
 def url_of(nodes: list[Node], options: str = "") -> str:
     return "redis://" + ",".join(f"127.0.0.1:{node.port}" for node in nodes) + options
-
-
-Story = Callable[[list[Node]], Awaitable[None]]
-
-
-def tell(story: Story, nodes: int = 1) -> None:
-    asyncio.run(_told(story, nodes))
-
-
-def tell_in_virtual_time(story: Story, nodes: int = 1) -> None:
-    """This is for stories with a short deadline, which a stall of the process would overrun."""
-    virtual_time.run(_told(story, nodes))
-
-
-async def _told(story: Story, nodes: int) -> None:
-    async with asyncio.timeout(20), fake_cluster(nodes) as cluster:
-        await story(cluster)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,34 +13,24 @@ import redis.asyncio as redis
 import riverbus
 from riverbus import Message, MessageId
 from tests.client.contract import take
-from tests.kit.cluster import die_with_parent
-from tests.kit.ports import free_ports
+from tests.kit.redis_server import redis_server
 
-pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="Debian's redis-server is not installed")
+pytestmark = pytest.mark.needs("redis-server")
 
 
 @asynccontextmanager
-async def redis_server(path: Path) -> AsyncIterator[tuple[riverbus.Bus, redis.Redis]]:
-    (port,) = free_ports(1)
-    process = await asyncio.create_subprocess_exec(
-        *("redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(path), "--save", ""),
-        stdout=asyncio.subprocess.DEVNULL,
-        preexec_fn=die_with_parent,
-    )
-    try:
+async def clients_of_redis(path: Path) -> AsyncIterator[tuple[riverbus.Bus, redis.Redis]]:
+    with redis_server(path) as port:
         async with (
             asyncio.timeout(20),
             riverbus.connect(f"redis://127.0.0.1:{port}", wait=True) as bus,
             redis.Redis(host="127.0.0.1", port=port) as client,
         ):
             yield bus, client
-    finally:
-        process.kill()
-        await process.wait()
 
 
 async def test_history_is_read_in_pages_both_ways(tmp_path: Path) -> None:
-    async with redis_server(tmp_path) as (bus, client):
+    async with clients_of_redis(tmp_path) as (bus, client):
         for i in range(1, 301):
             await client.xadd("c", {"message": f"{i}"}, id=f"{i // 7 + 1}-{i}")
         everything = [Message("c", MessageId(i // 7 + 1, i), b"%d" % i) for i in range(1, 301)]
@@ -54,13 +43,13 @@ async def test_history_is_read_in_pages_both_ways(tmp_path: Path) -> None:
 
 
 async def test_a_pattern_subscription_is_redis_own(tmp_path: Path) -> None:
-    async with redis_server(tmp_path) as (bus, client), bus.subscribe(pattern="c.?") as subscription:
+    async with clients_of_redis(tmp_path) as (bus, client), bus.subscribe(pattern="c.?") as subscription:
         await client.publish("c.1", b"\x00\r\n")
         assert await take(subscription, 1) == [Message("c.1", None, b"\x00\r\n", pattern="c.?")]
 
 
 async def test_what_redis_does_not_have_is_said_in_its_words(tmp_path: Path) -> None:
-    async with redis_server(tmp_path) as (bus, _):
+    async with clients_of_redis(tmp_path) as (bus, _):
         with pytest.raises(riverbus.Refused, match=r"unknown command 'BUS\.PUBLISHRUN'"):
             await bus.publish("c", "x")
         with pytest.raises(riverbus.Refused, match=r"unknown command 'BUS\.SUBSCRIBE'"):

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -12,98 +10,82 @@ import riverbus
 from riverbus import Gap, HistoryLost, Message, MessageId, NotAccepted, OutcomeUnknown, Refused, Unreachable
 from tests.client import contract
 from tests.client.contract import take
-from tests.client.fake_server import Node, fake_cluster, push, tell, tell_in_virtual_time, until, url_of
+from tests.client.fake_server import fake_cluster, push, until, url_of
 
 
 @contract.each_check
-def test_contract(check: contract.Check) -> None:
-    @asynccontextmanager
-    async def open_bus() -> AsyncIterator[riverbus.Bus]:
-        async with fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
-            yield bus
-
-    asyncio.run(contract.run(open_bus, check))
+async def test_contract(check: contract.Check) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        await check(bus)
 
 
 # --- publish ----------------------------------------------------------------------------------------------------------
 
 
-def test_concurrent_publishes_leave_in_one_write() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_concurrent_publishes_leave_in_one_write() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         async with riverbus.connect(url_of(nodes)) as bus:
             await asyncio.gather(*(bus.publish("c", b"x") for _ in range(100)))
         assert [len(each) for each in nodes[0].commands if each[0] == b"BUS.PUBLISHRUN"] == [104]
 
-    tell(story)
 
-
-def test_a_publish_that_was_not_accepted_is_tried_again() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_publish_that_was_not_accepted_is_tried_again() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["CLUSTERDOWN no leader", "CLUSTERDOWN no leader", "BUSY slow down"]
         async with riverbus.connect(url_of(nodes)) as bus:
             assert await bus.publish("c", "x") == MessageId(1000, 1)
 
-    tell(story)
 
-
-def test_a_node_without_a_majority_is_left_for_another() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_node_without_a_majority_is_left_for_another() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["CLUSTERDOWN no leader"] * 1000
         async with riverbus.connect(url_of(nodes)) as bus:
             for _ in range(10):
                 await bus.publish("c", "x")
         assert len(nodes[0].weather[b"BUS.PUBLISHRUN"]) >= 999
 
-    tell(story, nodes=2)
 
-
-def test_a_publish_that_no_node_takes_raises_not_accepted_at_the_deadline() -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_a_publish_that_no_node_takes_raises_not_accepted_at_the_deadline() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["CLUSTERDOWN no leader"] * 1000
         async with riverbus.connect(url_of(nodes), deadline=0.2) as bus:
             with pytest.raises(NotAccepted, match="no leader"):
                 await bus.publish("c", "x")
 
-    tell_in_virtual_time(story)
 
-
-def test_an_unknown_outcome_of_another_write_is_raised_and_not_retried() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_an_unknown_outcome_of_another_write_is_raised_and_not_retried() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISH"] = ["UNKNOWN the leader changed"]
         async with riverbus.connect(url_of(nodes)) as bus:
             with pytest.raises(OutcomeUnknown):
                 await bus.execute("BUS.PUBLISH", "c", "x")
             assert await bus.length("c") == 0
 
-    tell(story)
 
-
-def test_a_connection_lost_in_flight_is_an_unknown_outcome() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_connection_lost_in_flight_is_an_unknown_outcome() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISH"] = ["apply+drop"]
         async with riverbus.connect(url_of(nodes)) as bus:
             with pytest.raises(OutcomeUnknown):
                 await bus.execute("BUS.PUBLISH", "c", "x")
             assert await bus.length("c") == 1  # it was carried out: a retry would have made two
 
-    tell(story)
 
-
-def test_a_node_that_never_answers_is_an_unknown_outcome_within_the_reply_timeout() -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_a_node_that_never_answers_is_an_unknown_outcome_within_the_reply_timeout() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISH"] = ["hang"]
         async with riverbus.connect(url_of(nodes, "?reply_timeout=0.2")) as bus:
             with pytest.raises(OutcomeUnknown):
                 await bus.execute("BUS.PUBLISH", "c", "x")
 
-    tell_in_virtual_time(story)
-
 
 WEATHER = ["apply+drop", "drop", "UNKNOWN it may be", "apply+UNKNOWN it is", "CLUSTERDOWN no leader", "apply+drop"]
 
 
-def test_a_publish_is_sent_again_whatever_happened_and_has_one_effect() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_publish_is_sent_again_whatever_happened_and_has_one_effect() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         for node in nodes:
             node.weather[b"BUS.PUBLISHRUN"] = list(WEATHER)
         async with riverbus.connect(url_of(nodes)) as bus:
@@ -111,11 +93,10 @@ def test_a_publish_is_sent_again_whatever_happened_and_has_one_effect() -> None:
             assert ids == [*(MessageId(1000, at + 1) for at in range(20)), MessageId(1000, 1)]
             assert await bus.length("c") == 20
 
-    tell(story, nodes=2)
 
-
-def test_a_publish_that_is_never_answered_is_of_unknown_outcome_at_the_deadline() -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_a_publish_that_is_never_answered_is_of_unknown_outcome_at_the_deadline() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["apply+drop", *["CLUSTERDOWN no leader"] * 1000]
         async with riverbus.connect(url_of(nodes), deadline=0.2) as bus:
             with pytest.raises(
@@ -128,21 +109,17 @@ def test_a_publish_that_is_never_answered_is_of_unknown_outcome_at_the_deadline(
         with pytest.raises(OutcomeUnknown, match="the bus was closed"):
             await publish
 
-    tell_in_virtual_time(story)
 
-
-def test_a_key_of_the_program_is_sent_with_the_message() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_key_of_the_program_is_sent_with_the_message() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISH"] = ["drop"]
         async with riverbus.connect(url_of(nodes)) as bus:
             await bus.publish("c", "x", key="order-1")
         assert nodes[0].commands[-1] == [b"BUS.PUBLISH", b"c", b"x", b"KEY", b"order-1"]
 
-    tell(story)
 
-
-def test_a_refused_run_is_sent_message_by_message() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_refused_run_is_sent_message_by_message() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["ERR one is too large", "ERR this one"]
         async with riverbus.connect(url_of(nodes)) as bus:
             first, second = await asyncio.gather(bus.publish("c", "1"), bus.publish("c", "2"), return_exceptions=True)
@@ -151,11 +128,9 @@ def test_a_refused_run_is_sent_message_by_message() -> None:
         numbers = [each[3] for each in nodes[0].commands if each[0] == b"BUS.PUBLISHRUN"]
         assert numbers == [b"0", b"0", b"1"]
 
-    tell(story)
 
-
-def test_a_channel_without_keys_is_published_to_plainly_and_once() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_channel_without_keys_is_published_to_plainly_and_once() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["NOKEYS durability none"]
         async with riverbus.connect(url_of(nodes)) as bus:
             await bus.publish("c", "1")
@@ -167,52 +142,42 @@ def test_a_channel_without_keys_is_published_to_plainly_and_once() -> None:
         names = [each[0] for each in nodes[0].commands if each[0].startswith(b"BUS.")]
         assert names == [b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.PUBLISHRUN", b"BUS.PUBLISHRUN", b"BUS.PUBLISH"]
 
-    tell(story)
+
+async def test_a_publish_that_was_never_written_is_sent_elsewhere() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        await bus.publish("c", "x")
+        publish = asyncio.ensure_future(bus.publish("c", "y"))
+        await asyncio.sleep(0)  # gathered, and not yet written
+        connection = bus._commander._connection
+        assert connection is not None
+        connection.close("cut by the test")
+        assert await publish == MessageId(1000, 2)
 
 
-def test_a_publish_that_was_never_written_is_sent_elsewhere() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus:
-            await bus.publish("c", "x")
-            publish = asyncio.ensure_future(bus.publish("c", "y"))
-            await asyncio.sleep(0)  # gathered, and not yet written
-            connection = bus._commander._connection
-            assert connection is not None
-            connection.close("cut by the test")
-            assert await publish == MessageId(1000, 2)
-
-    tell(story)
-
-
-def test_a_node_that_is_about_to_stop_is_left_and_its_last_calls_are_answered() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus:
-            await bus.publish("c", "first")
-            (session,) = nodes[0].cluster.sessions
-            in_flight = asyncio.create_task(bus.length("c"))
-            session.send(push(b"MOVING", b"1", b"15", b"127.0.0.1:1"))
-            assert await in_flight == 1
-            await until(lambda: session not in nodes[0].cluster.sessions)
-            await bus.publish("c", "second")
-            (next_one,) = nodes[0].cluster.sessions
-            assert next_one.node is not session.node
-            assert await bus.length("c") == 2
-
-    tell(story, nodes=2)
+async def test_a_node_that_is_about_to_stop_is_left_and_its_last_calls_are_answered() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes, riverbus.connect(url_of(nodes)) as bus:
+        await bus.publish("c", "first")
+        (session,) = nodes[0].cluster.sessions
+        in_flight = asyncio.create_task(bus.length("c"))
+        session.send(push(b"MOVING", b"1", b"15", b"127.0.0.1:1"))
+        assert await in_flight == 1
+        await until(lambda: session not in nodes[0].cluster.sessions)
+        await bus.publish("c", "second")
+        (next_one,) = nodes[0].cluster.sessions
+        assert next_one.node is not session.node
+        assert await bus.length("c") == 2
 
 
-def test_a_read_is_tried_again_whatever_happened() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_read_is_tried_again_whatever_happened() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         for node in nodes:
             node.weather[b"XLEN"] = ["drop", "CLUSTERDOWN no leader"]
         async with riverbus.connect(url_of(nodes)) as bus:
             assert await bus.length("c") == 0
 
-    tell(story, nodes=2)
 
-
-def test_other_errors_are_raised_at_once() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_other_errors_are_raised_at_once() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["MISCONF no room", "OOM full", "NOPERM no"]
         async with riverbus.connect(url_of(nodes)) as bus:
             with pytest.raises(riverbus.DiskFull):
@@ -222,37 +187,29 @@ def test_other_errors_are_raised_at_once() -> None:
             with pytest.raises(Refused, match="NOPERM no"):
                 await bus.publish("c", "x")
 
-    tell(story)
+
+async def test_a_cancelled_publish_does_not_shift_the_replies_of_others() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        first, second = asyncio.ensure_future(bus.publish("c", "1")), asyncio.ensure_future(bus.publish("c", "2"))
+        await asyncio.sleep(0)
+        first.cancel()
+        assert await second == MessageId(1000, 2)
 
 
-def test_a_cancelled_publish_does_not_shift_the_replies_of_others() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus:
-            first, second = asyncio.ensure_future(bus.publish("c", "1")), asyncio.ensure_future(bus.publish("c", "2"))
-            await asyncio.sleep(0)
-            first.cancel()
-            assert await second == MessageId(1000, 2)
-
-    tell(story)
-
-
-def test_publishes_beyond_the_room_in_flight_wait_their_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_publishes_beyond_the_room_in_flight_wait_their_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.client.commander.CLIENT_INFLIGHT_BYTES_MAX", 1000)
-
-    async def story(nodes: list[Node]) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         async with riverbus.connect(url_of(nodes)) as bus:
             ids = await asyncio.gather(*(bus.publish("c", b"x" * (i * 20)) for i in range(100)))
             assert ids == [MessageId(1000, i + 1) for i in range(100)]
         assert max(nodes[0].reads) < 20
 
-    tell(story)
-
 
 # --- connecting -------------------------------------------------------------------------------------------------------
 
 
-def test_credentials_are_sent_and_a_wrong_password_is_refused_at_once() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_credentials_are_sent_and_a_wrong_password_is_refused_at_once() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].cluster.password = b"s3c:ret"
         port = nodes[0].port
         async with riverbus.connect(f"redis://me:s3c%3Aret@127.0.0.1:{port}") as bus:
@@ -264,34 +221,28 @@ def test_credentials_are_sent_and_a_wrong_password_is_refused_at_once() -> None:
             async with riverbus.connect(f"redis://127.0.0.1:{port}") as bus:
                 await bus.publish("c", "x")
 
-    tell(story)
 
-
-def test_no_node_at_all_raises_unreachable_with_the_reason() -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_no_node_at_all_raises_unreachable_with_the_reason() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         await nodes[0].stop()
         with pytest.raises(Unreachable, match="no node was reached"):
             async with riverbus.connect(url_of(nodes), deadline=0.2):
                 pass
 
-    tell_in_virtual_time(story)
 
-
-def test_a_node_that_breaks_the_protocol_is_left() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus:
-            nodes[0].cluster.sessions[0].send(b"!!!\r\n")
-            assert await bus.length("c") == 0
-            assert nodes[0].connections == 2
-
-    tell(story)
+async def test_a_node_that_breaks_the_protocol_is_left() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        nodes[0].cluster.sessions[0].send(b"!!!\r\n")
+        assert await bus.length("c") == 0
+        assert nodes[0].connections == 2
 
 
 # --- subscriptions ----------------------------------------------------------------------------------------------------
 
 
-def test_a_subscription_resumes_on_another_node_without_gap_or_duplicate() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_subscription_resumes_on_another_node_without_gap_or_duplicate() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         cluster = nodes[0].cluster
         async with (
             riverbus.connect(url_of(nodes)) as bus,
@@ -305,11 +256,9 @@ def test_a_subscription_resumes_on_another_node_without_gap_or_duplicate() -> No
                     await asyncio.sleep(0.01)
             assert [message.payload for message in await take(subscription, 100)] == [b"%d" % i for i in range(100)]
 
-    tell(story, nodes=2)
 
-
-def test_a_live_subscription_cut_before_its_first_message_misses_nothing() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_live_subscription_cut_before_its_first_message_misses_nothing() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         cluster.publish(b"c", b"old")
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
@@ -318,11 +267,9 @@ def test_a_live_subscription_cut_before_its_first_message_misses_nothing() -> No
             assert await take(subscription, 1) == [Message("c", MessageId(1000, 2), b"while away")]
             assert subscription.reconnects == 1
 
-    tell(story)
 
-
-def test_trimmed_history_is_a_gap_or_an_error() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_trimmed_history_is_a_gap_or_an_error() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         for i in range(5):
             cluster.publish(b"c", b"%d" % i)
@@ -337,11 +284,11 @@ def test_trimmed_history_is_a_gap_or_an_error() -> None:
                     await anext(raising)
                 assert (await anext(raising)).payload == b"3"
 
-    tell(story)
 
-
-def test_a_program_that_knows_of_no_gaps_gets_messages_only_and_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_program_that_knows_of_no_gaps_gets_messages_only_and_a_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         for i in range(5):
             nodes[0].cluster.publish(b"c", b"%d" % i)
         nodes[0].cluster.trim(b"c", 2)
@@ -351,11 +298,9 @@ def test_a_program_that_knows_of_no_gaps_gets_messages_only_and_a_warning(caplog
             ("WARNING", "messages of c after 0-0 up to 1000-3 are gone: its history no longer has them")
         ]
 
-    tell(story)
 
-
-def test_a_function_is_told_of_a_gap_in_its_place_among_the_messages() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_function_is_told_of_a_gap_in_its_place_among_the_messages() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         cluster.publish(b"c", b"old")
         seen: list[object] = []
@@ -374,11 +319,9 @@ def test_a_function_is_told_of_a_gap_in_its_place_among_the_messages() -> None:
                     seen.append((await anext(messages)).payload)
         assert seen == [b"old", MessageId(2000, 0), b"new"] * 2
 
-    tell(story)
 
-
-def test_a_message_seen_before_is_dropped() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_message_seen_before_is_dropped() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
             cluster.publish(b"c", b"a")
@@ -389,21 +332,17 @@ def test_a_message_seen_before_is_dropped() -> None:
             assert [message.payload for message in await take(subscription, 2)] == [b"a", b"b"]
             assert subscription.duplicates_dropped >= 1
 
-    tell(story)
 
-
-def test_a_refused_subscription_tries_the_next_node() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_refused_subscription_tries_the_next_node() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         for node in nodes:
             node.weather[b"BUS.SUBSCRIBE"] = ["CLUSTERDOWN no leader"]
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c"):
             pass
 
-    tell(story, nodes=2)
 
-
-def test_a_forbidden_subscription_raises() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_forbidden_subscription_raises() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.SUBSCRIBE"] = ["NOPERM no"] * 3
         async with riverbus.connect(url_of(nodes)) as bus:
             with pytest.raises(Refused, match="NOPERM"):
@@ -411,8 +350,6 @@ def test_a_forbidden_subscription_raises() -> None:
                     pass
             with pytest.raises(Refused, match="NOPERM"):
                 await anext(bus.subscribe("c"))
-
-    tell(story)
 
 
 async def test_what_is_closed_can_not_be_entered_again() -> None:
@@ -425,10 +362,10 @@ async def test_what_is_closed_can_not_be_entered_again() -> None:
                     pass
 
 
-def test_a_silent_node_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_a_silent_node_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.client.subscription.HEARTBEAT_S", 0.05)
-
-    async def story(nodes: list[Node]) -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         cluster = nodes[0].cluster
         async with riverbus.connect(url_of(nodes, "?reply_timeout=0.2")) as bus, bus.subscribe("c") as subscription:
             for session in cluster.sessions:
@@ -437,13 +374,10 @@ def test_a_silent_node_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatc
             cluster.publish(b"c", b"x")
             assert [message.payload for message in await take(subscription, 1)] == [b"x"]
 
-    tell_in_virtual_time(story, nodes=2)
 
-
-def test_a_node_cut_off_from_the_majority_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_cut_off_from_the_majority_is_left_by_its_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("riverbus.client.subscription.HEARTBEAT_S", 0.05)
-
-    async def story(nodes: list[Node]) -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         cluster = nodes[0].cluster
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
             for node in nodes:
@@ -453,11 +387,9 @@ def test_a_node_cut_off_from_the_majority_is_left_by_its_subscribers(monkeypatch
             cluster.publish(b"c", b"x")
             assert [message.payload for message in await take(subscription, 1)] == [b"x"]
 
-    tell(story, nodes=2)
 
-
-def test_a_program_that_does_not_take_its_messages_stops_the_socket_not_the_memory() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_program_that_does_not_take_its_messages_stops_the_socket_not_the_memory() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         payload = bytes(64 * 1024)
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c", on_gap="raise") as subscription:
@@ -469,40 +401,37 @@ def test_a_program_that_does_not_take_its_messages_stops_the_socket_not_the_memo
             found = await take(subscription, 500)
             assert [message.id for message in found] == [MessageId(1000, i + 1) for i in range(500)]
 
-    tell(story)
+
+async def test_a_pattern_subscription_names_a_gap_after_each_reconnection() -> None:
+    async with (
+        asyncio.timeout(20),
+        fake_cluster() as nodes,
+        riverbus.connect(url_of(nodes)) as bus,
+        bus.subscribe(pattern="c*", on_gap="yield") as subscription,
+    ):
+        nodes[0].cut()
+        assert await anext(subscription) == Gap(None, None, None, pattern="c*")
+        await bus.publish("c1", "x")
+        assert await anext(subscription) == Message("c1", None, b"x", pattern="c*")
 
 
-def test_a_pattern_subscription_names_a_gap_after_each_reconnection() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe(pattern="c*", on_gap="yield") as subscription:
-            nodes[0].cut()
-            assert await anext(subscription) == Gap(None, None, None, pattern="c*")
-            await bus.publish("c1", "x")
-            assert await anext(subscription) == Message("c1", None, b"x", pattern="c*")
-
-    tell(story)
-
-
-def test_what_cannot_be_subscribed_is_a_value_error() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus:
-            for channels, options, words in (
-                ((), {}, "channels, or to a pattern"),
-                (("c",), {"pattern": "d*"}, "channels, or to a pattern"),
-                ((), {"pattern": "d*", "since": "0-0"}, "live only"),
-                (("c",), {"since": "yesterday"}, "not a message id"),
-            ):
-                with pytest.raises(ValueError, match=words):
-                    bus.subscribe(*channels, **options)
-
-    tell(story)
+async def test_what_cannot_be_subscribed_is_a_value_error() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        for channels, options, words in (
+            ((), {}, "channels, or to a pattern"),
+            (("c",), {"pattern": "d*"}, "channels, or to a pattern"),
+            ((), {"pattern": "d*", "since": "0-0"}, "live only"),
+            (("c",), {"since": "yesterday"}, "not a message id"),
+        ):
+            with pytest.raises(ValueError, match=words):
+                bus.subscribe(*channels, **options)
 
 
 # --- history ----------------------------------------------------------------------------------------------------------
 
 
-def test_history_started_anew_when_its_window_moves_has_no_hole() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_history_started_anew_when_its_window_moves_has_no_hole() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         for i in range(200):
             cluster.publish(b"c", b"%d" % i)
@@ -512,14 +441,9 @@ def test_history_started_anew_when_its_window_moves_has_no_hole() -> None:
             cluster.trim(b"c", 50)
             assert [message.payload for message in await read] == [b"%d" % i for i in range(150, 200)]
 
-    tell(story)
 
-
-def test_an_added_entry_comes_with_its_fields() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus:
-            nodes[0].cluster.channel(b"c").log.append((MessageId(1, 1), [b"k", b"v", b"k2", b"v2"]))
-            expected = Message("c", MessageId(1, 1), b"", fields={b"k": b"v", b"k2": b"v2"})
-            assert await bus.history("c") == [expected]
-
-    tell(story)
+async def test_an_added_entry_comes_with_its_fields() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
+        nodes[0].cluster.channel(b"c").log.append((MessageId(1, 1), [b"k", b"v", b"k2", b"v2"]))
+        expected = Message("c", MessageId(1, 1), b"", fields={b"k": b"v", b"k2": b"v2"})
+        assert await bus.history("c") == [expected]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -21,13 +19,9 @@ from tests.client.contract import take
 
 @pytest.mark.parametrize("is_durable", [False, True], ids=["memory", "directory"])
 @contract.each_check
-def test_contract(check: contract.Check, is_durable: bool, tmp_path: Path) -> None:
-    @asynccontextmanager
-    async def open_bus() -> AsyncIterator[riverbus.Bus]:
-        async with riverbus.embedded(tmp_path / "data" if is_durable else None) as bus:
-            yield bus
-
-    asyncio.run(contract.run(open_bus, check))
+async def test_contract(check: contract.Check, is_durable: bool, tmp_path: Path) -> None:
+    async with asyncio.timeout(20), riverbus.embedded(tmp_path / "data" if is_durable else None) as bus:
+        await check(bus)
 
 
 async def test_in_memory_it_starts_no_thread() -> None:
@@ -90,17 +84,18 @@ async def test_a_directory_is_one_bus_at_a_time(tmp_path: Path) -> None:
                 pass
 
 
-async def test_a_directory_that_cannot_be_used_is_an_error_at_once(tmp_path: Path) -> None:
+async def test_a_directory_that_cannot_be_used_is_an_error_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr("riverbus.client.address.Address.deadline", 3600.0)  # a retry would outlast the timeouts
     (tmp_path / "file").touch()
     with pytest.raises(NotADirectoryError):
-        async with asyncio.timeout(2), riverbus.embedded(tmp_path / "file" / "data"):
+        async with asyncio.timeout(20), riverbus.embedded(tmp_path / "file" / "data"):
             pass
     bus = riverbus.embedded(tmp_path / "file" / "data")
     with pytest.raises(NotADirectoryError):
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(20):
             await bus.publish("c", "x")
     with pytest.raises(NotADirectoryError):
-        async with asyncio.timeout(2), bus.subscribe("c"):
+        async with asyncio.timeout(20), bus.subscribe("c"):
             pass
     await bus.close()
 

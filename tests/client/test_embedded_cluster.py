@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -17,43 +15,31 @@ from riverbus.runtime.config.config import ConfigError
 from tests.client import contract
 from tests.client.contract import take
 
-Story = Callable[[EmbeddedCluster], Awaitable[None]]
-
-
-def tell(story: Story, nodes: int = 3, **settings: Any) -> None:
-    async def told() -> None:
-        async with asyncio.timeout(40), EmbeddedCluster(nodes, settings) as cluster:
-            await story(cluster)
-
-    asyncio.run(told())
-
 
 @contract.each_check
-def test_contract(check: contract.Check) -> None:
-    @asynccontextmanager
-    async def open_bus() -> AsyncIterator[riverbus.Bus]:
-        async with EmbeddedCluster() as cluster, cluster.connect(2) as bus:
-            yield bus
-
-    asyncio.run(contract.run(open_bus, check))
+async def test_contract(check: contract.Check) -> None:
+    async with asyncio.timeout(20), EmbeddedCluster() as cluster, cluster.connect(2) as bus:
+        await check(bus)
 
 
-def test_after_a_failover_a_subscriber_has_no_gap_and_the_old_leader_is_back() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
-        async with cluster.connect(deadline=20) as bus, bus.subscribe("c", on_gap="raise") as subscription:
-            before = [await bus.publish("c", f"{i}") for i in range(5)]
-            killed = await cluster.failover("c")
-            assert cluster.leader("c") not in (0, killed)
-            after = [await bus.publish("c", f"{i}") for i in range(5, 10)]
-            assert [message.id for message in await take(subscription, 10)] == before + after
-            async with cluster.connect(killed) as returned:
-                assert await returned.length("c") == 10
+async def test_after_a_failover_a_subscriber_has_no_gap_and_the_old_leader_is_back() -> None:
+    async with (
+        asyncio.timeout(40),
+        EmbeddedCluster() as cluster,
+        cluster.connect(deadline=20) as bus,
+        bus.subscribe("c", on_gap="raise") as subscription,
+    ):
+        before = [await bus.publish("c", f"{i}") for i in range(5)]
+        killed = await cluster.failover("c")
+        assert cluster.leader("c") not in (0, killed)
+        after = [await bus.publish("c", f"{i}") for i in range(5, 10)]
+        assert [message.id for message in await take(subscription, 10)] == before + after
+        async with cluster.connect(killed) as returned:
+            assert await returned.length("c") == 10
 
-    tell(story)
 
-
-def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_majority_goes_on() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_majority_goes_on() -> None:
+    async with asyncio.timeout(40), EmbeddedCluster() as cluster:
         leader = cluster.leader()
         other = leader % 3 + 1
         async with cluster.connect(leader, deadline=20) as lonely, cluster.connect(other, deadline=20) as bus:
@@ -69,33 +55,35 @@ def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_majority_goes_on(
             assert [each for each in payloads[1:] if each != b"lost or not"] == [b"meanwhile", b"by another node"]
             await lonely.publish("c", "after")
 
-    tell(story)
+
+async def test_consumers_that_do_not_read_are_told_of_their_gap() -> None:
+    async with (
+        asyncio.timeout(40),
+        EmbeddedCluster(settings={"history": {"count": 3}}) as cluster,
+        cluster.connect() as bus,
+        bus.subscribe("c", on_gap="yield") as subscription,
+    ):
+        async with cluster.slow_consumers():
+            ids = [await bus.publish("c", f"{i}") for i in range(10)]
+        gap = await anext(subscription)
+        assert isinstance(gap, Gap)
+        assert [message.id for message in await take(subscription, 3)] == ids[7:]
 
 
-def test_consumers_that_do_not_read_are_told_of_their_gap() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
-        async with cluster.connect() as bus, bus.subscribe("c", on_gap="yield") as subscription:
-            async with cluster.slow_consumers():
-                ids = [await bus.publish("c", f"{i}") for i in range(10)]
-            gap = await anext(subscription)
-            assert isinstance(gap, Gap)
-            assert [message.id for message in await take(subscription, 3)] == ids[7:]
-
-    tell(story, history={"count": 3})
-
-
-def test_consumers_that_do_not_read_for_a_while_miss_nothing_that_is_kept() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
-        async with cluster.connect() as bus, bus.subscribe("c", on_gap="raise") as subscription:
-            async with cluster.slow_consumers():
-                ids = [await bus.publish("c", f"{i}") for i in range(10)]
-            assert [message.id for message in await take(subscription, 10)] == ids
-
-    tell(story)
+async def test_consumers_that_do_not_read_for_a_while_miss_nothing_that_is_kept() -> None:
+    async with (
+        asyncio.timeout(40),
+        EmbeddedCluster() as cluster,
+        cluster.connect() as bus,
+        bus.subscribe("c", on_gap="raise") as subscription,
+    ):
+        async with cluster.slow_consumers():
+            ids = [await bus.publish("c", f"{i}") for i in range(10)]
+        assert [message.id for message in await take(subscription, 10)] == ids
 
 
-def test_a_redis_client_over_a_socket_survives_a_failover() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_a_redis_client_over_a_socket_survives_a_failover() -> None:
+    async with asyncio.timeout(40), EmbeddedCluster() as cluster:
         url = await cluster.listen()
         async with riverbus.connect(url, deadline=20) as bus:
             await bus.publish("c", "one")
@@ -107,25 +95,19 @@ def test_a_redis_client_over_a_socket_survives_a_failover() -> None:
             async with client:
                 assert await client.xlen("c") == 2
 
-    tell(story)
 
-
-def test_monitor_shows_the_commands_of_embedded_clients() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_monitor_shows_the_commands_of_embedded_clients() -> None:
+    async with asyncio.timeout(40), EmbeddedCluster(1) as cluster:
         client: Any = redis.asyncio.Redis.from_url(await cluster.listen())
         async with cluster.connect() as bus, client, client.monitor() as monitor:
             await bus.execute("PUBLISH", "c", "x")
             assert (await monitor.next_command())["command"] == "PUBLISH c x"
 
-    tell(story, nodes=1)
 
-
-def test_without_a_majority_there_is_no_failover() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_without_a_majority_there_is_no_failover() -> None:
+    async with asyncio.timeout(40), EmbeddedCluster(1) as cluster:
         with pytest.raises(RuntimeError, match="no majority"):
             await cluster.failover()
-
-    tell(story, nodes=1)
 
 
 def test_what_is_not_running_says_so() -> None:

@@ -30,7 +30,7 @@ from riverbus import (
     Unreachable,
 )
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
-from tests.client.fake_server import Node, fake_cluster, tell, tell_in_virtual_time, url_of
+from tests.client.fake_server import fake_cluster, url_of
 from tests.runtime.certificates import Authority
 
 CODES = re.compile(r"\b(CLUSTERDOWN|UNKNOWN|OOM|MISCONF|BUSY|LOADING)\b")
@@ -40,8 +40,9 @@ CODES = re.compile(r"\b(CLUSTERDOWN|UNKNOWN|OOM|MISCONF|BUSY|LOADING)\b")
 
 
 @pytest.mark.parametrize("code", ["CLUSTERDOWN", "OOM", "MISCONF", "BUSY"])
-def test_whatever_was_not_accepted_is_one_kind_of_error(code: str) -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_whatever_was_not_accepted_is_one_kind_of_error(code: str) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = [f"{code} why"] * 1000
         async with riverbus.connect(url_of(nodes), deadline=0.2) as bus:
             with pytest.raises(NotAccepted) as caught:
@@ -49,11 +50,9 @@ def test_whatever_was_not_accepted_is_one_kind_of_error(code: str) -> None:
         assert isinstance(caught.value, Unavailable)
         assert (caught.value.code, caught.value.reason) == (code, "why")
 
-    tell_in_virtual_time(story)
 
-
-def test_what_may_be_repeated_is_repeated_when_nobody_knows_whether_it_was_done() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_what_may_be_repeated_is_repeated_when_nobody_knows_whether_it_was_done() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"XLEN"] = ["UNKNOWN why"]
         async with riverbus.connect(url_of(nodes)) as bus:
             assert await bus.execute("XLEN", "c", is_read=True) == 0
@@ -61,22 +60,19 @@ def test_what_may_be_repeated_is_repeated_when_nobody_knows_whether_it_was_done(
             with pytest.raises(OutcomeUnknown):
                 await bus.execute("XLEN", "c")
 
-    tell(story)
-
 
 @pytest.mark.parametrize(
     "last", ["CLUSTERDOWN no leader", "MISCONF no room", "OOM full", "UNKNOWN it may be", "BUSY wait"]
 )
-def test_after_a_lost_reply_no_error_says_that_the_message_was_not_accepted(last: str) -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_after_a_lost_reply_no_error_says_that_the_message_was_not_accepted(last: str) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         nodes[0].weather[b"BUS.PUBLISHRUN"] = ["apply+drop", *[last] * 1000]
         async with riverbus.connect(url_of(nodes), deadline=0.2) as bus:
             with pytest.raises(OutcomeUnknown) as caught:
                 await bus.publish("c", "x")
             assert isinstance(caught.value, Unavailable)
             assert CODES.findall(str(caught.value)) == ["UNKNOWN"]
-
-    tell_in_virtual_time(story)
 
 
 def test_errors_can_be_sent_to_another_process() -> None:
@@ -92,8 +88,8 @@ def test_errors_can_be_sent_to_another_process() -> None:
     assert str(partly) == "UNKNOWN 1 of 2 messages were not published, or may not be: no leader"
 
 
-def test_a_bus_that_is_closed_while_it_publishes_leaves_no_error_to_the_log() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_bus_that_is_closed_while_it_publishes_leaves_no_error_to_the_log() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         logged: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: logged.append(context))
         for turns in range(6):
@@ -105,11 +101,10 @@ def test_a_bus_that_is_closed_while_it_publishes_leaves_no_error_to_the_log() ->
         gc.collect()
         assert logged == []
 
-    tell(story)
 
-
-def test_an_error_has_one_code_however_many_tries_it_tells_of() -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_an_error_has_one_code_however_many_tries_it_tells_of() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         for node in nodes:
             node.weather |= {each: ["CLUSTERDOWN no leader"] * 1000 for each in (b"XLEN", b"BUS.SUBSCRIBE", b"XADD")}
         async with riverbus.connect(url_of(nodes), deadline=0.2) as bus:
@@ -119,14 +114,12 @@ def test_an_error_has_one_code_however_many_tries_it_tells_of() -> None:
                 assert CODES.findall(str(error)) == ["CLUSTERDOWN"]
                 assert "no leader" in error.reason
 
-    tell_in_virtual_time(story, nodes=2)
-
 
 # --- limits -----------------------------------------------------------------------------------------------------------
 
 
-def test_what_is_too_long_is_named_and_not_sent() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_what_is_too_long_is_named_and_not_sent() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         channel, message, key = (
             "c" * (size + 1) for size in (CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX)
         )
@@ -148,8 +141,6 @@ def test_what_is_too_long_is_named_and_not_sent() -> None:
             with pytest.raises(ValueError, match="at least one byte"):
                 await bus.publish("c", "x", key="")
         assert {each[0] for each in nodes[0].commands} <= {b"HELLO", b"CLIENT"}
-
-    tell(story)
 
 
 # --- a wrong URL ------------------------------------------------------------------------------------------------------
@@ -225,6 +216,7 @@ async def test_a_port_that_says_nothing_is_doubted_after_two_seconds() -> None:
         assert await seconds_until_refused(url, "no answer to the handshake; is this the port for clients") < 3
 
 
+@pytest.mark.needs("openssl")
 async def test_a_certificate_of_somebody_else_is_named_at_once(tmp_path: Path) -> None:
     authority, other = Authority(tmp_path / "one"), Authority(tmp_path / "other", "other")
     certificate, key = authority.issue("server")

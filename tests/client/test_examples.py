@@ -19,8 +19,10 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 import riverbus
-from tests.kit.cluster import Cluster, running, until
+from tests.kit.cluster import running, until
 from tests.kit.ports import free_ports
+
+pytestmark = pytest.mark.full
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SERVERS = {"chat_fastapi", "worker"}
@@ -51,7 +53,7 @@ def test_there_are_examples() -> None:
 @pytest.mark.parametrize("example", ENDING, ids=lambda path: path.stem)
 async def test_an_example_runs_to_its_end(example: Path, tmp_path: Path) -> None:
     async with (
-        running(tmp_path, count=1, shards=2) as cluster,
+        running(tmp_path, count=1) as cluster,
         started(example.stem, RIVERBUS_URL=cluster.url) as process,
         asyncio.timeout(30),
     ):
@@ -73,7 +75,7 @@ async def test_a_chat_server_lets_no_browser_wait_for_what_it_cannot_send(tmp_pa
     server = f"127.0.0.1:{free_ports(1)[0]}"
     async with (
         asyncio.timeout(50),
-        running(tmp_path, count=1, shards=2) as cluster,
+        running(tmp_path, count=1) as cluster,
         started("chat_fastapi", RIVERBUS_URL=cluster.url, PORT=server[10:]) as process,
         riverbus.connect(cluster.url) as bus,
     ):
@@ -123,7 +125,7 @@ async def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(t
             found = [json.loads(await browser.recv()) for _ in range(count)]
         return [(each["id"], each["text"]) for each in found]
 
-    async def story(cluster: Cluster) -> None:
+    async with asyncio.timeout(100), running(tmp_path) as cluster:
         servers = [f"127.0.0.1:{port}" for port in free_ports(2)]
         first, second = (started("chat_fastapi", RIVERBUS_URL=cluster.url, PORT=each[10:]) for each in servers)
         async with first as one, second as two:
@@ -144,15 +146,12 @@ async def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(t
             assert [text for text in texts if text != "from a socket"] == [f"message {at}" for at in range(20)]
             assert await by_events(servers[0], 5, heard[0][15][0]) == heard[0][16:]  # a browser that comes back
 
-    async with asyncio.timeout(100), running(tmp_path, shards=2) as cluster:
-        await story(cluster)
-
 
 @pytest.mark.timeout(120)
 async def test_workers_bill_each_order_once_though_one_of_them_and_a_node_are_killed(tmp_path: Path) -> None:
     orders = [f"order {at}".encode() for at in range(60)]
 
-    async def story(cluster: Cluster) -> None:
+    async with asyncio.timeout(100), running(tmp_path) as cluster:
         options = {"RIVERBUS_URL": cluster.url, "LOST_AFTER": "2"}
         async with cluster.connect() as bus:
             await bus.publish_many("orders", orders)
@@ -178,6 +177,3 @@ async def test_workers_bill_each_order_once_though_one_of_them_and_a_node_are_ki
                         return len(await bus.execute("XINFO", "CONSUMERS", "orders", "billers", is_read=True)) == 1
 
                 await until(is_swept, "the dead worker is forgotten")
-
-    async with asyncio.timeout(100), running(tmp_path, shards=2) as cluster:
-        await story(cluster)

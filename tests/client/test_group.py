@@ -4,25 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
 from typing import Any, assert_type
 
 import pytest
 
 import riverbus
-from riverbus import Bus, Channel, Group, Message, sync
+from riverbus import Channel, Group, Message, sync
 from riverbus.client.embedded_cluster import EmbeddedCluster
 
 ORDERS: Channel[int] = Channel("orders", int)
 SHORT_S = 0.3  # after which a consumer counts as dead
-
-
-def tell(story: Callable[[Bus], Awaitable[None]]) -> None:
-    async def told() -> None:
-        async with asyncio.timeout(20), riverbus.embedded() as bus:
-            await story(bus)
-
-    asyncio.run(told())
 
 
 async def is_silent(group: Group[Any], seconds: float) -> bool:
@@ -34,8 +25,8 @@ async def is_silent(group: Group[Any], seconds: float) -> bool:
     return False
 
 
-def test_a_consumer_that_is_cancelled_while_it_enters_is_closed() -> None:
-    async def story(bus: Bus) -> None:
+async def test_a_consumer_that_is_cancelled_while_it_enters_is_closed() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         group = bus.group("orders", "billers")
         entering = asyncio.create_task(group.__aenter__())
         await asyncio.sleep(0)
@@ -43,11 +34,10 @@ def test_a_consumer_that_is_cancelled_while_it_enters_is_closed() -> None:
         await asyncio.wait([entering])
         assert group.is_closed
 
-    tell(story)
-
 
 async def test_consumers_share_the_messages() -> None:
-    async def story(bus: Bus) -> None:
+    async with asyncio.timeout(20):
+        bus = riverbus.embedded()
         await bus.publish_many("orders", [f"{at}" for at in range(50)])
         done: list[bytes] = []
 
@@ -63,12 +53,9 @@ async def test_consumers_share_the_messages() -> None:
         await asyncio.gather(work(1), work(10))
         assert sorted(done, key=int) == [b"%d" % at for at in range(50)]
 
-    async with asyncio.timeout(20):
-        await story(riverbus.embedded())
 
-
-def test_what_a_consumer_leaves_undone_goes_to_the_next_at_once() -> None:
-    async def story(bus: Bus) -> None:
+async def test_what_a_consumer_leaves_undone_goes_to_the_next_at_once() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         ids = await bus.publish_many("orders", ["1", "2", "3"])
         async with bus.group("orders", "billers", prefetch=3) as first:
             await first.ack(await anext(first))
@@ -80,11 +67,10 @@ def test_what_a_consumer_leaves_undone_goes_to_the_next_at_once() -> None:
             assert found == [Message("orders", ids[1], b"2", tries=2), Message("orders", ids[2], b"3", tries=2)]
             await second.ack(*found)
 
-    tell(story)
 
-
-def test_a_consumer_keeps_its_message_while_it_lives_and_loses_it_when_it_dies() -> None:
-    async def story(bus: Bus) -> None:
+@pytest.mark.virtual_time
+async def test_a_consumer_keeps_its_message_while_it_lives_and_loses_it_when_it_dies() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         await bus.publish("orders", "1")
         async with bus.group("orders", "billers", lost_after=SHORT_S) as first:
             order = await anext(first)
@@ -95,13 +81,10 @@ def test_a_consumer_keeps_its_message_while_it_lives_and_loses_it_when_it_dies()
                 assert await anext(second) == order._replace(tries=2)
                 await second.ack(order)
 
-    tell(story)
 
-
-def test_what_a_group_acknowledges_still_reaches_all_who_are_slower() -> None:
+async def test_what_a_group_acknowledges_still_reaches_all_who_are_slower() -> None:
     """One is subscribed and reads later; one was away and comes back; one reads the history."""
-
-    async def story(bus: Bus) -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         last = await bus.publish("orders", "seen by the archive")
         async with (
             bus.subscribe("orders", on_gap="raise") as page,
@@ -116,11 +99,9 @@ def test_what_a_group_acknowledges_still_reaches_all_who_are_slower() -> None:
                     assert [(await anext(reader)).payload for _ in sent] == sent
             assert [message.payload for message in await bus.history("orders")][1:] == sent
 
-    tell(story)
 
-
-def test_what_is_too_old_leaves_a_quiet_channel_while_a_consumer_is_there() -> None:
-    async def story(bus: Bus) -> None:
+async def test_what_is_too_old_leaves_a_quiet_channel_while_a_consumer_is_there() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         await bus.execute("BUS.RULE", "SET", "orders", "AGE", "100ms")
         async with bus.group("orders", "billers", lost_after=SHORT_S) as orders:
             await bus.publish("orders", "1")
@@ -128,41 +109,38 @@ def test_what_is_too_old_leaves_a_quiet_channel_while_a_consumer_is_there() -> N
             while await bus.length("orders"):
                 await bus.history("orders")  # some turns of the loop
 
-    tell(story)
+
+async def test_who_stops_waiting_leaves_the_message_to_the_next_who_waits() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus, bus.group("orders", "billers", since=None) as orders:
+        assert await is_silent(orders, 0.01)
+        id_ = await bus.publish("orders", "1")
+        assert await anext(orders) == Message("orders", id_, b"1")
 
 
-def test_who_stops_waiting_leaves_the_message_to_the_next_who_waits() -> None:
-    async def story(bus: Bus) -> None:
-        async with bus.group("orders", "billers", since=None) as orders:
-            assert await is_silent(orders, 0.01)
-            id_ = await bus.publish("orders", "1")
-            assert await anext(orders) == Message("orders", id_, b"1")
-
-    tell(story)
-
-
-def test_who_never_waits_gets_what_comes_after_a_quiet_time() -> None:
-    async def story(bus: Bus) -> None:
-        async with bus.group("orders", "billers", lost_after=SHORT_S) as orders:
-            assert await is_silent(orders, 0.01)
-            until = asyncio.get_running_loop().time() + SHORT_S
-            while asyncio.get_running_loop().time() < until:  # its question ends without an answer
-                await bus.history("orders")
-            await bus.publish("orders", "1")
-            while await is_silent(orders, 0):
-                await bus.history("orders")  # some turns of the loop
-
-    tell(story)
+async def test_who_never_waits_gets_what_comes_after_a_quiet_time() -> None:
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        bus.group("orders", "billers", lost_after=SHORT_S) as orders,
+    ):
+        assert await is_silent(orders, 0.01)
+        until = asyncio.get_running_loop().time() + SHORT_S
+        while asyncio.get_running_loop().time() < until:  # its question ends without an answer
+            await bus.history("orders")
+        await bus.publish("orders", "1")
+        while await is_silent(orders, 0):
+            await bus.history("orders")  # some turns of the loop
 
 
-def test_a_group_that_somebody_deletes_is_made_again() -> None:
-    async def story(bus: Bus) -> None:
-        async with bus.group("orders", "billers", lost_after=SHORT_S) as orders:
-            await bus.execute("DEL", "orders")
-            id_ = await bus.publish("orders", "1")
-            assert await anext(orders) == Message("orders", id_, b"1")
-
-    tell(story)
+async def test_a_group_that_somebody_deletes_is_made_again() -> None:
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        bus.group("orders", "billers", lost_after=SHORT_S) as orders,
+    ):
+        await bus.execute("DEL", "orders")
+        id_ = await bus.publish("orders", "1")
+        assert await anext(orders) == Message("orders", id_, b"1")
 
 
 async def test_a_bus_that_is_closed_on_another_loop_ends_its_groups_on_their_own() -> None:
@@ -184,8 +162,8 @@ async def test_a_bus_that_is_closed_on_another_loop_ends_its_groups_on_their_own
             assert (await anext(orders)).tries == 2
 
 
-def test_what_can_not_be_is_refused() -> None:
-    async def story(bus: Bus) -> None:
+async def test_what_can_not_be_is_refused() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         for options in ({"lost_after": 0.0}, {"prefetch": 0}, {"since": "nonsense"}):
             with pytest.raises(ValueError, match=r"not"):
                 bus.group("orders", "billers", **options)
@@ -194,8 +172,6 @@ def test_what_can_not_be_is_refused() -> None:
         await bus.execute("SET", "text", "x")
         with pytest.raises(riverbus.Refused, match="WRONGTYPE"):
             await bus.group("text", "billers").__aenter__()
-
-    tell(story)
 
 
 def test_without_asyncio_it_is_the_same() -> None:

@@ -17,7 +17,6 @@ from riverbus import BusError, NotAccepted, Unreachable
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, HUB_READS_MAX
 from tests.client.fake_server import Node, fake_cluster, served, until, url_of
-from tests.kit import virtual_time
 
 DEADLINE_S = 3.0
 COMMANDS = (b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.SUBSCRIBE", b"PSUBSCRIBE", b"XLEN", b"XRANGE", b"PING")
@@ -282,7 +281,7 @@ async def test_a_group_on_another_event_loop_says_so_at_once() -> None:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(group), 0.1)
         with ThreadPoolExecutor() as pool, pytest.raises(RuntimeError, match="belongs to another event loop"):
-            pool.submit(lambda: virtual_time.run(take(group))).result()
+            pool.submit(lambda: asyncio.run(take(group))).result()
 
 
 def test_an_embedded_bus_goes_on_in_the_next_event_loop_or_says_that_it_is_gone(tmp_path: Path) -> None:

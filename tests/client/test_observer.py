@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 
 import pytest
 
 import riverbus
 from riverbus import Failover, Gap, Message, NotAccepted, Observer
 from tests.client.contract import take
-from tests.client.fake_server import Node, fake_cluster, push, tell, tell_in_virtual_time, until, url_of
+from tests.client.fake_server import fake_cluster, push, until, url_of
 
 
 class Recorder(Observer):
     def __init__(self) -> None:
+        self.created_at = time.perf_counter()
         self.seen: list[object] = []
         self.failovers: list[Failover] = []
 
     def on_publish(self, channel: str, count: int, seconds: float, error: BaseException | None) -> None:
-        assert 0 <= seconds < 5
+        assert 0 <= seconds <= time.perf_counter() - self.created_at
         self.seen.append((channel, count, type(error)))
 
     def on_message(self, message: Message) -> None:
@@ -32,8 +34,9 @@ class Recorder(Observer):
         self.failovers.append(failover)
 
 
-def test_hooks_are_told_of_publishes_messages_and_gaps() -> None:
-    async def story(nodes: list[Node]) -> None:
+@pytest.mark.virtual_time
+async def test_hooks_are_told_of_publishes_messages_and_gaps() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         recorder = Recorder()
         async with riverbus.connect(url_of(nodes), observer=recorder, deadline=0.2) as bus:
             await bus.publish("c", "1")
@@ -49,20 +52,16 @@ def test_hooks_are_told_of_publishes_messages_and_gaps() -> None:
         none = type(None)
         assert recorder.seen == [("c", 1, none), ("c", 2, none), ("c", 1, NotAccepted), *told, *told]
 
-    tell_in_virtual_time(story)
 
-
-def test_a_hook_that_fails_changes_nothing_but_the_log(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_hook_that_fails_changes_nothing_but_the_log(caplog: pytest.LogCaptureFixture) -> None:
     class Broken(Observer):
         def on_publish(self, channel: str, count: int, seconds: float, error: BaseException | None) -> None:
             raise ZeroDivisionError
 
-    async def story(nodes: list[Node]) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         async with riverbus.connect(url_of(nodes), observer=Broken()) as bus:
             await bus.publish("c", "1")
         assert [record.message for record in caplog.records] == ["the observer of the bus has failed"]
-
-    tell(story)
 
 
 @pytest.mark.virtual_time
@@ -90,8 +89,8 @@ async def test_failovers_are_logged_once_another_node_serves(caplog: pytest.LogC
     assert str(commands[0]).startswith(f"commands: now at {commands[0].after}, before at {commands[0].before} (")
 
 
-def test_a_node_that_said_it_would_stop_is_no_warning(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_node_that_said_it_would_stop_is_no_warning(caplog: pytest.LogCaptureFixture) -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         async with riverbus.connect(url_of(nodes)) as bus:
             await bus.length("c")
             (session,) = nodes[0].cluster.sessions
@@ -99,8 +98,6 @@ def test_a_node_that_said_it_would_stop_is_no_warning(caplog: pytest.LogCaptureF
             await until(lambda: session not in nodes[0].cluster.sessions)
             await bus.length("c")
         assert caplog.records == []
-
-    tell(story, nodes=2)
 
 
 async def test_an_operator_sees_who_is_connected() -> None:
@@ -115,8 +112,8 @@ async def test_an_operator_sees_who_is_connected() -> None:
         assert library[:2] == [[b"LIB-NAME", b"riverbus"], [b"LIB-VER", riverbus.__version__.encode()]]
 
 
-def test_a_bus_and_its_subscriptions_say_where_they_are() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_bus_and_its_subscriptions_say_where_they_are() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         place = f"127.0.0.1:{nodes[0].port}"
         nodes[0].cluster.password = b"secret"
         bus = riverbus.connect(f"redis://:secret@{place}")
@@ -129,5 +126,3 @@ def test_a_bus_and_its_subscriptions_say_where_they_are() -> None:
         assert repr(bus) == f"<Bus redis://{place}: connected to {place}>"
         await bus.close()
         assert repr(bus) == f"<Bus redis://{place}: closed>"
-
-    tell(story)

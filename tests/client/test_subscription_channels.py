@@ -9,11 +9,11 @@ import pytest
 import riverbus
 from riverbus import Refused
 from tests.client.contract import take
-from tests.client.fake_server import Node, fake_cluster, tell, until, url_of
+from tests.client.fake_server import fake_cluster, until, url_of
 
 
-def test_a_channel_added_while_the_node_fails_is_followed_on_the_next() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_channel_added_while_the_node_fails_is_followed_on_the_next() -> None:
+    async with asyncio.timeout(20), fake_cluster(2) as nodes:
         cluster = nodes[0].cluster
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
             for node in nodes:
@@ -23,11 +23,9 @@ def test_a_channel_added_while_the_node_fails_is_followed_on_the_next() -> None:
             cluster.publish(b"c", b"y")
             assert {message.payload for message in await take(subscription, 2)} == {b"x", b"y"}
 
-    tell(story, nodes=2)
 
-
-def test_a_channel_that_is_forbidden_fails_its_adder_only() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_channel_that_is_forbidden_fails_its_adder_only() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
             nodes[0].weather[b"BUS.SUBSCRIBE"] = ["NOPERM no"]
@@ -38,11 +36,9 @@ def test_a_channel_that_is_forbidden_fails_its_adder_only() -> None:
             assert [message.payload for message in await take(subscription, 1)] == [b"x"]
             assert subscription.reconnects == 0
 
-    tell(story)
 
-
-def test_a_channel_removed_stays_away_after_a_reconnection() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_channel_removed_stays_away_after_a_reconnection() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c", "d") as subscription:
             await subscription.remove("d")
@@ -52,25 +48,25 @@ def test_a_channel_removed_stays_away_after_a_reconnection() -> None:
             cluster.publish(b"c", b"y")
             assert [message.payload for message in await take(subscription, 1)] == [b"y"]
 
-    tell(story)
+
+async def test_channels_that_have_left_are_forgotten() -> None:
+    async with (
+        asyncio.timeout(20),
+        fake_cluster() as nodes,
+        riverbus.connect(url_of(nodes)) as bus,
+        bus.subscribe("c") as subscription,
+    ):
+        for at in range(3):
+            await subscription.add(f"d{at}")
+            await subscription.remove(f"d{at}")
+        nodes[0].weather[b"BUS.SUBSCRIBE"] = ["NOPERM no"]
+        with pytest.raises(Refused):
+            await subscription.add("e")
+        assert list(subscription._names) == [b"c"]
 
 
-def test_channels_that_have_left_are_forgotten() -> None:
-    async def story(nodes: list[Node]) -> None:
-        async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
-            for at in range(3):
-                await subscription.add(f"d{at}")
-                await subscription.remove(f"d{at}")
-            nodes[0].weather[b"BUS.SUBSCRIBE"] = ["NOPERM no"]
-            with pytest.raises(Refused):
-                await subscription.add("e")
-            assert list(subscription._names) == [b"c"]
-
-    tell(story)
-
-
-def test_a_channel_whose_add_was_cancelled_misses_nothing_when_it_is_added_again() -> None:
-    async def story(nodes: list[Node]) -> None:
+async def test_a_channel_whose_add_was_cancelled_misses_nothing_when_it_is_added_again() -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         cluster = nodes[0].cluster
         cluster.publish(b"d", b"old")
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c") as subscription:
@@ -82,8 +78,6 @@ def test_a_channel_whose_add_was_cancelled_misses_nothing_when_it_is_added_again
             await subscription.add("d", since="0-0")
             assert (await anext(subscription)).payload == b"old"
             assert (await anext(subscription)).payload == b"new"
-
-    tell(story)
 
 
 @pytest.mark.parametrize("refusal", ["WRONGTYPE a key has this name", "NOPERM this user may only subscribe"])

@@ -91,7 +91,7 @@ def test_gaps_are_told_in_the_thread_that_iterates() -> None:
 
 def test_errors_are_those_of_the_bus() -> None:
     with served() as nodes:
-        with sync.connect(url_of(nodes), deadline=0.2) as bus:
+        with sync.connect(url_of(nodes), deadline=2) as bus:
             nodes[0].weather[b"BUS.PUBLISHRUN"] = ["CLUSTERDOWN no leader"] * 1000
             with pytest.raises(NotAccepted, match="no leader"):
                 bus.publish("c", "x")

@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any
+from contextlib import asynccontextmanager
 
 import riverbus
 from riverbus.contrib.channels import ChannelLayer
 
 
-def tell(story: Callable[[ChannelLayer, ChannelLayer], Awaitable[None]], history: int = 1000, **config: Any) -> None:
+@asynccontextmanager
+async def two_layers(history=1000, **config):
     """Two processes' layers over one bus."""
-
-    async def told() -> None:
-        async with asyncio.timeout(30), riverbus.embedded(settings={"history": {"count": history}}) as bus:
-            one, two = ChannelLayer(bus=bus, **config), ChannelLayer(bus=bus, **config)
-            try:
-                await story(one, two)
-            finally:
-                await one.close()
-                await two.close()
-
-    asyncio.run(told())
+    async with asyncio.timeout(30), riverbus.embedded(settings={"history": {"count": history}}) as bus:
+        one, two = ChannelLayer(bus=bus, **config), ChannelLayer(bus=bus, **config)
+        try:
+            yield one, two
+        finally:
+            await one.close()
+            await two.close()
 
 
 async def is_silent(layer: ChannelLayer, channel: str) -> bool:

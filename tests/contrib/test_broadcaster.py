@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any
 
 import broadcaster
 import pytest
@@ -16,33 +14,24 @@ from riverbus.contrib.broadcaster import Broadcast, Event, RiverbusBackend
 from riverbus.limits import HUB_WINDOW_COUNT_MAX
 
 
-def tell(story: Callable[[riverbus.Bus], Awaitable[None]], **settings: Any) -> None:
-    async def told() -> None:
-        async with asyncio.timeout(20), riverbus.embedded(settings=settings) as bus:
-            await story(bus)
-
-    asyncio.run(told())
-
-
-def test_under_broadcaster_itself_each_subscriber_gets_its_channel() -> None:
-    async def story(bus: riverbus.Bus) -> None:
-        async with (
-            broadcaster.Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast,
-            broadcast.subscribe("a") as first,
-            broadcast.subscribe("a") as second,
-            broadcast.subscribe("b") as other,
-        ):
-            await broadcast.publish("a", "hello")
-            await broadcast.publish("b", "bye")
-            assert await first.get() == broadcaster.Event("a", "hello")
-            assert await second.get() == broadcaster.Event("a", "hello")
-            assert await other.get() == broadcaster.Event("b", "bye")
-
-    tell(story)
+async def test_under_broadcaster_itself_each_subscriber_gets_its_channel() -> None:
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        broadcaster.Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast,
+        broadcast.subscribe("a") as first,
+        broadcast.subscribe("a") as second,
+        broadcast.subscribe("b") as other,
+    ):
+        await broadcast.publish("a", "hello")
+        await broadcast.publish("b", "bye")
+        assert await first.get() == broadcaster.Event("a", "hello")
+        assert await second.get() == broadcaster.Event("a", "hello")
+        assert await other.get() == broadcaster.Event("b", "bye")
 
 
-def test_the_last_subscriber_to_leave_ends_the_subscription_and_a_new_one_begins_it() -> None:
-    async def story(bus: riverbus.Bus) -> None:
+async def test_the_last_subscriber_to_leave_ends_the_subscription_and_a_new_one_begins_it() -> None:
+    async with asyncio.timeout(20), riverbus.embedded() as bus:
         backend = RiverbusBackend(bus=bus)
         async with Broadcast(backend=backend) as broadcast:
             async with broadcast.subscribe("a") as subscriber:
@@ -54,48 +43,48 @@ def test_the_last_subscriber_to_leave_ends_the_subscription_and_a_new_one_begins
                 await broadcast.publish("a", "somebody")
                 assert (await subscriber.get()).message == "somebody"
 
-    tell(story)
 
+async def test_two_first_subscribers_at_once_both_get_everything() -> None:
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast,
+    ):
+        ready = asyncio.Barrier(3)
 
-def test_two_first_subscribers_at_once_both_get_everything() -> None:
-    async def story(bus: riverbus.Bus) -> None:
-        async with Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast:
-            ready = asyncio.Barrier(3)
-
-            async def listen() -> str:
-                async with broadcast.subscribe("a") as subscriber:
-                    await ready.wait()
-                    return (await subscriber.get()).message
-
-            listeners = [asyncio.create_task(listen()) for _ in range(2)]
-            await ready.wait()
-            await broadcast.publish("a", "hello")
-            assert await asyncio.gather(*listeners) == ["hello", "hello"]
-
-    tell(story)
-
-
-def test_a_subscriber_that_comes_back_gets_what_it_missed_then_live_and_nothing_twice() -> None:
-    async def story(bus: riverbus.Bus) -> None:
-        async with Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast:
+        async def listen() -> str:
             async with broadcast.subscribe("a") as subscriber:
-                await broadcast.publish("a", "0")
-                event = await subscriber.get()
-                assert isinstance(event, Event)
-            for i in range(1, 4):
-                await broadcast.publish("a", f"{i}")
-            async with broadcast.subscribe("a", since=event.id) as subscriber:
-                await broadcast.publish("a", "4")
-                await broadcast.publish("a", "5")
-                assert [(await subscriber.get()).message for _ in range(5)] == ["1", "2", "3", "4", "5"]
-            async with broadcast.subscribe("a", since="0-0") as subscriber:
-                assert (await subscriber.get()).message == "0"  # and leaves in the middle of history
+                await ready.wait()
+                return (await subscriber.get()).message
 
-    tell(story)
+        listeners = [asyncio.create_task(listen()) for _ in range(2)]
+        await ready.wait()
+        await broadcast.publish("a", "hello")
+        assert await asyncio.gather(*listeners) == ["hello", "hello"]
 
 
-def test_history_that_is_gone_is_told() -> None:
-    async def story(bus: riverbus.Bus) -> None:
+async def test_a_subscriber_that_comes_back_gets_what_it_missed_then_live_and_nothing_twice() -> None:
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast,
+    ):
+        async with broadcast.subscribe("a") as subscriber:
+            await broadcast.publish("a", "0")
+            event = await subscriber.get()
+            assert isinstance(event, Event)
+        for i in range(1, 4):
+            await broadcast.publish("a", f"{i}")
+        async with broadcast.subscribe("a", since=event.id) as subscriber:
+            await broadcast.publish("a", "4")
+            await broadcast.publish("a", "5")
+            assert [(await subscriber.get()).message for _ in range(5)] == ["1", "2", "3", "4", "5"]
+        async with broadcast.subscribe("a", since="0-0") as subscriber:
+            assert (await subscriber.get()).message == "0"  # and leaves in the middle of history
+
+
+async def test_history_that_is_gone_is_told() -> None:
+    async with asyncio.timeout(20), riverbus.embedded(settings={"history": {"count": 2}}) as bus:
         gaps: list[riverbus.Gap] = []
         async with Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast:
             for i in range(10):
@@ -104,27 +93,23 @@ def test_history_that_is_gone_is_told() -> None:
                 assert (await subscriber.get()).message == "8"
         assert [gap.channel for gap in gaps] == ["a"]
 
-    tell(story, history={"count": 2})
 
-
-def test_a_slow_subscriber_reads_on_from_history_and_the_fast_one_does_not_wait() -> None:
+async def test_a_slow_subscriber_reads_on_from_history_and_the_fast_one_does_not_wait() -> None:
     count = HUB_WINDOW_COUNT_MAX + 300
-
-    async def story(bus: riverbus.Bus) -> None:
-        async with (
-            Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast,
-            broadcast.subscribe("a") as slow,
-            broadcast.subscribe("a") as fast,
-        ):
-            wanted = [f"{i}" for i in range(count)]
-            publishing = asyncio.gather(*(broadcast.publish("a", each) for each in wanted))
-            assert [(await fast.get()).message for _ in range(count)] == wanted
-            await publishing
-            assert [(await slow.get()).message for _ in range(count)] == wanted
-            await broadcast.publish("a", "live")
-            assert (await slow.get()).message == "live"
-
-    tell(story)
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        Broadcast(backend=RiverbusBackend(bus=bus)) as broadcast,
+        broadcast.subscribe("a") as slow,
+        broadcast.subscribe("a") as fast,
+    ):
+        wanted = [f"{i}" for i in range(count)]
+        publishing = asyncio.gather(*(broadcast.publish("a", each) for each in wanted))
+        assert [(await fast.get()).message for _ in range(count)] == wanted
+        await publishing
+        assert [(await slow.get()).message for _ in range(count)] == wanted
+        await broadcast.publish("a", "live")
+        assert (await slow.get()).message == "live"
 
 
 async def test_over_a_failover_nothing_is_lost() -> None:
@@ -137,16 +122,13 @@ async def test_over_a_failover_nothing_is_lost() -> None:
             assert [(await subscriber.get()).message for _ in range(2)] == ["before", "after"]
 
 
-def test_other_urls_are_broadcasters_own() -> None:
-    async def story() -> None:
-        async with Broadcast("memory://") as broadcast:
-            async with broadcast.subscribe("a") as subscriber:
-                await broadcast.publish("a", "hello")
-                assert (await subscriber.get()).message == "hello"
-            with pytest.raises(ValueError, match="history"):
-                async with broadcast.subscribe("a", since="0-0"):
-                    pass
-
-    asyncio.run(story())
+async def test_other_urls_are_broadcasters_own() -> None:
+    async with Broadcast("memory://") as broadcast:
+        async with broadcast.subscribe("a") as subscriber:
+            await broadcast.publish("a", "hello")
+            assert (await subscriber.get()).message == "hello"
+        with pytest.raises(ValueError, match="history"):
+            async with broadcast.subscribe("a", since="0-0"):
+                pass
     with pytest.raises(ValueError, match="URL or a bus"):
         RiverbusBackend()

@@ -14,7 +14,7 @@ from channels.exceptions import ChannelFull
 from riverbus.contrib import channels_nouns
 from riverbus.contrib.channels import ChannelLayer, LayerGap
 from tests.client.fake_server import until
-from tests.contrib.layers import is_silent, tell
+from tests.contrib.layers import is_silent, two_layers
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.timeout(60)
 # --- the specification ------------------------------------------------------------------------------------------------
 
 
-def test_what_is_sent_is_received_in_order_whatever_its_types() -> None:
+async def test_what_is_sent_is_received_in_order_whatever_its_types() -> None:
     message = {
         "type": "a.b",
         "text": "Äöü",
@@ -33,8 +33,7 @@ def test_what_is_sent_is_received_in_order_whatever_its_types() -> None:
         "dict": {"nested": {"deep": None}},
         "true": True,
     }
-
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+    async with two_layers() as (one, two):
         channel = await one.new_channel()
         await two.send(channel, message)
         await two.send(channel, {"type": "second"})
@@ -44,22 +43,18 @@ def test_what_is_sent_is_received_in_order_whatever_its_types() -> None:
         assert await one.receive(channel) == message
         assert await is_silent(one, channel)
 
-    tell(story)
 
-
-def test_a_message_sent_is_not_changed_by_its_sender_afterwards() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_message_sent_is_not_changed_by_its_sender_afterwards() -> None:
+    async with two_layers() as (one, _):
         channel = await one.new_channel()
         message = {"type": "x", "list": [1]}
         await one.send(channel, message)
         message["list"].append(2)
         assert await one.receive(channel) == {"type": "x", "list": [1]}
 
-    tell(story)
 
-
-def test_each_channel_of_a_process_gets_its_own() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_each_channel_of_a_process_gets_its_own() -> None:
+    async with two_layers() as (one, two):
         first, second = await one.new_channel(), await one.new_channel("other")
         assert first.startswith("specific.")
         assert second.startswith("other.")
@@ -69,11 +64,9 @@ def test_each_channel_of_a_process_gets_its_own() -> None:
         assert await one.receive(first) == {"type": "for the first"}
         assert await one.receive(second) == {"type": "for the second"}
 
-    tell(story)
 
-
-def test_a_receive_that_is_cancelled_loses_no_message() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_receive_that_is_cancelled_loses_no_message() -> None:
+    async with two_layers() as (one, two):
         channel = await one.new_channel()
         for i in range(20):
             receiving = asyncio.create_task(one.receive(channel))
@@ -85,11 +78,9 @@ def test_a_receive_that_is_cancelled_loses_no_message() -> None:
             result = (await asyncio.gather(receiving, return_exceptions=True))[0]
             assert (result if isinstance(result, dict) else await one.receive(channel))["n"] == i
 
-    tell(story)
 
-
-def test_a_send_into_a_full_channel_raises() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_send_into_a_full_channel_raises() -> None:
+    async with two_layers(capacity=3, channel_capacity={"large.*": 5}) as (one, _):
         channel = await one.new_channel()
         for _ in range(3):
             await one.send(channel, {"type": "x"})
@@ -103,13 +94,10 @@ def test_a_send_into_a_full_channel_raises() -> None:
         with pytest.raises(ChannelFull):
             await one.send(large, {"type": "x"})
 
-    tell(story, capacity=3, channel_capacity={"large.*": 5})
 
-
-def test_a_message_that_nobody_took_in_time_expires_and_that_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_message_that_nobody_took_in_time_expires_and_that_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     gaps: list[LayerGap] = []
-
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+    async with two_layers(on_gap=gaps.append) as (one, two):
         channel = await one.new_channel()
         await one.send(channel, {"type": "old"})
         await two.send(channel, {"type": "old"})
@@ -118,11 +106,9 @@ def test_a_message_that_nobody_took_in_time_expires_and_that_is_told(monkeypatch
         assert await is_silent(one, channel)
         assert [(gap.group, gap.channels, gap.reason) for gap in gaps] == [(None, (channel,), "expired")]
 
-    tell(story, on_gap=gaps.append)
 
-
-def test_bad_names_and_messages_are_refused() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_bad_names_and_messages_are_refused() -> None:
+    async with two_layers() as (one, two):
         for name in ("¯\\_(ツ)_/¯", "x" * 200, "with space", ""):
             with pytest.raises(TypeError):
                 await one.send(name, {"type": "x"})
@@ -133,14 +119,12 @@ def test_bad_names_and_messages_are_refused() -> None:
         with pytest.raises(ValueError, match="another process"):
             await two.receive(await one.new_channel())
 
-    tell(story)
-
 
 # --- groups -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_group_sends_to_its_members_of_all_processes_and_to_nobody_else() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_group_sends_to_its_members_of_all_processes_and_to_nobody_else() -> None:
+    async with two_layers() as (one, two):
         a, b, c, d = await one.new_channel(), await one.new_channel(), await two.new_channel(), await two.new_channel()
         for layer, channel in ((one, a), (one, b), (two, c)):
             await layer.group_add("room", channel)
@@ -155,11 +139,9 @@ def test_a_group_sends_to_its_members_of_all_processes_and_to_nobody_else() -> N
         assert await is_silent(one, b)
         assert await is_silent(two, d)
 
-    tell(story)
 
-
-def test_a_channel_in_several_groups_gets_what_each_is_sent() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_channel_in_several_groups_gets_what_each_is_sent() -> None:
+    async with two_layers() as (one, two):
         channel = await one.new_channel()
         await one.group_add("a", channel)
         await one.group_add("b", channel)
@@ -168,11 +150,9 @@ def test_a_channel_in_several_groups_gets_what_each_is_sent() -> None:
         await two.group_send("b", {"type": "of b"})
         assert await one.receive(channel) == {"type": "of b"}
 
-    tell(story)
 
-
-def test_what_was_sent_to_a_group_before_a_channel_joined_is_not_for_it() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_what_was_sent_to_a_group_before_a_channel_joined_is_not_for_it() -> None:
+    async with two_layers() as (one, two):
         first, second = await one.new_channel(), await one.new_channel()
         await one.group_add("room", first)
         for i in range(20):
@@ -182,11 +162,9 @@ def test_what_was_sent_to_a_group_before_a_channel_joined_is_not_for_it() -> Non
         assert await one.receive(second) == {"type": "after"}
         assert (await one.receive(first))["n"] == 0
 
-    tell(story)
 
-
-def test_a_group_left_and_joined_again_brings_only_what_is_new() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_group_left_and_joined_again_brings_only_what_is_new() -> None:
+    async with two_layers() as (one, _):
         channel = await one.new_channel()
         await one.group_add("room", channel)
         await one.group_discard("room", channel)
@@ -195,11 +173,9 @@ def test_a_group_left_and_joined_again_brings_only_what_is_new() -> None:
         await one.group_send("room", {"type": "again"})
         assert await one.receive(channel) == {"type": "again"}
 
-    tell(story)
 
-
-def test_another_processs_channel_is_put_into_a_group_by_its_process() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_another_processs_channel_is_put_into_a_group_by_its_process() -> None:
+    async with two_layers() as (one, two):
         channel = await one.new_channel()
         receiving = asyncio.create_task(one.receive(channel))
         await two.group_add("room", channel)
@@ -212,11 +188,9 @@ def test_another_processs_channel_is_put_into_a_group_by_its_process() -> None:
         with pytest.raises(ValueError, match="can't be in a group"):
             await one.group_add("room", "by-name")
 
-    tell(story)
 
-
-def test_flush_forgets_messages_and_groups() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_flush_forgets_messages_and_groups() -> None:
+    async with two_layers() as (one, _):
         channel = await one.new_channel()
         await one.group_add("room", channel)
         await one.send(channel, {"type": "x"})
@@ -224,14 +198,12 @@ def test_flush_forgets_messages_and_groups() -> None:
         await one.group_send("room", {"type": "y"})
         assert await is_silent(one, channel)
 
-    tell(story)
-
 
 # --- channels by name -------------------------------------------------------------------------------------------------
 
 
-def test_a_named_channel_keeps_its_messages_until_someone_comes_and_gives_each_to_one() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_named_channel_keeps_its_messages_until_someone_comes_and_gives_each_to_one() -> None:
+    async with two_layers() as (one, two):
         for i in range(40):
             await one.send("tasks", {"type": "n", "n": i})
         taken: list[int] = []
@@ -250,11 +222,9 @@ def test_a_named_channel_keeps_its_messages_until_someone_comes_and_gives_each_t
         await one.send("tasks", {"type": "live"})
         assert await receiving == {"type": "live"}
 
-    tell(story)
 
-
-def test_a_named_channel_deleted_by_someone_works_on() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_named_channel_deleted_by_someone_works_on() -> None:
+    async with two_layers() as (one, two):
         receiving = asyncio.create_task(one.receive("tasks"))
         await two.send("tasks", {"type": "1"})
         await receiving
@@ -262,13 +232,10 @@ def test_a_named_channel_deleted_by_someone_works_on() -> None:
         await two.send("tasks", {"type": "2"})
         assert await one.receive("tasks") == {"type": "2"}
 
-    tell(story)
 
-
-def test_what_expired_in_a_named_channel_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_expired_in_a_named_channel_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
     gaps: list[LayerGap] = []
-
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+    async with two_layers(capacity=1, on_gap=gaps.append) as (one, _):
         await one.send("tasks", {"type": "old"})
         monkeypatch.setattr(channels_nouns, "now_ms", lambda: time.time_ns() // 1_000_000 + 61_000)
         await one.send("tasks", {"type": "new"})
@@ -276,16 +243,12 @@ def test_what_expired_in_a_named_channel_makes_room(monkeypatch: pytest.MonkeyPa
         assert (gaps[0].channels, gaps[0].reason) == (("tasks",), "expired")
         assert await (await one._here())._bus.length("asgi:channel:tasks") == 1
 
-    tell(story, capacity=1, on_gap=gaps.append)
 
-
-def test_a_named_channel_that_is_full_refuses_whoever_sends() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_named_channel_that_is_full_refuses_whoever_sends() -> None:
+    async with two_layers(capacity=2) as (one, two):
         await one.send("tasks", {"type": "1"})
         await two.send("tasks", {"type": "2"})
         with pytest.raises(ChannelFull):
             await two.send("tasks", {"type": "3"})
         assert await one.receive("tasks") == {"type": "1"}
         await two.send("tasks", {"type": "3"})
-
-    tell(story, capacity=2)

@@ -13,7 +13,7 @@ from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.contrib import channels_process
 from riverbus.contrib.channels import ChannelLayer, LayerGap
 from tests.client.fake_server import fake_cluster, served, until, url_of
-from tests.contrib.layers import is_silent, tell
+from tests.contrib.layers import is_silent, two_layers
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -21,10 +21,9 @@ pytestmark = pytest.mark.timeout(60)
 # --- what other layers drop -------------------------------------------------------------------------------------------
 
 
-def test_a_consumer_that_is_slow_gets_everything_from_history_when_it_catches_up() -> None:
+async def test_a_consumer_that_is_slow_gets_everything_from_history_when_it_catches_up() -> None:
     gaps: list[LayerGap] = []
-
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+    async with two_layers(capacity=5, on_gap=gaps.append) as (one, two):
         slow, fast = await one.new_channel(), await one.new_channel()
         await one.group_add("room", slow)
         await one.group_add("room", fast)
@@ -40,13 +39,10 @@ def test_a_consumer_that_is_slow_gets_everything_from_history_when_it_catches_up
         assert await is_silent(one, slow)
         assert gaps == []
 
-    tell(story, capacity=5, on_gap=gaps.append)
 
-
-def test_what_left_the_history_before_a_slow_consumer_came_is_told() -> None:
+async def test_what_left_the_history_before_a_slow_consumer_came_is_told() -> None:
     gaps: list[LayerGap] = []
-
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+    async with two_layers(history=10, capacity=4, on_gap=gaps.append) as (one, two):
         channel = await one.new_channel()
         await one.group_add("room", channel)
         for i in range(30):
@@ -57,11 +53,10 @@ def test_what_left_the_history_before_a_slow_consumer_came_is_told() -> None:
         (gap,) = gaps
         assert (gap.group, gap.channels, gap.reason) == ("room", (channel,), "trimmed")
 
-    tell(story, history=10, capacity=4, on_gap=gaps.append)
 
-
-def test_a_hook_may_be_a_coroutine_named_in_the_settings() -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_hook_may_be_a_coroutine_named_in_the_settings() -> None:
+    told_of.clear()
+    async with two_layers(history=2, capacity=1, on_gap=f"{__name__}.hook") as (one, two):
         channel = await one.new_channel()
         await one.group_add("room", channel)
         for i in range(9):
@@ -69,9 +64,6 @@ def test_a_hook_may_be_a_coroutine_named_in_the_settings() -> None:
         assert [(await one.receive(channel))["n"] for _ in range(3)] == [0, 7, 8]
         await until(lambda: bool(told_of))
         assert told_of[0].group == "room"
-
-    told_of.clear()
-    tell(story, history=2, capacity=1, on_gap=f"{__name__}.hook")
 
 
 told_of: list[LayerGap] = []
@@ -143,8 +135,8 @@ def test_a_layer_that_nobody_closed_ends_with_its_loop() -> None:
     assert layer._processes == {}
 
 
-def test_a_consumer_that_went_away_leaves_its_groups_and_its_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(one: ChannelLayer, two: ChannelLayer) -> None:
+async def test_a_consumer_that_went_away_leaves_its_groups_and_its_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with two_layers() as (one, _):
         channel = await one.new_channel()
         await one.group_add("room", channel)
         assert await is_silent(one, channel)
@@ -153,8 +145,6 @@ def test_a_consumer_that_went_away_leaves_its_groups_and_its_memory(monkeypatch:
         monkeypatch.setattr(channels_process, "_monotonic_s", lambda: time.monotonic() + 61)
         await one.new_channel()
         await until(lambda: channel not in process._queues and not process._groups)
-
-    tell(story)
 
 
 @pytest.mark.parametrize("is_named", [False, True])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -13,7 +15,7 @@ from riverbus import Message, NotAccepted
 from riverbus.contrib.opentelemetry import TRACEPARENT, Telemetry, origin_of, traceparent
 from riverbus.edge_messages import Event
 from tests.client.contract import take
-from tests.client.fake_server import Node, tell_in_virtual_time, url_of
+from tests.client.fake_server import fake_cluster, url_of
 
 
 class Instrument(metrics.Counter, metrics.Histogram):
@@ -51,10 +53,11 @@ class Tracers(trace.NoOpTracerProvider):
         return tracer
 
 
-def test_a_publish_is_a_span_and_all_is_counted() -> None:
+@pytest.mark.virtual_time
+async def test_a_publish_is_a_span_and_all_is_counted(monkeypatch):
+    monkeypatch.setattr("riverbus.client.bus.time", Mock(perf_counter=iter([10.0, 10.25, 20.0, 22.0]).__next__))
     tracers, meters = Tracers(), Meters()
-
-    async def story(nodes: list[Node]) -> None:
+    async with asyncio.timeout(20), fake_cluster() as nodes:
         telemetry = Telemetry(tracers, meters)
         async with (
             riverbus.connect(url_of(nodes), observer=telemetry, deadline=0.2) as bus,
@@ -65,8 +68,6 @@ def test_a_publish_is_a_span_and_all_is_counted() -> None:
             nodes[0].weather[b"BUS.PUBLISHRUN"] = ["CLUSTERDOWN no leader"] * 1000
             with pytest.raises(NotAccepted):
                 await bus.publish("c", "3")
-
-    tell_in_virtual_time(story)
     (name, options), (_, first), (_, second), (_, failed) = tracers.spans
     assert name == "publish c"
     assert options["kind"] is trace.SpanKind.PRODUCER
@@ -79,8 +80,7 @@ def test_a_publish_is_a_span_and_all_is_counted() -> None:
     assert failed["attributes"]["error.type"] == "NotAccepted"
     assert meters.amounts["messaging.client.sent.messages"] == [2, 1]
     assert meters.amounts["messaging.client.consumed.messages"] == [1, 1]
-    quick, slow = meters.amounts["messaging.client.operation.duration"]
-    assert 0 < quick < slow < 5
+    assert meters.amounts["messaging.client.operation.duration"] == [0.25, 2.0]
 
 
 SPAN = trace.SpanContext(2**127 + 5, 2**63 + 7, is_remote=False)

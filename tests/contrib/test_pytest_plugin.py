@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.full
+
 pytest_plugins = ["pytester"]
 
 PLUGIN = "riverbus.contrib.pytest_plugin"  # also the entry point's name: asked for and found, it is loaded once

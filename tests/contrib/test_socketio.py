@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -50,16 +49,8 @@ class Server:
         return eio_sid, data if isinstance(data, list) else data[data.index("[") :]
 
 
-def tell(story: Callable[[EmbeddedCluster], Awaitable[None]], **settings: Any) -> None:
-    async def told() -> None:
-        async with asyncio.timeout(30), EmbeddedCluster(settings=settings) as cluster:
-            await story(cluster)
-
-    asyncio.run(told())
-
-
-def test_an_emit_reaches_the_clients_of_every_server_once() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_an_emit_reaches_the_clients_of_every_server_once() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster() as cluster:
         url = await cluster.listen()
         async with Server(RiverbusManager(url)) as one, Server(RiverbusManager(url)) as two:
             await one.client("a", "room")
@@ -71,11 +62,9 @@ def test_an_emit_reaches_the_clients_of_every_server_once() -> None:
             received = sorted([await two.next() for _ in range(3)])  # its own emit comes at once, another's by the bus
             assert received == [("b", '["bye",{"n":2}]'), ("b", '["hello",{"n":1}]'), ("c", '["bye",{"n":2}]')]
 
-    tell(story)
 
-
-def test_another_servers_client_joins_a_room_and_a_process_without_clients_emits() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_another_servers_client_joins_a_room_and_a_process_without_clients_emits() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster() as cluster:
         bus = cluster.connect()
         async with Server(RiverbusManager(bus=bus)) as one, Server(RiverbusManager(bus=bus)) as two:
             sid = await two.client("b")
@@ -85,11 +74,9 @@ def test_another_servers_client_joins_a_room_and_a_process_without_clients_emits
             eio_sid, data = await two.next()
             assert (eio_sid, "news" in data) == ("b", True)
 
-    tell(story)
 
-
-def test_emits_during_a_failover_arrive_in_order() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_emits_during_a_failover_arrive_in_order() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster() as cluster:
         url = await cluster.listen()
         async with Server(RiverbusManager(url)) as server:
             await server.client("a")
@@ -112,11 +99,9 @@ def test_emits_during_a_failover_arrive_in_order() -> None:
             assert set(sent) <= set(received)
             assert len(received) - len(sent) <= unknown
 
-    tell(story)
 
-
-def test_a_server_that_was_away_too_long_is_told_of_the_gap() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_a_server_that_was_away_too_long_is_told_of_the_gap() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster(settings={"history": {"count": 2}}) as cluster:
         gaps: asyncio.Queue[riverbus.Gap] = asyncio.Queue()
         async with Server(RiverbusManager(bus=cluster.connect(), on_gap=gaps.put_nowait)) as server:
             await server.client("a")
@@ -127,11 +112,9 @@ def test_a_server_that_was_away_too_long_is_told_of_the_gap() -> None:
             assert (await gaps.get()).channel == "socketio"
             assert (await server.next())[1] == '["n",7]'
 
-    tell(story, history={"count": 2})
 
-
-def test_an_emit_that_is_not_accepted_raises() -> None:
-    async def story(cluster: EmbeddedCluster) -> None:
+async def test_an_emit_that_is_not_accepted_raises() -> None:
+    async with asyncio.timeout(30), EmbeddedCluster() as cluster:
         bus = cluster.connect()
         emitter = RiverbusManager(bus=bus, write_only=True)
         await emitter.emit("n", 0)
@@ -140,8 +123,6 @@ def test_an_emit_that_is_not_accepted_raises() -> None:
         await cluster.kill(3)
         with pytest.raises((riverbus.NotAccepted, riverbus.OutcomeUnknown)):
             await emitter.emit("n", 1)
-
-    tell(story)
 
 
 def test_a_manager_made_before_any_loop_serves_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import selectors
 import socket
-from collections.abc import Coroutine
 from typing import Any
 
 
@@ -36,11 +35,6 @@ class Loop(asyncio.SelectorEventLoop):
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         """It uses no thread, because the clock would jump while that works."""
         return socket.getaddrinfo(host, port, **options)
-
-
-def run(work: Coroutine[Any, Any, None]) -> None:
-    with asyncio.Runner(loop_factory=Loop) as runner:
-        runner.run(work)
 
 
 def hold_up(seconds: float) -> None:

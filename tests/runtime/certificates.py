@@ -6,6 +6,8 @@ import ssl
 import subprocess
 from pathlib import Path
 
+from tests.kit.programs import need
+
 _KEY = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
 _NAMES = "subjectAltName=DNS:localhost,IP:127.0.0.1"
 
@@ -14,6 +16,7 @@ class Authority:
     """`ca` is its certificate. Files are in `folder`."""
 
     def __init__(self, folder: Path, name: str = "ca") -> None:
+        need("openssl")
         folder.mkdir(exist_ok=True)
         self.folder = folder
         self.name = name

@@ -123,33 +123,30 @@ class _Calls:
             self.until_write = list(self._seen)
 
 
-def test_a_lone_publish_passes_through_few_calls_and_files() -> None:
-    async def story() -> list[str]:
-        server = _Server()
-        publisher, replies = server.connect()
-        subscriber, messages = server.connect()
-        subscriber.data_received(request("SUBSCRIBE", "news"))
-        for _ in range(3):  # what only a first publish does is done
-            publisher.data_received(request("PUBLISH", "news", "old"))
-            server.settle()
-            server.rest()
-        messages.received()
-        replies.received()
-        publish = request("PUBLISH", "news", "new")
-        calls = _Calls()
-        sys.setprofile(calls)
-        try:
-            publisher.data_received(publish)
-            server.settle()
-        finally:
-            sys.setprofile(None)
-        assert replies.received() == b":1\r\n"
-        assert messages.received() == b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$3\r\nnew\r\n"
-        for transport in (replies, messages):
-            transport.end()
-        return calls.until_write
-
-    calls = asyncio.run(story())
+async def test_a_lone_publish_passes_through_few_calls_and_files() -> None:
+    server = _Server()
+    publisher, replies = server.connect()
+    subscriber, messages = server.connect()
+    subscriber.data_received(request("SUBSCRIBE", "news"))
+    for _ in range(3):  # what only a first publish does is done
+        publisher.data_received(request("PUBLISH", "news", "old"))
+        server.settle()
+        server.rest()
+    messages.received()
+    replies.received()
+    publish = request("PUBLISH", "news", "new")
+    profile = _Calls()
+    sys.setprofile(profile)
+    try:
+        publisher.data_received(publish)
+        server.settle()
+    finally:
+        sys.setprofile(None)
+    assert replies.received() == b":1\r\n"
+    assert messages.received() == b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$3\r\nnew\r\n"
+    for transport in (replies, messages):
+        transport.end()
+    calls = profile.until_write
     files = {call.split()[0] for call in calls}
     assert len(calls) <= CALLS_MAX, "\n".join(calls)
     assert len(files) <= FILES_MAX, "\n".join(sorted(files))

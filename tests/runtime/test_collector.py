@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import platform
 import subprocess
 import sys
 
 import pytest
-import uvloop
 
 from riverbus.client.connection import encode_command
 from riverbus.core.sessions.session import Session
@@ -57,8 +55,11 @@ def living() -> set[str]:
     return {type(each).__name__ for each in gc.get_objects() if issubclass(type(each), ClientConnection | Session)}
 
 
-def test_a_client_that_came_subscribed_and_went_is_freed_without_the_collector() -> None:
-    async def story() -> None:
+@pytest.mark.uvloop
+async def test_a_client_that_came_subscribed_and_went_is_freed_without_the_collector() -> None:
+    gc.collect()
+    gc.disable()
+    try:
         async with serving() as server:
             client = await server.connect()
             client.writer.write(encode_command(b"HELLO", b"3") + encode_command(b"SUBSCRIBE", b"a", b"b"))
@@ -66,10 +67,5 @@ def test_a_client_that_came_subscribed_and_went_is_freed_without_the_collector()
             assert living() == {"ClientConnection", "Session"}
             await client.close()
             await server.until(lambda: not living())
-
-    gc.collect()
-    gc.disable()
-    try:
-        uvloop.run(asyncio.wait_for(story(), 30))
     finally:
         gc.enable()

@@ -7,7 +7,6 @@ import os
 from pathlib import Path
 
 import pytest
-import uvloop
 
 from riverbus.limits import DISK_RESERVE_FILES, IDLE_ENTRIES_PER_S, MIB, SNAPSHOT_BYTES_PER_S, SNAPSHOT_IDLE_BYTES_PER_S
 from riverbus.runtime.config.config import Config
@@ -32,37 +31,33 @@ def test_a_disk_is_full_without_bytes_or_without_inodes(
 
 
 @pytest.mark.parametrize("after_s", [0.001, 0.0012, 0.0024, 0.0027])
-def test_a_timer_between_two_steps_of_the_loops_clock_takes_one_turn(after_s: float) -> None:
+@pytest.mark.uvloop
+async def test_a_timer_between_two_steps_of_the_loops_clock_takes_one_turn(after_s: float) -> None:
     timers = 50
-
-    async def count_turns() -> int:
-        node = EmbeddedNode(Config(), None)
-        await node.start()
-        assert node.engine is not None
-        before = sum(node.turn.durations.counts)
-        for _ in range(timers):
-            fired = asyncio.Event()
-            node.engine.schedule(node.loop.time() + after_s, fired.set)
-            await fired.wait()
-        await node.close()
-        return sum(node.turn.durations.counts) - before
-
-    assert uvloop.run(count_turns()) <= 4 * timers  # one to set it, one when it fires, and some ticks
+    node = EmbeddedNode(Config(), None)
+    await node.start()
+    assert node.engine is not None
+    before = sum(node.turn.durations.counts)
+    for _ in range(timers):
+        fired = asyncio.Event()
+        node.engine.schedule(node.loop.time() + after_s, fired.set)
+        await fired.wait()
+    await node.close()
+    turns = sum(node.turn.durations.counts) - before
+    assert turns <= 4 * timers  # one to set it, one when it fires, and some ticks
 
 
-def test_snapshots_go_faster_while_nearly_nobody_publishes(tmp_path: Path) -> None:
-    async def paces() -> list[float]:
-        node = EmbeddedNode(Config(), tmp_path / "data")
-        await node.start()
-        engine, store, found = node.engine, node._snapshot_store, []
-        assert engine is not None
-        assert store is not None
+@pytest.mark.uvloop
+async def test_snapshots_go_faster_while_nearly_nobody_publishes(tmp_path: Path) -> None:
+    node = EmbeddedNode(Config(), tmp_path / "data")
+    await node.start()
+    engine, store, found = node.engine, node._snapshot_store, []
+    assert engine is not None
+    assert store is not None
+    node._look_around(engine)
+    for entries in (IDLE_ENTRIES_PER_S + 1, 0, 1000, IDLE_ENTRIES_PER_S):
+        engine.applied_entries += entries
         node._look_around(engine)
-        for entries in (IDLE_ENTRIES_PER_S + 1, 0, 1000, IDLE_ENTRIES_PER_S):
-            engine.applied_entries += entries
-            node._look_around(engine)
-            found.append(store.bytes_per_s)
-        await node.close()
-        return found
-
-    assert uvloop.run(paces()) == [SNAPSHOT_BYTES_PER_S, SNAPSHOT_IDLE_BYTES_PER_S] * 2
+        found.append(store.bytes_per_s)
+    await node.close()
+    assert found == [SNAPSHOT_BYTES_PER_S, SNAPSHOT_IDLE_BYTES_PER_S] * 2

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,8 +14,8 @@ from structlog.testing import capture_logs
 
 from riverbus.runtime import notify
 from riverbus.runtime.notify import ServiceManager
-from tests.kit.ports import free_port_range
-from tests.kit.processes import DEADLINE_S, started, stop
+from tests.kit.ports import free_ports
+from tests.kit.processes import DEADLINE_S, free_listeners, serving, stop
 
 
 @contextlib.contextmanager
@@ -33,16 +34,15 @@ def heard(manager: socket.socket) -> list[str]:
 def test_a_node_that_waits_for_the_others_is_ready_for_its_manager_and_says_why_it_takes_no_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = free_port_range(4)
-    places = [f"--{name}=127.0.0.1:{first + at}" for at, name in enumerate(("resp", "admin"))]
-    cluster = f"--cluster=1=127.0.0.1:{first + 2},2=127.0.0.1:{first + 3}"
+    ports, [absent] = free_listeners(), free_ports(1)
+    cluster = f"--cluster=1=127.0.0.1:{ports['peer']},2=127.0.0.1:{absent}"
     (tmp_path / "secret").write_text("a secret of the tests")
     (tmp_path / "secret").chmod(0o600)
     secret = f"--secret-file={tmp_path / 'secret'}"
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
     with (
         listening(str(tmp_path / "notify")) as manager,
-        started("serve", "--data", str(tmp_path / "data"), *places, cluster, secret) as process,
+        serving(tmp_path / "data", cluster, secret, ports=ports, wait=False) as (_, _, process),
     ):
         state, watchdog, status = heard(manager)
         assert (state, watchdog) == ("READY=1", "WATCHDOG=1")
@@ -53,8 +53,13 @@ def test_a_node_that_waits_for_the_others_is_ready_for_its_manager_and_says_why_
         assert state == "STOPPING=1"
 
 
-def test_each_message_has_the_present_state_and_a_reason_cannot_add_a_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
+async def test_each_message_has_the_present_state_and_a_reason_cannot_add_a_line(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(notify, "BEAT_S", 0.01)
+    abstract = f"riverbus-test-{uuid.uuid4()}"
+    monkeypatch.setenv("NOTIFY_SOCKET", "@" + abstract)
+    with listening("\0" + abstract) as end:
         reasons = ["no leader\nMAINPID=1", "the disk is full"]
         manager = ServiceManager(asyncio.get_running_loop(), lambda: reasons)
         manager.start()
@@ -68,17 +73,14 @@ def test_each_message_has_the_present_state_and_a_reason_cannot_add_a_line(monke
         manager.stop()
         assert heard(end)[0] in ("READY=1", "STOPPING=1")
 
-    monkeypatch.setattr(notify, "BEAT_S", 0.01)
-    abstract = "riverbus-test-" + Path("/proc/sys/kernel/random/uuid").read_text().strip()
-    monkeypatch.setenv("NOTIFY_SOCKET", "@" + abstract)
-    with listening("\0" + abstract) as end:
-        asyncio.run(story())
 
-
-def test_a_manager_that_is_not_there_is_a_line_in_the_log_and_one_that_does_not_read_is_none(
+async def test_a_manager_that_is_not_there_is_a_line_in_the_log_and_one_that_does_not_read_is_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
+    monkeypatch.setattr(notify, "BEAT_S", 0.0)
+    address = str(tmp_path / "notify")
+    monkeypatch.setenv("NOTIFY_SOCKET", address)
+    with capture_logs() as lines:
         loop, beats = asyncio.get_running_loop(), asyncio.Semaphore(0)
 
         def reasons() -> list[str]:
@@ -93,20 +95,11 @@ def test_a_manager_that_is_not_there_is_a_line_in_the_log_and_one_that_does_not_
             for _ in range(1000):  # more than the socket holds
                 await beats.acquire()
         manager.stop()
-
-    monkeypatch.setattr(notify, "BEAT_S", 0.0)
-    address = str(tmp_path / "notify")
-    monkeypatch.setenv("NOTIFY_SOCKET", address)
-    with capture_logs() as lines:
-        asyncio.run(story())
     assert [line["reason"] for line in lines] == ["No such file or directory", "Connection refused"]
 
 
-def test_without_a_manager_nothing_happens(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
-        manager = ServiceManager(asyncio.get_running_loop(), lambda: pytest.fail("nobody asks"))
-        manager.start()
-        manager.stop()
-
+async def test_without_a_manager_nothing_happens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
-    asyncio.run(story())
+    manager = ServiceManager(asyncio.get_running_loop(), lambda: pytest.fail("nobody asks"))
+    manager.start()
+    manager.stop()

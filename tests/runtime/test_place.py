@@ -20,7 +20,9 @@ from riverbus.runtime.disk.log import open_log
 from riverbus.runtime.peers.connection import Owner, PeerConnection
 from riverbus.runtime.place import Place
 from riverbus.wire.peers.frame_nouns import Hello, Knock, Known, Waits
-from tests.runtime.peers.linked import WAIT_S, Cluster, Node, run
+from tests.runtime.peers.linked import WAIT_S, Cluster, Node
+
+pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 
 NUMBERS = [(3, 1), (3, 2), (3, 3), (5, 5)]  # how many nodes, and whose disk is lost
 
@@ -85,104 +87,94 @@ async def take(node: Node, found: Place) -> None:
 @pytest.mark.parametrize("is_one_down", [False, True])
 @pytest.mark.parametrize("is_replaced_first", [True, False])
 @pytest.mark.parametrize(("size", "lost"), NUMBERS)
-def test_a_replaced_node_gets_in_whether_it_starts_before_the_command_or_after_it(
+@pytest.mark.full
+async def test_a_replaced_node_gets_in_whether_it_starts_before_the_command_or_after_it(
     tmp_path: Path, size: int, lost: int, is_replaced_first: bool, is_one_down: bool
 ) -> None:
-    async def story() -> None:
-        async with Cluster(tmp_path, size) as cluster:
-            await cluster.found()
-            node, members = cluster[lost], Members(cluster, lost)
-            await node.stop()
-            node.wipe()
-            if is_one_down:
-                await cluster[1 if lost != 1 else size].stop()
-            if is_replaced_first:
-                members.change(lambda roster: roster.replace(lost))
-            await node.start()
-            found = place_of(node)
-            taking = asyncio.create_task(take(node, found))
-            if not is_replaced_first:
-                await cluster.until(lambda: found.trouble is not None)
-                assert f"if that one is lost, run `riverbus member replace {lost}`" in str(found.trouble)
-                members.change(lambda roster: roster.replace(lost))
-            await asyncio.wait_for(taking, WAIT_S)
-            assert name_of(node.identity.peer) == f"{lost}.1"
-            assert not is_replaced_first or "member replace" not in str(node.refusal), "it has been said"
-
-    run(story())
+    async with Cluster(tmp_path, size) as cluster:
+        await cluster.found()
+        node, members = cluster[lost], Members(cluster, lost)
+        await node.stop()
+        node.wipe()
+        if is_one_down:
+            await cluster[1 if lost != 1 else size].stop()
+        if is_replaced_first:
+            members.change(lambda roster: roster.replace(lost))
+        await node.start()
+        found = place_of(node)
+        taking = asyncio.create_task(take(node, found))
+        if not is_replaced_first:
+            await cluster.until(lambda: found.trouble is not None)
+            assert f"if that one is lost, run `riverbus member replace {lost}`" in str(found.trouble)
+            members.change(lambda roster: roster.replace(lost))
+        await asyncio.wait_for(taking, WAIT_S)
+        assert name_of(node.identity.peer) == f"{lost}.1"
+        assert not is_replaced_first or "member replace" not in str(node.refusal), "it has been said"
 
 
 @pytest.mark.parametrize(("size", "lost"), NUMBERS)
-def test_a_removed_node_that_comes_back_empty_is_told_how_to_get_in(tmp_path: Path, size: int, lost: int) -> None:
-    async def story() -> None:
-        async with Cluster(tmp_path, size) as cluster:
-            await cluster.found()
-            node, members = cluster[lost], Members(cluster, lost)
-            await node.stop()
-            node.wipe()
-            members.change(lambda roster: roster.remove(lost))
-            await node.start()
-            found = place_of(node)
-            taking = asyncio.create_task(take(node, found))
-            await cluster.until(lambda: found.trouble is not None)
-            who, _, reason = str(found.trouble).partition(" answers: ")
-            assert who in [str(each.links.address) for each in cluster.nodes.values() if each is not node]
-            assert reason == f"node {lost} is not invited: on a member, run `riverbus member add {lost}`"
-            assert node.refusal in (None, reason), "the links say nothing else"
-            members.change(lambda roster: roster.invite(lost))
-            await asyncio.wait_for(taking, WAIT_S)
-
-    run(story())
+async def test_a_removed_node_that_comes_back_empty_is_told_how_to_get_in(tmp_path: Path, size: int, lost: int) -> None:
+    async with Cluster(tmp_path, size) as cluster:
+        await cluster.found()
+        node, members = cluster[lost], Members(cluster, lost)
+        await node.stop()
+        node.wipe()
+        members.change(lambda roster: roster.remove(lost))
+        await node.start()
+        found = place_of(node)
+        taking = asyncio.create_task(take(node, found))
+        await cluster.until(lambda: found.trouble is not None)
+        who, _, reason = str(found.trouble).partition(" answers: ")
+        assert who in [str(each.links.address) for each in cluster.nodes.values() if each is not node]
+        assert reason == f"node {lost} is not invited: on a member, run `riverbus member add {lost}`"
+        assert node.refusal in (None, reason), "the links say nothing else"
+        members.change(lambda roster: roster.invite(lost))
+        await asyncio.wait_for(taking, WAIT_S)
 
 
 @pytest.mark.parametrize("joins", [False, True])
-def test_the_secret_invites_a_node_that_joins_and_none_that_waits_for_the_founding_of_another_cluster(
+async def test_the_secret_invites_a_node_that_joins_and_none_that_waits_for_the_founding_of_another_cluster(
     tmp_path: Path, joins: bool
 ) -> None:
-    async def story() -> None:
-        async with Cluster(tmp_path / "there", 3) as there, Cluster(tmp_path / "new", 5) as new:
-            await there.found()
-            members, node = Members(there, admit="secret"), new[4]
-            wrong = new.addresses[3] = there[3].links.address  # a mistake in the configuration
-            await node.start()
-            found = place_of(node, *([Address(*wrong)] if joins else []))
-            taking = asyncio.create_task(take(node, found))
-            if not joins:
-                await new.until(lambda: found.trouble is not None)
-                uninvited = "node 4 is not invited: on a member, run `riverbus member add 4`"
-                assert found.trouble == f"{Address(*wrong)} answers: {uninvited}"
-                assert members.roster.row_of(4) is None
-                members.change(lambda roster: roster.invite(4))
-            await asyncio.wait_for(taking, WAIT_S)
-            assert node.identity.cluster_id == there[3].identity.cluster_id
-
-    run(story())
+    async with Cluster(tmp_path / "there", 3) as there, Cluster(tmp_path / "new", 5) as new:
+        await there.found()
+        members, node = Members(there, admit="secret"), new[4]
+        wrong = new.addresses[3] = there[3].links.address  # a mistake in the configuration
+        await node.start()
+        found = place_of(node, *([Address(*wrong)] if joins else []))
+        taking = asyncio.create_task(take(node, found))
+        if not joins:
+            await new.until(lambda: found.trouble is not None)
+            uninvited = "node 4 is not invited: on a member, run `riverbus member add 4`"
+            assert found.trouble == f"{Address(*wrong)} answers: {uninvited}"
+            assert members.roster.row_of(4) is None
+            members.change(lambda roster: roster.invite(4))
+        await asyncio.wait_for(taking, WAIT_S)
+        assert node.identity.cluster_id == there[3].identity.cluster_id
 
 
-def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_that_a_trouble(
+@pytest.mark.full
+async def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_that_a_trouble(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
-        async with Cluster(tmp_path, 3) as cluster:
-            await cluster.start(1, 3)
-            places = {node: place_of(cluster[node]) for node in (1, 3)}
-            has_asked, knock = asyncio.Event(), cluster[3].links.knock
+    async with Cluster(tmp_path, 3) as cluster:
+        await cluster.start(1, 3)
+        places = {node: place_of(cluster[node]) for node in (1, 3)}
+        has_asked, knock = asyncio.Event(), cluster[3].links.knock
 
-            async def heard_out(address: Address, owner: Owner, founds: bool) -> PeerConnection:
-                connection = await knock(address, owner, founds)
-                connection.lost.add_done_callback(lambda _: has_asked.set())
-                return connection
+        async def heard_out(address: Address, owner: Owner, founds: bool) -> PeerConnection:
+            connection = await knock(address, owner, founds)
+            connection.lost.add_done_callback(lambda _: has_asked.set())
+            return connection
 
-            monkeypatch.setattr(cluster[3].links, "knock", heard_out)
-            taking = [asyncio.create_task(take(cluster[node], found)) for node, found in places.items()]
-            await asyncio.wait_for(has_asked.wait(), WAIT_S)
-            assert [found.trouble for found in places.values()] == [None, None]
-            assert not cluster.said("refused a node")
-            assert not cluster.said("not let into")
-            assert cluster[1].links.visitors.tell() == []
-            await cluster.start(2)
-            await asyncio.wait_for(asyncio.gather(*taking), WAIT_S)
-            assert {node.identity.cluster_id for node in cluster.nodes.values()} == {cluster[1].identity.cluster_id}
-            assert [cluster[node].identity.life for node in (1, 3)] == [0, 0]
-
-    run(story())
+        monkeypatch.setattr(cluster[3].links, "knock", heard_out)
+        taking = [asyncio.create_task(take(cluster[node], found)) for node, found in places.items()]
+        await asyncio.wait_for(has_asked.wait(), WAIT_S)
+        assert [found.trouble for found in places.values()] == [None, None]
+        assert not cluster.said("refused a node")
+        assert not cluster.said("not let into")
+        assert cluster[1].links.visitors.tell() == []
+        await cluster.start(2)
+        await asyncio.wait_for(asyncio.gather(*taking), WAIT_S)
+        assert {node.identity.cluster_id for node in cluster.nodes.values()} == {cluster[1].identity.cluster_id}
+        assert [cluster[node].identity.life for node in (1, 3)] == [0, 0]

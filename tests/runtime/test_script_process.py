@@ -9,7 +9,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-import uvloop
 
 from riverbus.commands import Command, Eval
 from riverbus.messages import ErrorReply, Reply
@@ -33,22 +32,20 @@ class Caller:
         self.answer.set_result(error)
 
 
-def test_an_interpreter_that_hangs_is_given_up_and_the_next_script_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.uvloop
+async def test_an_interpreter_that_hangs_is_given_up_and_the_next_script_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(scripts: ScriptProcess) -> Any:
         caller = Caller()
         scripts.run(Eval(b"return 1", (), ()), b"", b"return 1", 2, caller)
         return await caller.answer
 
-    async def story() -> None:
-        scripts = ScriptProcess(asyncio.get_running_loop(), lambda act, *given: act(*given))
-        async with asyncio.timeout(60):
-            assert (await run(scripts)).data == b":1\r\n"
-            assert scripts._process is not None
-            os.kill(scripts._process.get_pid(), signal.SIGSTOP)
-            monkeypatch.setattr(interpreter, "SCRIPT_SILENT_S", 0.1)
-            assert "did not go on" in (await run(scripts)).text
-            monkeypatch.undo()
-            assert (await run(scripts)).data == b":1\r\n"
-            await scripts.close()
-
-    uvloop.run(story())
+    scripts = ScriptProcess(asyncio.get_running_loop(), lambda act, *given: act(*given))
+    async with asyncio.timeout(60):
+        assert (await run(scripts)).data == b":1\r\n"
+        assert scripts._process is not None
+        os.kill(scripts._process.get_pid(), signal.SIGSTOP)
+        monkeypatch.setattr(interpreter, "SCRIPT_SILENT_S", 0.1)
+        assert "did not go on" in (await run(scripts)).text
+        monkeypatch.undo()
+        assert (await run(scripts)).data == b":1\r\n"
+        await scripts.close()

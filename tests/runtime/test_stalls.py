@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable
 
 import pytest
-import uvloop
 from structlog.testing import capture_logs
 
 from riverbus.runtime.stalls import StallWatch, was_held
@@ -37,10 +36,11 @@ def block() -> None:
 
 
 @pytest.mark.parametrize("hold", [compute, sort, block])
-def test_what_holds_the_loop_is_logged_once_with_its_stack(hold: Callable[[], None]) -> None:
+@pytest.mark.uvloop
+@pytest.mark.full
+async def test_what_holds_the_loop_is_logged_once_with_its_stack(hold: Callable[[], None]) -> None:
     """On a crowded machine the thread may come too late to see the stack. Then it sees the next one."""
-
-    async def story() -> StallWatch:
+    with capture_logs() as logged:
         watch = StallWatch(asyncio.get_running_loop())
         try:
             hold()  # before the beginning nobody waits
@@ -52,10 +52,6 @@ def test_what_holds_the_loop_is_logged_once_with_its_stack(hold: Callable[[], No
             await asyncio.sleep(0.05)
         finally:
             watch.stop()
-        return watch
-
-    with capture_logs() as logged:
-        watch = uvloop.run(story())
     seen = [stall for stall in watch.recent if stall.stack]
     assert watch.count >= len(seen) >= 2
     assert all(any(frame.endswith(f" {hold.__name__}") for frame in stall.stack) for stall in seen), seen
@@ -100,6 +96,7 @@ def wait(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
+@pytest.mark.full
 def test_a_stopped_process_was_not_held() -> None:
     def stop(pid: int) -> None:
         for _ in range(3):
@@ -113,6 +110,7 @@ def test_a_stopped_process_was_not_held() -> None:
     assert count == 0
 
 
+@pytest.mark.full
 def test_a_process_without_a_processor_was_not_held() -> None:
     """It shares a processor with others that go first."""
 

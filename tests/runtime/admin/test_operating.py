@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -97,26 +97,24 @@ class Node:
         return {"node": 1}
 
 
-def run(story: Callable[[Node, httpx.AsyncClient], Awaitable[None]], door: Door) -> None:
-    async def served() -> None:
-        node = Node()
-        server = AdminServer(node, lambda: b"", door)
-        address = await server.start(Address("127.0.0.1", 0))
-        try:
-            async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
-                await story(node, client)
-        finally:
-            await server.close()
-
-    asyncio.run(served())
+@asynccontextmanager
+async def admin_server(door):
+    node = Node()
+    server = AdminServer(node, lambda: b"", door)
+    address = await server.start(Address("127.0.0.1", 0))
+    try:
+        async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
+            yield node, client
+    finally:
+        await server.close()
 
 
 def bearer(token: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"}
 
 
-def test_the_port_carries_out_a_change_for_the_operators_token_only() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_the_port_carries_out_a_change_for_the_operators_token_only() -> None:
+    async with admin_server(BOTH) as (_, client):
         for headers in ({}, bearer("to read"), bearer("to operate!"), bearer("Bearer")):
             answer = await client.post("/reload", headers=headers)
             assert (answer.status_code, answer.text) == (401, "give admin.operator_token as a bearer token\n")
@@ -124,55 +122,43 @@ def test_the_port_carries_out_a_change_for_the_operators_token_only() -> None:
         assert answer.json() == {"taken": ["history.count"], "needs_restart": [], "warnings": []}
         assert (await client.get("/status", headers=bearer("to operate"))).status_code == 200
 
-    run(story, BOTH)
 
-
-def test_all_nodes_tell_about_a_topic() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_all_nodes_tell_about_a_topic() -> None:
+    async with admin_server(BOTH) as (_, client):
         assert (await client.get("/api/status")).status_code == 401
         answer = await client.get("/api/status?for=3", headers=bearer("to read"))
         assert answer.json() == {"nodes": {"1": ["status", {"for": "3"}]}, "silent": {}}
         answer = await client.get("/api/status?wrong=", headers=bearer("to read"))
         assert (answer.status_code, answer.json()) == (400, {"reasons": ["there is no such thing"]})
 
-    run(story, BOTH)
 
-
-def test_only_an_operator_is_told_who_reads_what() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_only_an_operator_is_told_who_reads_what() -> None:
+    async with admin_server(BOTH) as (_, client):
         assert (await client.get("/api/explain?channel=chat", headers=bearer("to read"))).status_code == 401
         answer = await client.get("/api/explain?channel=chat", headers=bearer("to operate"))
         assert answer.json() == {"nodes": {"1": ["explain", {"channel": "chat"}]}, "silent": {}}
 
-    run(story, BOTH)
 
-
-def test_only_an_operator_gets_a_backup() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_only_an_operator_gets_a_backup() -> None:
+    async with admin_server(BOTH) as (_, client):
         assert (await client.get("/backup", headers=bearer("to read"))).status_code == 401
         assert (await client.get("/backup", headers=bearer("to operate"))).content == b"every message"
 
-    run(story, BOTH)
 
-
-def test_without_an_operators_token_nobody_changes_anything_through_the_port() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_without_an_operators_token_nobody_changes_anything_through_the_port() -> None:
+    async with admin_server(Door()) as (_, client):
         for headers in ({}, bearer("None"), bearer("Bearer")):
             answer = await client.post("/reload", headers=headers)
             assert answer.status_code == 403
             assert "admin.operator_token" in answer.text
 
-    run(story, Door())
 
-
-def test_a_refusal_has_its_reasons_and_each_change_is_logged() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
-        node.problems = ["history.count: no number", "resp.listen: no address"]
-        answer = await client.post("/reload", headers=bearer("to operate"))
-        assert (answer.status_code, answer.json()) == (400, {"reasons": node.problems})
-
+async def test_a_refusal_has_its_reasons_and_each_change_is_logged() -> None:
     with capture_logs() as logged:
-        run(story, BOTH)
+        async with admin_server(BOTH) as (node, client):
+            node.problems = ["history.count: no number", "resp.listen: no address"]
+            answer = await client.post("/reload", headers=bearer("to operate"))
+            assert (answer.status_code, answer.json()) == (400, {"reasons": node.problems})
     [line] = [line for line in logged if line["event"] == "an operator's request"]
     assert (line["request"], line["client"]) == ("POST /reload", "127.0.0.1")
     assert line["refused"] == "history.count: no number; resp.listen: no address"
@@ -190,7 +176,7 @@ def test_a_refusal_has_its_reasons_and_each_change_is_logged() -> None:
         (b" " * 70_000, 413),
     ],
 )
-def test_what_is_asked_is_a_json_object_of_bounded_size(
+async def test_what_is_asked_is_a_json_object_of_bounded_size(
     body: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[Given] = []
@@ -199,14 +185,12 @@ def test_what_is_asked_is_a_json_object_of_bounded_size(
         asked.append(given)
         return {}
 
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+    operations = (Operation("POST", "/members/{node}", carry_out, takes=("shard",)),)
+    monkeypatch.setattr("riverbus.runtime.admin.server.OPERATIONS", operations)
+    async with admin_server(BOTH) as (_, client):
         answer = await client.post("/members/4", content=body, headers=bearer("to operate"))
         assert answer.status_code == status
         assert ("reasons" in answer.json()) == (status != 200)
-
-    operations = (Operation("POST", "/members/{node}", carry_out, takes=("shard",)),)
-    monkeypatch.setattr("riverbus.runtime.admin.server.OPERATIONS", operations)
-    run(story, BOTH)
     assert asked == ([{"node": "4", **({"shard": 1} if body else {})}] if status == 200 else [])
 
 
@@ -223,27 +207,25 @@ def test_what_is_asked_is_a_json_object_of_bounded_size(
         ("/reload", {"force": True}, "no field 'force' here; the fields are: none"),
     ],
 )
-def test_a_field_that_is_misspelt_or_missing_changes_nothing(path: str, asked: dict[str, object], said: str) -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_a_field_that_is_misspelt_or_missing_changes_nothing(
+    path: str, asked: dict[str, object], said: str
+) -> None:
+    async with admin_server(BOTH) as (node, client):
         before = node.roster
         answer = await client.post(path, json=asked, headers=bearer("to operate"))
         assert (answer.status_code, node.roster) == (400, before)
         assert said in answer.json()["reasons"][0]
 
-    run(story, BOTH)
 
-
-def test_what_only_reads_needs_no_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_only_reads_needs_no_operator(monkeypatch: pytest.MonkeyPatch) -> None:
     async def carry_out(node: Operated, given: Given) -> object:
         raise Refusal("not yet")
 
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+    monkeypatch.setattr("riverbus.runtime.admin.server.OPERATIONS", (Operation("GET", "/members", carry_out, False),))
+    async with admin_server(BOTH) as (_, client):
         assert (await client.get("/members")).status_code == 401
         answer = await client.get("/members", headers=bearer("to read"))
         assert (answer.status_code, answer.json()) == (409, {"reasons": ["not yet"]})
-
-    monkeypatch.setattr("riverbus.runtime.admin.server.OPERATIONS", (Operation("GET", "/members", carry_out, False),))
-    run(story, BOTH)
     assert operating.OPERATIONS
 
 
@@ -296,10 +278,10 @@ async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path:
         ("/shards/1/leader", {"node": 2}, 200, {"1": "voter", "2": "voter", "3": "voter"}),
     ],
 )
-def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
+async def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
     path: str, asked: dict[str, object], status: int, said: dict[str, str] | str
 ) -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+    async with admin_server(BOTH) as (node, client):
         before = node.roster
         answer = await client.post(path, json=asked, headers=bearer("to operate"))
         assert answer.status_code == status, answer.text
@@ -308,8 +290,6 @@ def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
             assert node.roster == before
         else:
             assert answer.json()["wishes"] == said
-
-    run(story, BOTH)
 
 
 @pytest.mark.parametrize(
@@ -321,19 +301,20 @@ def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
         ({"without": 3}, 400, 'name the nodes that are down: {"without": [3]}'),
     ],
 )
-def test_an_upgrade_is_finished_or_refused_with_the_reason(asked: dict[str, object], status: int, said: object) -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_an_upgrade_is_finished_or_refused_with_the_reason(
+    asked: dict[str, object], status: int, said: object
+) -> None:
+    async with admin_server(BOTH) as (_, client):
         answer = await client.post("/upgrade", json=asked, headers=bearer("to operate"))
         assert (answer.status_code, answer.json()) == (status, said if status == 200 else {"reasons": [said]})
         assert (await client.get("/upgrade", headers=bearer("to read"))).json() == {
             "level": LEVEL if status == 200 else 1
         }
 
-    run(story, BOTH)
 
+async def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
+    async with admin_server(BOTH) as (node, client):
 
-def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
         async def replace() -> httpx.Response:
             return await client.post("/members/replace", json={"nodes": [3]}, headers=bearer("to operate"))
 
@@ -350,11 +331,9 @@ def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
         assert reason.endswith("stop the node first")
         assert node.roster == before
 
-    run(story, BOTH)
 
-
-def test_strangers_at_the_same_address_do_not_end_a_backup() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_strangers_at_the_same_address_do_not_end_a_backup() -> None:
+    async with admin_server(BOTH) as (node, client):
         strangers: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
         async def parts() -> AsyncGenerator[bytes, None]:
@@ -372,11 +351,9 @@ def test_strangers_at_the_same_address_do_not_end_a_backup() -> None:
             for _, writer in strangers:
                 writer.close()
 
-    run(story, BOTH)
 
-
-def test_without_a_majority_the_missing_nodes_are_named_and_the_last_resort() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_without_a_majority_the_missing_nodes_are_named_and_the_last_resort() -> None:
+    async with admin_server(BOTH) as (node, client):
         node.linked = {1}
         for method, path, asked in (
             ("POST", "/members/add", {"nodes": [4]}),
@@ -392,26 +369,19 @@ def test_without_a_majority_the_missing_nodes_are_named_and_the_last_resort() ->
             assert "riverbus salvage" in reason
             assert reason.endswith("Nothing was changed") == (method == "POST")
 
-    run(story, BOTH)
 
-
-def test_an_operator_is_told_that_a_change_may_still_happen(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_operator_is_told_that_a_change_may_still_happen(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "change_members", AsyncMock(side_effect=OutcomeUnknown("the leader is gone")))
-
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+    async with admin_server(BOTH) as (_, client):
         answer = await client.post("/members/add", json={"nodes": [4]}, headers=bearer("to operate"))
         assert (answer.status_code, "the change may still happen" in answer.text) == (503, True)
 
-    run(story, BOTH)
 
-
-def test_the_last_voter_that_may_lead_is_not_drained_though_there_is_a_learner() -> None:
-    async def story(node: Node, client: httpx.AsyncClient) -> None:
+async def test_the_last_voter_that_may_lead_is_not_drained_though_there_is_a_learner() -> None:
+    async with admin_server(BOTH) as (node, client):
         before = node.roster = node.roster.turn(3, "learner").drain(2, is_drained=True)
         answer = await client.post("/members/drain", json={"nodes": [1]}, headers=bearer("to operate"))
         assert (answer.status_code, node.roster) == (409, before)
         assert "`riverbus drain 2 --end`" in answer.text
         answer = await client.post("/members/drain", json={"nodes": [1], "end": True}, headers=bearer("to operate"))
         assert answer.status_code == 200
-
-    run(story, BOTH)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
-import uvloop
 from prometheus_client.parser import text_string_to_metric_families
 
 from riverbus import limits
@@ -29,8 +28,9 @@ from riverbus.runtime.reload import Reloaded
 from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Histogram
 from tests.core.churn import Node
-from tests.kit import virtual_time
 from tests.runtime.certificates import Authority
+
+pytestmark = pytest.mark.uvloop
 
 STATUS: dict[str, object] = {
     "node": 1,
@@ -90,32 +90,22 @@ class Source:
         raise Refusal("the members stay")
 
 
-def run(
-    story: Callable[[Source, httpx.AsyncClient, Address], Awaitable[None]],
-    token: str | None = None,
-    runner: Callable[[Coroutine[Any, Any, None]], None] = uvloop.run,
-) -> None:
-    async def served() -> None:
-        source = Source()
-        server = AdminServer(source, Metrics(source.status, {}).render, Door(token))
-        address = await server.start(Address("127.0.0.1", 0))
-        try:
-            async with httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
-                await story(source, client, address)
-        finally:
-            await server.close()
-        with pytest.raises(OSError):
-            await asyncio.open_connection(*address)
-
-    async def bounded() -> None:
-        async with asyncio.timeout(30):
-            await served()
-
-    runner(bounded())
+@asynccontextmanager
+async def admin_server(token=None):
+    source = Source()
+    server = AdminServer(source, Metrics(source.status, {}).render, Door(token))
+    address = await server.start(Address("127.0.0.1", 0))
+    try:
+        async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
+            yield source, client, address
+    finally:
+        await server.close()
+    with pytest.raises(OSError):
+        await asyncio.open_connection(*address)
 
 
-def test_readyz_says_no_with_its_reasons_and_yes_without() -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_readyz_says_no_with_its_reasons_and_yes_without() -> None:
+    async with admin_server() as (source, client, _):
         answer = await client.get("/readyz")
         assert (answer.status_code, answer.json()) == (200, {"ready": True, "reasons": [], "warnings": []})
         source.reasons = ["no leader in contact"]
@@ -125,18 +115,14 @@ def test_readyz_says_no_with_its_reasons_and_yes_without() -> None:
         assert answer.json() == {"ready": False, "reasons": ["no leader in contact"], "warnings": ["node 3 differs"]}
         assert (await client.get("/livez")).json() == {"live": True}
 
-    run(story)
 
-
-def test_status_is_the_nodes_own_as_json() -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_status_is_the_nodes_own_as_json() -> None:
+    async with admin_server() as (_, client, _):
         assert (await client.get("/status")).json() == STATUS
 
-    run(story)
 
-
-def test_unknown_paths_and_methods_are_errors_that_say_what_there_is() -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_unknown_paths_and_methods_are_errors_that_say_what_there_is() -> None:
+    async with admin_server() as (_, client, _):
         answer = await client.get("/statuz")
         assert answer.status_code == 404
         assert answer.text.startswith("no such path; there are /livez, /readyz, /status, /metrics, /reload")
@@ -144,11 +130,9 @@ def test_unknown_paths_and_methods_are_errors_that_say_what_there_is() -> None:
         assert answer.status_code == 405
         assert (await client.get("/livez")).status_code == 200
 
-    run(story)
 
-
-def test_with_a_token_status_and_metrics_ask_for_it_and_health_does_not() -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_with_a_token_status_and_metrics_ask_for_it_and_health_does_not() -> None:
+    async with admin_server(token="let-me-in") as (_, client, _):
         for path in ("/status", "/metrics"):
             assert (await client.get(path)).status_code == 401
             assert (await client.get(path, headers={"Authorization": "Bearer wrong"})).status_code == 401
@@ -156,26 +140,23 @@ def test_with_a_token_status_and_metrics_ask_for_it_and_health_does_not() -> Non
         assert (await client.get("/livez")).status_code == 200
         assert (await client.get("/readyz")).status_code == 200
 
-    run(story, token="let-me-in")
 
-
-def test_a_connection_that_never_finishes_its_request_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_connection_that_never_finishes_its_request_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "REQUEST_DEADLINE_S", 0.1)
-
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+    async with admin_server() as (_, _, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"GET /livez HTTP/1.1\r\nHost:")
         assert await reader.read() == b""
         writer.close()
 
-    run(story)
 
-
-def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It was closed at its tenth second, even between two requests of a backend: some lost what they had just sent."""
     monkeypatch.setattr(http_server, "REQUEST_DEADLINE_S", 0.1)
-
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+    async with admin_server() as (_, _, address):
         loop = asyncio.get_running_loop()
         reader, writer = await asyncio.open_connection(*address)
         until = loop.time() + 0.5
@@ -189,11 +170,9 @@ def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_request(mon
         assert loop.time() - begun_at == pytest.approx(0.1)
         writer.close()
 
-    run(story, runner=virtual_time.run)
 
-
-def test_a_probe_gets_through_while_strangers_hold_more_connections_than_there_are_places() -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_a_probe_gets_through_while_strangers_hold_more_connections_than_there_are_places() -> None:
+    async with admin_server() as (_, client, address):
         held = [await asyncio.open_connection(*address) for _ in range(2 * admin.CONNECTIONS_MAX)]
         for _, writer in held:
             writer.write(b"GET /livez HTTP/1.1\r\nHost:")
@@ -202,10 +181,7 @@ def test_a_probe_gets_through_while_strangers_hold_more_connections_than_there_a
         for _, writer in held:
             writer.transport.abort()
 
-    run(story)
 
-
-@pytest.mark.uvloop
 async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without_end() -> None:
     rendered = 0
 
@@ -230,7 +206,7 @@ async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without
         await server.close()
 
 
-@pytest.mark.uvloop
+@pytest.mark.needs("openssl")
 async def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,47 +230,38 @@ CHUNKED = b"POST /livez HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\
 
 
 @pytest.mark.parametrize("begun", [b"GET /livez HTTP/1.1\r\n", CHUNKED + b"0\r\n"])
-def test_headers_without_end_are_refused(begun: bytes) -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_headers_without_end_are_refused(begun: bytes) -> None:
+    async with admin_server() as (_, _, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(begun + b"X-Header: " + b"x" * 100_000)
         assert (await reader.read()).startswith(b"HTTP/1.1 400")
         writer.close()
 
-    run(story)
 
-
-def test_a_body_in_very_many_chunks_is_refused() -> None:
+async def test_a_body_in_very_many_chunks_is_refused() -> None:
     """Each costs as much as a long one: a stranger's 4 MB stopped the node for nine seconds."""
-
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+    async with admin_server() as (_, _, address):
         for chunks, status in ((limits.HTTP_CHUNKS_MAX - 1, b"405"), (limits.HTTP_CHUNKS_MAX + 1, b"400")):
             reader, writer = await asyncio.open_connection(*address)
             writer.write(CHUNKED + b"1\r\nx\r\n" * chunks + b"0\r\n\r\n")
             assert (await reader.readline()).split()[1] == status
             writer.close()
 
-    run(story)
 
-
-def test_requests_before_one_that_is_none_leave_no_traceback(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_requests_before_one_that_is_none_leave_no_traceback(caplog: pytest.LogCaptureFixture) -> None:
+    async with admin_server() as (_, client, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n" * 3 + b"nonsense\r\n\r\n")
         assert (await reader.read()).startswith(b"HTTP/1.1 400")
         assert (await client.get("/status")).status_code == 200
         writer.close()
-
-    run(story)
     assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
-def test_a_port_that_is_taken_is_an_error_and_not_the_end_of_the_process() -> None:
-    async def story(source: Source, client: httpx.AsyncClient, address: Address) -> None:
+async def test_a_port_that_is_taken_is_an_error_and_not_the_end_of_the_process() -> None:
+    async with admin_server() as (source, _, address):
         with pytest.raises(OSError, match="in use"):
             await AdminServer(source, lambda: b"").start(address)
-
-    run(story)
 
 
 def test_metrics_are_the_status_in_base_units_with_bounded_labels() -> None:

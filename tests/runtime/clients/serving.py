@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
-
-import uvloop
 
 from riverbus import limits
 from riverbus.client.connection import encode_command
@@ -21,7 +19,6 @@ from tests.core.fakes import RESP2, RESP3, FakeNode
 
 DEADLINE_S = 20
 LOOPBACK = Address("127.0.0.1", 0)
-Story = Callable[[], Awaitable[None]]
 
 
 class Front:
@@ -103,16 +100,9 @@ async def serving(
     server = Front(node or FakeNode(), sessions_max, **more)
     server.address = await server.clients.listen(LOOPBACK, tls)
     try:
-        yield server
+        async with asyncio.timeout(3 * DEADLINE_S):
+            yield server
     finally:
         await server.clients.close()
         for client in server.opened:
             await client.close()
-
-
-def run(story: Story) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(3 * DEADLINE_S):
-            await story()
-
-    uvloop.run(bounded())

@@ -22,7 +22,7 @@ async def _all_of(reader: socket.socket) -> bytes:
 
 @pytest.mark.uvloop
 async def test_clients_that_read_slowly_or_have_gone_do_not_change_what_the_others_get() -> None:
-    async def story() -> None:
+    async with asyncio.timeout(20):
         loop = asyncio.get_running_loop()
         clients, readers = [], []
         for _ in range(COUNT):
@@ -48,6 +48,3 @@ async def test_clients_that_read_slowly_or_have_gone_do_not_change_what_the_othe
         for number in set(range(COUNT)) - {gone}:
             assert await _all_of(readers[number]) == expected[number]
             readers[number].close()
-
-    async with asyncio.timeout(20):
-        await story()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import asyncio
 
 import pytest
 
@@ -11,7 +11,7 @@ from riverbus.limits import ADDRESSES_MAX, FAILED_LOGINS_S
 from riverbus.runtime.clients.rates import Budget, Rate, Rates, rates_of
 from riverbus.runtime.clients.server import ADDRESS_FULL
 from riverbus.runtime.config.config import load
-from tests.runtime.clients.serving import run, serving
+from tests.runtime.clients.serving import serving
 
 
 def test_a_budget_holds_a_second_and_refills() -> None:
@@ -43,39 +43,36 @@ def test_the_configuration_sets_them() -> None:
     assert (rates.connection, rates.user) == (Rate(5, 0), Rate(0, 1024))
 
 
-def test_a_fast_client_is_slowed_down_and_loses_nothing() -> None:
-    async def story() -> None:
-        async with serving(rates=Rates(Rate(commands=100), Rate())) as front:
-            client, other = await front.connect(), await front.connect()
-            start = time.monotonic()
-            for _ in range(4):
-                assert await client.ask(b"PING") == b"+PONG"
-            client.writer.write(b"PING\r\n" * 120)
-            answers = [await client.line() for _ in range(120)]
-            client.writer.write(b"PING\r\n")
-            assert await other.ask(b"PING") == b"+PONG"
-            quick = time.monotonic() - start
-            assert await client.line() == b"+PONG"
-            slow = time.monotonic() - start
-            assert answers == [b"+PONG"] * 120
-            assert slow >= 0.2 > quick - 0.2
+@pytest.mark.virtual_time
+async def test_a_fast_client_is_slowed_down_and_loses_nothing() -> None:
+    async with serving(rates=Rates(Rate(commands=100), Rate())) as front:
+        client, other = await front.connect(), await front.connect()
+        loop = asyncio.get_running_loop()
+        start = loop.time()
+        for _ in range(4):
+            assert await client.ask(b"PING") == b"+PONG"
+        client.writer.write(b"PING\r\n" * 120)
+        answers = [await client.line() for _ in range(120)]
+        client.writer.write(b"PING\r\n")
+        assert await other.ask(b"PING") == b"+PONG"
+        quick = loop.time() - start
+        assert await client.line() == b"+PONG"
+        slow = loop.time() - start
+        assert answers == [b"+PONG"] * 120
+        assert slow >= 0.2 > quick
 
-    run(story)
 
-
-def test_an_address_has_so_many_connections_and_is_told() -> None:
-    async def story() -> None:
-        async with serving(per_host_max=2) as front:
-            one, two = await front.connect(), await front.connect()
-            assert await one.ask(b"PING") == await two.ask(b"PING") == b"+PONG"
-            third = await front.connect()
-            assert await third.rest() == b"-ERR max number of clients of this address reached\r\n"
-            assert front.node.registry.counters.dropped[ADDRESS_FULL] == 1
-            await one.close()
-            await front.until(lambda: len(front.node.registry.by_id) == 1)
-            assert await (await front.connect()).ask(b"PING") == b"+PONG"
-
-    run(story)
+@pytest.mark.uvloop
+async def test_an_address_has_so_many_connections_and_is_told() -> None:
+    async with serving(per_host_max=2) as front:
+        one, two = await front.connect(), await front.connect()
+        assert await one.ask(b"PING") == await two.ask(b"PING") == b"+PONG"
+        third = await front.connect()
+        assert await third.rest() == b"-ERR max number of clients of this address reached\r\n"
+        assert front.node.registry.counters.dropped[ADDRESS_FULL] == 1
+        await one.close()
+        await front.until(lambda: len(front.node.registry.by_id) == 1)
+        assert await (await front.connect()).ask(b"PING") == b"+PONG"
 
 
 def test_hosts_are_told_apart_and_an_ipv6_network_is_one() -> None:

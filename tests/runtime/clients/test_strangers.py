@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from collections.abc import Iterator
-from functools import partial
 from typing import cast
 
 import pytest
@@ -18,13 +16,15 @@ from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.table import ROWS, noun_of
 from tests.core.fakes import RESP2, RESP3, FakeNode, FakeOutput
-from tests.pace import assert_brief
-from tests.runtime.clients.serving import run, serving
+from tests.kit.work import Work
+from tests.runtime.clients.serving import serving
 from tests.wire.redis.slow_reader import encode
+
+pytestmark = pytest.mark.uvloop
 
 CHUNK_BYTES = 1 * limits.KIB
 ANSWER_BYTES_MAX = 32  # for each byte that was sent; an unknown command of one letter has 21
-WORK_S_MAX = 20e-6  # the same, of this thread's time: ten times as much as it takes, and a tenth of COMMAND's reply
+LINES_MAX = 100  # of Python, for each byte that was sent; RESET takes the most, about 30
 
 
 def guarded() -> FakeNode:
@@ -46,28 +46,23 @@ def _lines() -> Iterator[bytes]:
 
 def test_whatever_a_stranger_sends_costs_little_for_each_byte() -> None:
     node = guarded()
-
-    def work_per_byte_s(line: bytes) -> float:
+    for line in _lines():
         output = FakeOutput()
         session = node.registry.open(output, RESP2, RESP3, "203.0.113.9:1", "127.0.0.1:6380", node.now)
         protocol = RedisProtocol()
         data = line * (1 + CHUNK_BYTES // len(line))
-        began = time.thread_time()
-        commands = protocol.receive_data(data)
-        while commands or protocol.has_more:
-            assert len(commands) <= limits.STRANGER_COMMANDS_PER_TURN
-            session.handle(commands)
-            node.registry.flush()
-            commands = protocol.receive_data(b"")
-        worked_s = time.thread_time() - began
+        with Work() as work:
+            commands = protocol.receive_data(data)
+            while commands or protocol.has_more:
+                assert len(commands) <= limits.STRANGER_COMMANDS_PER_TURN
+                session.handle(commands)
+                node.registry.flush()
+                commands = protocol.receive_data(b"")
+        assert work.lines <= LINES_MAX * len(data), line[:40]
         assert output.written_bytes <= ANSWER_BYTES_MAX * len(data), line[:40]
         assert not session.is_authenticated
         session.on_closed()
         node.now += limits.FAILED_LOGINS_S
-        return worked_s / len(data)
-
-    for line in _lines():
-        assert_brief(partial(work_per_byte_s, line), WORK_S_MAX, line[:40])
 
 
 @pytest.mark.parametrize("line", [b"COMMAND", b"COMMAND DOCS", b"COMMAND LIST", b"ACL CAT read"])
@@ -80,86 +75,71 @@ def test_a_long_answer_is_made_when_it_is_due_and_encoded_once(line: bytes) -> N
         assert first is second or line == b"COMMAND LIST"
 
 
-def test_a_flood_of_a_stranger_lets_others_pass_and_stops_while_he_does_not_read(
+async def test_a_flood_of_a_stranger_lets_others_pass_and_stops_while_he_does_not_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "OUTBOX_HIGH_BYTES", 64 * limits.KIB)
     monkeypatch.setattr(limits, "OUTBOX_LOW_BYTES", 16 * limits.KIB)
-
-    async def story() -> None:
-        async with serving(guarded()) as server:
-            known = await server.connect()
-            assert await known.ask(b"AUTH", b"secret") == b"+OK"
-            stranger = socket.create_connection(server.address)
-            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            await server.until(lambda: len(server.node.registry.by_id) == 2)
-            session = list(server.node.registry.by_id.values())[1]
-            transport = session.output.transport
-            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
-            _, writer = await asyncio.open_connection(sock=stranger, limit=1)
-            writer.write(b"COMMAND\r\n" * 100_000)
+    async with serving(guarded()) as server:
+        known = await server.connect()
+        assert await known.ask(b"AUTH", b"secret") == b"+OK"
+        stranger = socket.create_connection(server.address)
+        stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        await server.until(lambda: len(server.node.registry.by_id) == 2)
+        session = list(server.node.registry.by_id.values())[1]
+        transport = session.output.transport
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        _, writer = await asyncio.open_connection(sock=stranger, limit=1)
+        writer.write(b"COMMAND\r\n" * 100_000)
+        assert await known.ask(b"PING") == b"+PONG"
+        await server.until(lambda: session.is_blocked)
+        turns = server.turns
+        for _ in range(10):
             assert await known.ask(b"PING") == b"+PONG"
-            await server.until(lambda: session.is_blocked)
-            turns = server.turns
-            for _ in range(10):
-                assert await known.ask(b"PING") == b"+PONG"
-            assert server.turns - turns < 100, "nothing is done for who does not read"
-            assert transport.get_write_buffer_size() < limits.OUTBOX_HIGH_BYTES + 64 * limits.KIB
-            writer.transport.abort()
-
-    run(story)
+        assert server.turns - turns < 100, "nothing is done for who does not read"
+        assert transport.get_write_buffer_size() < limits.OUTBOX_HIGH_BYTES + 64 * limits.KIB
+        writer.transport.abort()
 
 
-def test_commands_behind_a_slow_login_wait_for_it_and_are_carried_out() -> None:
+async def test_commands_behind_a_slow_login_wait_for_it_and_are_carried_out() -> None:
     node = guarded()
     node.is_slow_to_check = True
-
-    async def story() -> None:
-        async with serving(node) as server:
-            client = await server.connect()
-            client.writer.write(encode([b"AUTH", b"secret"]) + encode([b"ECHO", b"x" * 100_000]) + b"PING\r\n")
-            await server.until(lambda: bool(node.password_checks))
-            server.turn.enter()
-            node.release_passwords()
-            assert [await client.line() for _ in range(4)] == [b"+OK", b"$100000", b"x" * 100_000, b"+PONG"]
-
-    run(story)
+    async with serving(node) as server:
+        client = await server.connect()
+        client.writer.write(encode([b"AUTH", b"secret"]) + encode([b"ECHO", b"x" * 100_000]) + b"PING\r\n")
+        await server.until(lambda: bool(node.password_checks))
+        server.turn.enter()
+        node.release_passwords()
+        assert [await client.line() for _ in range(4)] == [b"+OK", b"$100000", b"x" * 100_000, b"+PONG"]
 
 
-def test_a_login_is_read_before_what_many_strangers_have_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_login_is_read_before_what_many_strangers_have_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STRANGERS_COMMANDS_PER_TURN", limits.STRANGER_COMMANDS_PER_TURN)  # one has time a turn
-
-    async def story() -> None:
-        async with serving(guarded()) as server:
-            sessions = server.node.registry.by_id
-            client = await server.connect()
-            for _ in range(50):
-                stranger = await server.connect()
-                stranger.writer.write(b"x\r\n" * 20_000)
-            await server.until(
-                lambda: len(sessions) == 51 and all(each.last_command for each in list(sessions.values())[1:])
-            )
-            turns = server.turns
-            assert await client.ask(b"PING") == b"-NOAUTH Authentication required."
-            assert await client.ask(b"AUTH", b"secret") == b"+OK"
-            assert server.turns - turns < 25, "others have not had two turns each"
-            assert all(cast(ClientConnection, each.output).has_more for each in list(sessions.values())[1:])
-
-    run(story)
+    async with serving(guarded()) as server:
+        sessions = server.node.registry.by_id
+        client = await server.connect()
+        for _ in range(50):
+            stranger = await server.connect()
+            stranger.writer.write(b"x\r\n" * 20_000)
+        await server.until(
+            lambda: len(sessions) == 51 and all(each.last_command for each in list(sessions.values())[1:])
+        )
+        turns = server.turns
+        assert await client.ask(b"PING") == b"-NOAUTH Authentication required."
+        assert await client.ask(b"AUTH", b"secret") == b"+OK"
+        assert server.turns - turns < 25, "others have not had two turns each"
+        assert all(cast(ClientConnection, each.output).has_more for each in list(sessions.values())[1:])
 
 
-def test_whoever_can_log_in_finds_a_place_though_strangers_hold_them_all() -> None:
-    async def story() -> None:
-        async with serving(guarded(), sessions_max=5) as server:
-            known = await server.connect()
-            assert await known.ask(b"AUTH", b"secret") == b"+OK"
-            for _ in range(10):
-                await server.connect()
-            client = await server.connect()
-            assert await client.ask(b"AUTH", b"secret") == b"+OK"
-            assert await known.ask(b"PING") == b"+PONG"
-
-    run(story)
+async def test_whoever_can_log_in_finds_a_place_though_strangers_hold_them_all() -> None:
+    async with serving(guarded(), sessions_max=5) as server:
+        known = await server.connect()
+        assert await known.ask(b"AUTH", b"secret") == b"+OK"
+        for _ in range(10):
+            await server.connect()
+        client = await server.connect()
+        assert await client.ask(b"AUTH", b"secret") == b"+OK"
+        assert await known.ask(b"PING") == b"+PONG"
 
 
 def test_the_address_with_most_connections_makes_room_by_its_oldest() -> None:
@@ -181,55 +161,45 @@ def test_the_address_with_most_connections_makes_room_by_its_oldest() -> None:
         (b"AUTH secret\r\n*2\r\n$4\r\nECHO\r\n$20000000\r\n", b"-ERR argument of 20000000 bytes, the limit is 8388608"),
     ],
 )
-def test_a_client_that_is_refused_while_it_sends_reads_the_reason(beginning: bytes, reply: bytes) -> None:
+async def test_a_client_that_is_refused_while_it_sends_reads_the_reason(beginning: bytes, reply: bytes) -> None:
     def send_and_read(address: tuple[str, int]) -> bytes:
         with socket.create_connection(address, timeout=20) as client:
             client.sendall(beginning + b"x" * 20_000_000 + b"\r\n")  # as redis-py does: first all of it
             client.shutdown(socket.SHUT_WR)
             return b"".join(iter(lambda: client.recv(4096), b""))
 
-    async def story() -> None:
-        async with serving(guarded()) as server:
-            answer = await asyncio.to_thread(send_and_read, server.address)
-            assert answer.removeprefix(b"+OK\r\n").startswith(reply)
-            await server.until(lambda: not server.node.registry.by_id)
-
-    run(story)
+    async with serving(guarded()) as server:
+        answer = await asyncio.to_thread(send_and_read, server.address)
+        assert answer.removeprefix(b"+OK\r\n").startswith(reply)
+        await server.until(lambda: not server.node.registry.by_id)
 
 
-def test_long_answers_are_given_one_a_turn_and_many_small_commands_in_several() -> None:
-    async def story() -> None:
-        async with serving() as server:  # nobody has to log in here
-            busy, other = await server.connect(), await server.connect()
-            session = server.node.registry.by_id[1]
-            connection = cast(ClientConnection, session.output)
-            for line, count in ((b"INFO\r\n", 200), (b"x\r\n", 50_000)):
-                busy.writer.write(line * count)
-                turns = server.turns
-                assert await other.ask(b"PING") == b"+PONG"
-                assert connection.has_more or not session.pipeline.is_idle, "the other one did not wait for all of it"
-                await server.until(lambda: session.pipeline.is_idle and not connection.has_more)
-                assert server.turns - turns > 5
-
-    run(story)
-
-
-def test_many_who_send_much_work_at_once_share_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "READ_S_PER_TURN", 1e-9)  # one piece of it
-
-    async def story() -> None:
-        async with serving() as server:
-            counters = server.node.registry.counters
-            busy = [await server.connect() for _ in range(30)]
-            other = await server.connect()
-            for client in busy:
-                client.writer.write(b"x\r\n" * 4_000)
-            while not counters.error_replies:
-                assert await other.ask(b"PING") == b"+PONG"
-            before, turns = counters.error_replies, server.turns
+async def test_long_answers_are_given_one_a_turn_and_many_small_commands_in_several() -> None:
+    async with serving() as server:  # nobody has to log in here
+        busy, other = await server.connect(), await server.connect()
+        session = server.node.registry.by_id[1]
+        connection = cast(ClientConnection, session.output)
+        for line, count in ((b"INFO\r\n", 200), (b"x\r\n", 50_000)):
+            busy.writer.write(line * count)
+            turns = server.turns
             assert await other.ask(b"PING") == b"+PONG"
-            pieces = (counters.error_replies - before) / limits.NOUNS_PER_TURN
-            assert pieces <= 4 * (server.turns - turns + 1), "not of all in each turn"
-            await server.until(lambda: counters.error_replies == 30 * 4_000)
+            assert connection.has_more or not session.pipeline.is_idle, "the other one did not wait for all of it"
+            await server.until(lambda: session.pipeline.is_idle and not connection.has_more)
+            assert server.turns - turns > 5
 
-    run(story)
+
+async def test_many_who_send_much_work_at_once_share_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "READ_S_PER_TURN", 1e-9)  # one piece of it
+    async with serving() as server:
+        counters = server.node.registry.counters
+        busy = [await server.connect() for _ in range(30)]
+        other = await server.connect()
+        for client in busy:
+            client.writer.write(b"x\r\n" * 4_000)
+        while not counters.error_replies:
+            assert await other.ask(b"PING") == b"+PONG"
+        before, turns = counters.error_replies, server.turns
+        assert await other.ask(b"PING") == b"+PONG"
+        pieces = (counters.error_replies - before) / limits.NOUNS_PER_TURN
+        assert pieces <= 4 * (server.turns - turns + 1), "not of all in each turn"
+        await server.until(lambda: counters.error_replies == 30 * 4_000)

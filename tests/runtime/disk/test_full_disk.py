@@ -16,6 +16,8 @@ from riverbus.runtime.disk.salvage import opened
 from tests.faults.test_disk_full import fill, small_disk
 from tests.runtime.disk.backups import small_backup
 
+pytestmark = pytest.mark.needs("mount")
+
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:

@@ -19,7 +19,7 @@ from riverbus.core.state.levels import Levels
 from riverbus.core.state.roster import NodeFacts, Roster, founded
 from riverbus.runtime.disk import identity as identity_module
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, IdentityError, cluster_id_of, open_identity
-from tests.runtime.peers.linked import WAIT_S, run
+from tests.runtime.peers.linked import WAIT_S
 
 A, B, C = "aa" * 16, "bb" * 16, "cc" * 16
 
@@ -193,7 +193,9 @@ def test_a_file_of_the_first_format_is_read(tmp_path: Path) -> None:
         open_fresh(tmp_path)
 
 
-def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: Path) -> None:
+@pytest.mark.uvloop
+@pytest.mark.usefixtures("no_loop_errors")
+async def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: Path) -> None:
     before = founded({1: A, 2: B, 3: C}, {}).replace(3)
     fresh = open_identity(tmp_path, 3, 8, (3,))
     with pytest.raises(IdentityError, match="another incarnation of node 3"):
@@ -205,15 +207,11 @@ def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: Path) 
     again = open_identity(tmp_path, 3, 8, (1, 2, 3, 4))  # the configuration names them no more
     again.invariants()
     assert (again.peer, again.others, again.is_seated) == (2**32 + 3, (1, 2), False)
-
-    async def serve() -> None:
-        again.seat()
-        again.adopt(roster.invite(4).enter(4, "dd" * 16, NodeFacts("d:1")))
-        assert not again.is_seated, "that is not on the disk yet"
-        await until(lambda: again.is_seated)
-        again.close()
-
-    run(serve())
+    again.seat()
+    again.adopt(roster.invite(4).enter(4, "dd" * 16, NodeFacts("d:1")))
+    assert not again.is_seated, "that is not on the disk yet"
+    await until(lambda: again.is_seated)
+    again.close()
     last = open_identity(tmp_path, 3, 8, (3,))
     assert (last.others, last.is_seated, last.cluster_id) == ((1, 2, 4), True, cluster_id_of({1: A, 2: B, 3: C}))
     last.close()
@@ -230,7 +228,9 @@ def test_data_without_an_identity_never_gets_a_new_one(tmp_path: Path) -> None:
         open_fresh(tmp_path)
 
 
-def test_an_older_release_can_use_the_directory_until_a_roster_is_in_force(tmp_path: Path) -> None:
+@pytest.mark.uvloop
+@pytest.mark.usefixtures("no_loop_errors")
+async def test_an_older_release_can_use_the_directory_until_a_roster_is_in_force(tmp_path: Path) -> None:
     def format_of() -> object:
         return json.loads((tmp_path / FILE_NAME).read_text())["format"]
 
@@ -239,26 +239,26 @@ def test_an_older_release_can_use_the_directory_until_a_roster_is_in_force(tmp_p
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C})
     assert format_of() == 1
     roster = founded(identity.incarnations, {})
-    run(adopt_and_close(identity, roster.finalize({peer: NodeFacts() for peer in (1, 2, 3)})))
+    await adopt_and_close(identity, roster.finalize({peer: NodeFacts() for peer in (1, 2, 3)}))
     assert format_of() == 2
 
 
-def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_install(tmp_path: Path) -> None:
+@pytest.mark.uvloop
+@pytest.mark.usefixtures("no_loop_errors")
+async def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_install(tmp_path: Path) -> None:
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C})
     facts = dict.fromkeys((1, 2, 3), NodeFacts(release="0.9.1", levels=Levels(8, 9)))
-
-    async def upgrade() -> None:
-        upgraded = founded(identity.incarnations, {}).correct(facts)
-        identity.adopt(upgraded)
-        await adopt_and_close(identity, upgraded.finalize(facts))
-
-    run(upgrade())
+    upgraded = founded(identity.incarnations, {}).correct(facts)
+    identity.adopt(upgraded)
+    await adopt_and_close(identity, upgraded.finalize(facts))
     with pytest.raises(IdentityError, match=r"level 9 is in force, .* levels up to 5: install Riverbus 0.9.1"):
         open_fresh(tmp_path)
 
 
-def test_a_roster_that_a_full_disk_refuses_holds_and_is_written_when_there_is_room(
+@pytest.mark.uvloop
+@pytest.mark.usefixtures("no_loop_errors")
+async def test_a_roster_that_a_full_disk_refuses_holds_and_is_written_when_there_is_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node stopped when it was told of a changed roster."""
@@ -266,27 +266,26 @@ def test_a_roster_that_a_full_disk_refuses_holds_and_is_written_when_there_is_ro
     def full(path: Path, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    async def story() -> None:
-        with monkeypatch.context() as patch:
-            patch.setattr(identity_module, "write_durably", full)
-            for _ in range(2):
-                identity.adopt(roster)
-                assert identity.roster == roster
-                await until(lambda: identity.is_behind)
-                assert identity.failure == "No space left on device"
-        await adopt_and_close(identity, roster)
-
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C})
     roster = founded(identity.incarnations, {}).finalize({peer: NodeFacts() for peer in (1, 2, 3)})
-    run(story())
+    with monkeypatch.context() as patch:
+        patch.setattr(identity_module, "write_durably", full)
+        for _ in range(2):
+            identity.adopt(roster)
+            assert identity.roster == roster
+            await until(lambda: identity.is_behind)
+            assert identity.failure == "No space left on device"
+    await adopt_and_close(identity, roster)
     again = open_fresh(tmp_path)
     assert again.roster is not None
     assert again.roster.level == roster.level
     again.close()
 
 
-def test_while_the_disk_hangs_members_change_and_the_node_goes_on(
+@pytest.mark.uvloop
+@pytest.mark.usefixtures("no_loop_errors")
+async def test_while_the_disk_hangs_members_change_and_the_node_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The event loop waited for the disk, so the whole node stood still."""
@@ -296,18 +295,15 @@ def test_while_the_disk_hangs_members_change_and_the_node_goes_on(
         went_on.append(is_well.wait(WAIT_S))
         write(path, data)
 
-    async def story() -> None:
-        monkeypatch.setattr(identity_module, "write_durably", hang)
-        for roster in rosters:
-            identity.adopt(roster)
-        is_well.set()
-        identity.close()
-
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C}, 2)
     assert identity.roster is not None
     rosters = [identity.roster.drain(2, True), identity.roster.drain(3, True)]
-    run(story())
+    monkeypatch.setattr(identity_module, "write_durably", hang)
+    for roster in rosters:
+        identity.adopt(roster)
+    is_well.set()
+    identity.close()
     assert went_on == [True, True]
     again = open_fresh(tmp_path)
     assert again.roster == rosters[-1], "the newest is written last, also by a node that stops"

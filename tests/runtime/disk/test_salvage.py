@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import os
@@ -20,11 +21,10 @@ from riverbus.runtime.disk.identity import IdentityError, open_identity
 from riverbus.runtime.disk.restore import restore
 from riverbus.runtime.disk.salvage import opened
 from riverbus.runtime.disk.sources import SalvageError
-from riverbus.runtime.node import Node
 from tests.core.state.traffic import visible
 from tests.kit.ports import free_ports
 from tests.runtime.disk.backups import backup_of, some_state
-from tests.runtime.disk.test_online_backup import read, run
+from tests.runtime.disk.test_online_backup import read, started_node
 
 CHANNELS = (b"a", b"b")  # of different shards
 
@@ -76,21 +76,17 @@ def test_sources_that_do_not_belong_together_are_refused(tmp_path: Path, directo
     assert salvaged(tmp_path, tmp_path / "copy")
 
 
-@pytest.fixture(scope="module")
-def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture
+async def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Of a node that has stopped. Of each shard it has a snapshot, and 20 messages more in its log."""
     path = tmp_path_factory.mktemp("written")
     [port] = free_ports(1)
-
-    async def story(node: Node) -> None:
-        async with Redis(port=port) as client:
-            for number in range(40):
-                if number == 20:
-                    await read(node)
-                for channel in CHANNELS:
-                    await client.publish(channel, f"message {number}")
-
-    run(path, story, port)
+    async with started_node(path, port) as node, Redis(port=port) as client:
+        for number in range(40):
+            if number == 20:
+                await read(node)
+            for channel in CHANNELS:
+                await client.publish(channel, f"message {number}")
     return path / "data"
 
 
@@ -166,18 +162,14 @@ def test_what_one_log_has_lost_another_one_has(tmp_path: Path, written: Path, da
     assert kept(tmp_path, one, two)[0] == kept(tmp_path, two, one)[0] == [40, 40], "a whole state goes first"
 
 
-def test_without_snapshots_the_end_of_the_log_is_there(tmp_path: Path, written: Path) -> None:
+async def test_without_snapshots_the_end_of_the_log_is_there(tmp_path: Path, written: Path) -> None:
     """Its beginning was cut off, as snapshots had it."""
     data = tmp_path / "data"
-    restore(io.BytesIO(salvaged(tmp_path, written)), data, 1)
+    await asyncio.to_thread(restore, io.BytesIO(salvaged(tmp_path, written)), data, 1)
     [port] = free_ports(1)
-
-    async def story(node: Node) -> None:
-        async with Redis(port=port) as client:
-            for channel in CHANNELS:
-                await client.publish(channel, "new")
-
-    run(tmp_path, story, port)
+    async with started_node(tmp_path, port), Redis(port=port) as client:
+        for channel in CHANNELS:
+            await client.publish(channel, "new")
     shutil.rmtree(data / "snapshots")
     counts, faults = kept(tmp_path, data)
     assert counts == [1, 1]

@@ -7,9 +7,8 @@ import errno
 import os
 import struct
 import time
-from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,24 +16,18 @@ from riverbus import limits
 from riverbus.runtime.disk import snapshots as snapshots_module
 from riverbus.runtime.disk.snapshots import SnapshotStore, SyncFailed
 from tests.runtime.disk.snapshot_files import answer, names, put, slice_of, slices
-from tests.runtime.peers.linked import WAIT_S, run
+from tests.runtime.peers.linked import WAIT_S
+
+pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 
 
-def in_store(path: Path, story: Callable[[SnapshotStore], Any]) -> None:
-    async def told() -> None:
-        store = SnapshotStore(asyncio.get_running_loop(), path)
-        try:
-            await story(store)
-        finally:
-            store.close()
-
-    run(told())
+def opened_store(path):
+    return closing(SnapshotStore(asyncio.get_running_loop(), path))
 
 
-def test_a_committed_snapshot_is_read_back_slice_by_slice_and_found_again(tmp_path: Path) -> None:
+async def test_a_committed_snapshot_is_read_back_slice_by_slice_and_found_again(tmp_path: Path) -> None:
     content = [*slices(20), slice_of(b""), slice_of(bytes(3 * limits.MIB))]
-
-    async def story(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         file = store.create(3, 70)
         for framed in content:
             file.write(framed)
@@ -45,8 +38,7 @@ def test_a_committed_snapshot_is_read_back_slice_by_slice_and_found_again(tmp_pa
         assert store.indexes(3) == [9, 70]
         assert list(store.read(3, 70)) == content
         assert list(store.read(3, 9)) == []
-
-    async def again(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         assert store.indexes(3) == [9, 70]
         assert store.indexes(4) == []
         assert list(store.read(3, 70)) == content
@@ -55,12 +47,9 @@ def test_a_committed_snapshot_is_read_back_slice_by_slice_and_found_again(tmp_pa
         await put(store, 3, 9, slices(1))  # queued behind the deletion
         assert list(store.read(3, 9)) == slices(1)
 
-    in_store(tmp_path, story)
-    in_store(tmp_path, again)
 
-
-def test_what_is_not_committed_does_not_exist(tmp_path: Path) -> None:
-    async def story(store: SnapshotStore) -> None:
+async def test_what_is_not_committed_does_not_exist(tmp_path: Path) -> None:
+    with opened_store(tmp_path) as store:
         file, aborted, late = store.create(0, 1), store.create(0, 2), store.create(0, 3)
         for each in (file, aborted, late):
             each.write(slice_of(bytes(limits.SNAPSHOT_SYNC_BYTES)))
@@ -75,42 +64,32 @@ def test_what_is_not_committed_does_not_exist(tmp_path: Path) -> None:
         assert store.indexes(0) == []
         with pytest.raises(FileNotFoundError):
             next(store.read(0, 1))
-
-    async def again(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         assert names(store) == []
-
-    in_store(tmp_path, story)
-    in_store(tmp_path, again)
 
 
 @pytest.mark.parametrize("cut", [1, 31, 32, 40, 2000])
-def test_a_file_cut_short_is_an_error_and_not_taken_at_the_next_start(tmp_path: Path, cut: int) -> None:
-    async def story(store: SnapshotStore) -> None:
+async def test_a_file_cut_short_is_an_error_and_not_taken_at_the_next_start(tmp_path: Path, cut: int) -> None:
+    with opened_store(tmp_path) as store:
         await put(store, 0, 5, slices(3))
         path = store.path_of(0, 5)
         os.truncate(path, path.stat().st_size - cut)
         with pytest.raises(OSError, match="cut short or damaged"):
             list(store.read(0, 5))
-
-    async def again(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         assert store.indexes(0) == []
 
-    in_store(tmp_path, story)
-    in_store(tmp_path, again)
 
-
-def test_a_damaged_length_is_an_error(tmp_path: Path) -> None:
-    async def story(store: SnapshotStore) -> None:
+async def test_a_damaged_length_is_an_error(tmp_path: Path) -> None:
+    with opened_store(tmp_path) as store:
         await put(store, 0, 5, slices(3))
         with store.path_of(0, 5).open("r+b") as file:
             file.write(struct.pack("<I", 2**31))
         with pytest.raises(OSError, match="a slice is damaged"):
             list(store.read(0, 5))
 
-    in_store(tmp_path, story)
 
-
-def test_a_full_disk_fails_the_commit_and_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_disk_fails_the_commit_and_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write = os.write
     written: list[int] = []
 
@@ -121,7 +100,7 @@ def test_a_full_disk_fails_the_commit_and_leaves_nothing(tmp_path: Path, monkeyp
         written.append(count)
         return count
 
-    async def story(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         monkeypatch.setattr(os, "write", write_until_full)
         file = store.create(1, 8)
         for framed in slices(5):
@@ -135,11 +114,9 @@ def test_a_full_disk_fails_the_commit_and_leaves_nothing(tmp_path: Path, monkeyp
         await put(store, 1, 8, slices(5))
         assert list(store.read(1, 8)) == slices(5)
 
-    in_store(tmp_path, story)
-
 
 @pytest.mark.parametrize(("name", "size"), [("fdatasync", 3 * limits.MIB), ("fsync", 1000)])
-def test_a_sync_that_fails_is_for_the_node_to_stop(
+async def test_a_sync_that_fails_is_for_the_node_to_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, size: int
 ) -> None:
     monkeypatch.setattr(snapshots_module, "SNAPSHOT_SYNC_BYTES", 2 * limits.MIB)
@@ -147,7 +124,7 @@ def test_a_sync_that_fails_is_for_the_node_to_stop(
     def fail(_: int) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
-    async def story(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         heard: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.set_result(context["exception"]))
         monkeypatch.setattr(os, name, fail)
@@ -164,49 +141,41 @@ def test_a_sync_that_fails_is_for_the_node_to_stop(
         assert told == []
         assert store.indexes(1) == []
 
-    in_store(tmp_path, story)
 
-
-def test_snapshots_are_written_no_faster_than_they_may_be(tmp_path: Path) -> None:
-    async def story(store: SnapshotStore) -> None:
+async def test_snapshots_are_written_no_faster_than_they_may_be(tmp_path: Path) -> None:
+    with opened_store(tmp_path) as store:
         store.bytes_per_s = 10 * limits.MIB
         begun_at = time.monotonic()
         await put(store, 1, 8, [slice_of(bytes(limits.MIB // 4))] * 4)
         assert time.monotonic() - begun_at >= 0.07
 
-    in_store(tmp_path, story)
 
-
-def test_no_room_at_the_sync_is_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_room_at_the_sync_is_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_: int) -> None:
         raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
 
-    async def story(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         monkeypatch.setattr(os, "fsync", fail)
         file = store.create(1, 8)
         assert "quota" in str(await answer(file.commit))
         assert names(store) == []
 
-    in_store(tmp_path, story)
 
-
-def test_the_last_of_the_disk_is_left_to_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_last_of_the_disk_is_left_to_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     class Room:
         f_frsize = 4096
         f_bavail = limits.DISK_RESERVE_BYTES // 4 // 4096
 
-    async def story(store: SnapshotStore) -> None:
+    with opened_store(tmp_path) as store:
         monkeypatch.setattr(os, "fstatvfs", lambda _: Room)
         file = store.create(1, 8)
         file.write(slices(1)[0])
         assert "No space left" in str(await answer(file.commit))
         assert names(store) == []
 
-    in_store(tmp_path, story)
 
-
-def test_the_maker_of_slices_is_told_as_soon_as_there_is_room_for_more(tmp_path: Path) -> None:
-    async def story(store: SnapshotStore) -> None:
+async def test_the_maker_of_slices_is_told_as_soon_as_there_is_room_for_more(tmp_path: Path) -> None:
+    with opened_store(tmp_path) as store:
         written: asyncio.Queue[int] = asyncio.Queue()
         store.on_written = written.put_nowait
         file, framed = store.create(5, 70), slice_of(bytes(limits.SNAPSHOT_SYNC_BYTES // 4))
@@ -218,5 +187,3 @@ def test_the_maker_of_slices_is_told_as_soon_as_there_is_room_for_more(tmp_path:
         file.write(framed)
         assert await answer(file.commit) is None
         assert list(store.read(5, 70)) == [framed] * 13
-
-    in_store(tmp_path, story)

@@ -6,19 +6,19 @@ import asyncio
 import gc
 import json
 import time
-from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
 from itertools import cycle
-from typing import Any
 
 import msgspec
 import pytest
-import uvloop
 
 from riverbus import limits
 from riverbus.core.edge import publishing
 from riverbus.edge_messages import App
 from riverbus.messages import NotAccepted, OutcomeUnknown
-from tests.runtime.edge.serving import Backend, Served, serving
+from tests.runtime.edge.serving import Backend, serving
+
+pytestmark = pytest.mark.uvloop
 
 APP = App(id="7", key="seven", secret="a secret of seven", prefix=b"7:")
 OTHER = App(id="8", key="eight", secret="a secret of eight", prefix=b"8:")
@@ -26,19 +26,17 @@ DISABLED = App(id="9", key="nine", secret="a secret of nine", prefix=b"9:", is_e
 EVENT = {"name": "news", "channel": "chat", "data": "hello"}
 
 
-def run(story: Callable[[Served, Backend], Awaitable[None]], *apps: App, nodes: int = 1, **settings: Any) -> None:
-    async def served() -> None:
-        async with (
-            asyncio.timeout(40),
-            serving(*apps or (APP, OTHER, DISABLED), nodes=nodes, settings=settings) as all_,
-        ):
-            await story(all_, all_.backends[0])
-
-    uvloop.run(served())
+@asynccontextmanager
+async def http_api(*apps, nodes=1, **settings):
+    async with (
+        asyncio.timeout(40),
+        serving(*apps or (APP, OTHER, DISABLED), nodes=nodes, settings=settings) as all_,
+    ):
+        yield all_, all_.backends[0]
 
 
-def test_an_event_reaches_pages_of_its_app_at_every_node_and_says_its_id() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_an_event_reaches_pages_of_its_app_at_every_node_and_says_its_id() -> None:
+    async with http_api(nodes=3) as (served, backend):
         far = served.backends[2]
         async with far.page("chat") as page, Backend(far.client, OTHER).page("chat") as stranger:
             answer = await backend.post("/events", EVENT)
@@ -50,25 +48,19 @@ def test_an_event_reaches_pages_of_its_app_at_every_node_and_says_its_id() -> No
             await Backend(backend.client, OTHER).post("/events", {**EVENT, "data": "for eight"})
             assert json.loads(await stranger.recv())["data"] == "for eight"
 
-    run(story, nodes=3)
 
-
-def test_pages_are_told_in_which_trace_an_event_was_sent() -> None:
+async def test_pages_are_told_in_which_trace_an_event_was_sent() -> None:
     sent = f"00-{5:032x}-{7:016x}-01"
-
-    async def story(served: Served, backend: Backend) -> None:
-        async with backend.page("chat") as page:
-            await backend.post("/events", EVENT, {"traceparent": sent})
-            await backend.post("/batch_events", {"batch": [EVENT]}, {"traceparent": sent})
-            await backend.post("/events", EVENT, {"traceparent": "none"})
-            told = [json.loads(await page.recv()) for _ in range(3)]
-            assert [each.get("traceparent") for each in told] == [sent, sent, None]
-
-    run(story)
+    async with http_api() as (_, backend), backend.page("chat") as page:
+        await backend.post("/events", EVENT, {"traceparent": sent})
+        await backend.post("/batch_events", {"batch": [EVENT]}, {"traceparent": sent})
+        await backend.post("/events", EVENT, {"traceparent": "none"})
+        told = [json.loads(await page.recv()) for _ in range(3)]
+        assert [each.get("traceparent") for each in told] == [sent, sent, None]
 
 
-def test_a_repeated_request_with_a_key_has_one_effect_at_any_node() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_a_repeated_request_with_a_key_has_one_effect_at_any_node() -> None:
+    async with http_api(nodes=3) as (served, backend):
         batch = {"batch": [EVENT, {**EVENT, "name": "more"}, {**EVENT, "idempotency_key": "own"}]}
         async with backend.page("chat") as page:
             for path, body in (("/events", {**EVENT, "name": "first"}), ("/batch_events", batch)):
@@ -79,11 +71,9 @@ def test_a_repeated_request_with_a_key_has_one_effect_at_any_node() -> None:
             names = [json.loads(await page.recv())["event"] for _ in range(5)]
             assert names == ["first", "news", "more", "news", "last"]
 
-    run(story, nodes=3)
 
-
-def test_events_that_are_sent_until_they_are_taken_arrive_once_though_the_leader_dies() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_events_that_are_sent_until_they_are_taken_arrive_once_though_the_leader_dies() -> None:
+    async with http_api(nodes=3) as (served, _):
         leader = served.cluster.leader(b"7:chat")
         nodes = zip(served.cluster.numbers, served.backends, strict=True)
         survivors = [each for number, each in nodes if number != leader]
@@ -104,11 +94,9 @@ def test_events_that_are_sent_until_they_are_taken_arrive_once_though_the_leader
                 await send(number)
             assert [json.loads(await page.recv())["data"] for _ in range(40)] == [f"{number}" for number in range(40)]
 
-    run(story, nodes=3)
 
-
-def test_channels_are_those_of_the_app_on_all_nodes() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_channels_are_those_of_the_app_on_all_nodes() -> None:
+    async with http_api(nodes=3) as (served, backend):
         second, third = served.backends[1:]
         assert await backend.get("/channels") == {"channels": {}}
         async with (
@@ -131,11 +119,9 @@ def test_channels_are_those_of_the_app_on_all_nodes() -> None:
             assert await backend.get("/channels/chat/users") == 400
             assert await backend.get("/channels/presence-nobody/users") == {"users": []}
 
-    run(story, nodes=3)
 
-
-def test_answers_tell_what_was_asked_about_an_event_s_channels() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_answers_tell_what_was_asked_about_an_event_s_channels() -> None:
+    async with http_api() as (_, backend):
         asked = {**EVENT, "info": "subscription_count,user_count"}
         async with backend.page("chat"):
             answer = await backend.post("/events", {**asked, "channel": None, "channels": ["chat", "presence-x"]})
@@ -151,8 +137,6 @@ def test_answers_tell_what_was_asked_about_an_event_s_channels() -> None:
         assert cached["cache"]["data"] == "hello"
         assert 250 < cached["cache"]["ttl"] <= 300
         assert await backend.get("/channels/empty", info="cache") == {"occupied": False, "cache": None}
-
-    run(story)
 
 
 MISTAKES: tuple[tuple[str, object, int], ...] = (
@@ -170,8 +154,8 @@ MISTAKES: tuple[tuple[str, object, int], ...] = (
 )
 
 
-def test_a_request_with_a_mistake_is_told_so_and_publishes_nothing() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_a_request_with_a_mistake_is_told_so_and_publishes_nothing() -> None:
+    async with http_api() as (served, backend):
         for path, body, status in MISTAKES:
             answer = await backend.post(path, body)
             assert answer.status_code == status, (path, body)
@@ -180,11 +164,9 @@ def test_a_request_with_a_mistake_is_told_so_and_publishes_nothing() -> None:
         assert engine is not None
         assert not list(engine.machine(b"7:chat").names())
 
-    run(story)
 
-
-def test_who_does_not_know_the_secret_is_refused_before_the_body_is_read() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_who_does_not_know_the_secret_is_refused_before_the_body_is_read() -> None:
+    async with http_api() as (served, backend):
         guess = Backend(backend.client, App(id="7", key="seven", secret="guessed", prefix=b""))
         assert await guess.post_a_part("/events", b"x") == 401
         assert await Backend(backend.client, DISABLED).post_a_part("/events", b"x") == 403
@@ -200,11 +182,11 @@ def test_who_does_not_know_the_secret_is_refused_before_the_body_is_read() -> No
         assert engine.registry.status()["api_answers"] == {"401": 3, "403": 1, "404": 2}
         assert engine.registry.counters.dropped["api_unsigned"] == 3
 
-    run(story)
 
-
-def test_an_app_that_publishes_more_than_it_may_is_told_when_to_come_back() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_an_app_that_publishes_more_than_it_may_is_told_when_to_come_back() -> None:
+    async with http_api(
+        msgspec.structs.replace(APP, events_per_second=2), msgspec.structs.replace(OTHER, data_max=5)
+    ) as (served, backend):
         asked = {**EVENT, "channel": None, "channels": ["a", "b"]}
         answers = await asyncio.gather(*[backend.post("/events", asked) for _ in range(20)])
         refused = [answer for answer in answers if answer.status_code != 200]
@@ -217,27 +199,22 @@ def test_an_app_that_publishes_more_than_it_may_is_told_when_to_come_back() -> N
         dropped = engine.registry.counters.dropped
         assert (dropped["events_fast"], dropped["event_large"]) == (len(refused), 1)
 
-    run(story, msgspec.structs.replace(APP, events_per_second=2), msgspec.structs.replace(OTHER, data_max=5))
 
-
-def test_bodies_that_are_slow_or_too_long_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.virtual_time
+async def test_bodies_that_are_slow_or_too_long_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EDGE_BODY_S", 0.5)
     monkeypatch.setattr(limits, "EDGE_BODIES_BYTES_MAX", 1_500_000)
-
-    async def story(served: Served, backend: Backend) -> None:
+    async with http_api() as (_, backend):
         assert await backend.post_a_part("/events", b"x") == 408
         assert await backend.post_a_part("/events", bytes(limits.EDGE_BODY_BYTES_MAX + 1)) == 413
         two = [backend.post_a_part("/events", bytes(1_000_000)) for _ in range(2)]
         assert sorted(await asyncio.gather(*two)) == [408, 503]
         assert (await backend.post("/events", EVENT)).status_code == 200, "what they held is free again"
 
-    run(story)
 
-
-def test_one_backend_cannot_keep_others_out_or_have_many_requests_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_backend_cannot_keep_others_out_or_have_many_requests_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 3)
-
-    async def story(served: Served, backend: Backend) -> None:
+    async with http_api() as (served, backend):
         url = backend.client.base_url
         crowd = [await asyncio.open_connection(url.host, url.port) for _ in range(4)]
         assert await crowd[0][0].read() == b"", "the oldest has made room"
@@ -253,13 +230,10 @@ def test_one_backend_cannot_keep_others_out_or_have_many_requests_wait(monkeypat
         for _, writer in crowd:
             writer.close()
 
-    run(story)
 
-
-def test_requests_in_a_row_are_answered_in_order_however_their_bytes_arrive() -> None:
+async def test_requests_in_a_row_are_answered_in_order_however_their_bytes_arrive() -> None:
     """One that arrives as a whole is carried out on a shorter way."""
-
-    async def story(served: Served, backend: Backend) -> None:
+    async with http_api() as (_, backend):
         events = [{**EVENT, "data": f"{number}", "info": "cache" if number % 3 == 2 else ""} for number in range(8)]
         events[5]["name"] = "pusher:no"
         requests = b"".join(backend.request("/events", event) for event in events)
@@ -281,8 +255,6 @@ def test_requests_in_a_row_are_answered_in_order_however_their_bytes_arrive() ->
                 assert heard == [f"{number}" for number in range(8) if number != 5]
                 writer.close()
 
-    run(story)
-
 
 async def _answer(reader: asyncio.StreamReader) -> tuple[int, bytes]:
     head = (await reader.readuntil(b"\r\n\r\n")).lower()
@@ -290,45 +262,39 @@ async def _answer(reader: asyncio.StreamReader) -> tuple[int, bytes]:
     return int(head.split()[1]), await reader.readexactly(size)
 
 
-def test_a_client_that_offers_http_2_can_publish() -> None:
+async def test_a_client_that_offers_http_2_can_publish() -> None:
     """As Java's does by default, with the body in a packet of its own."""
-
-    async def story(served: Served, backend: Backend) -> None:
-        async with backend.page("chat") as page:
-            offer = {"connection": "Upgrade, HTTP2-Settings", "upgrade": "h2c", "http2-settings": "AAEAAEAAAAIAAAAB"}
-            assert (await backend.post("/events", {**EVENT, "info": None, "idempotency_key": None}, offer)).json() == {}
-            assert json.loads(await page.recv())["data"] == "hello"
-
-    run(story)
+    async with http_api() as (_, backend), backend.page("chat") as page:
+        offer = {"connection": "Upgrade, HTTP2-Settings", "upgrade": "h2c", "http2-settings": "AAEAAEAAAAIAAAAB"}
+        assert (await backend.post("/events", {**EVENT, "info": None, "idempotency_key": None}, offer)).json() == {}
+        assert json.loads(await page.recv())["data"] == "hello"
 
 
-def test_a_node_without_a_majority_says_within_a_second_that_nothing_is_published() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+@pytest.mark.virtual_time
+async def test_a_node_without_a_majority_says_within_a_second_that_nothing_is_published() -> None:
+    async with http_api(nodes=3) as (served, backend):
         served.cluster.cut_off([1])
-        began = time.monotonic()
+        loop = asyncio.get_running_loop()
+        began = loop.time()
         answer = await backend.post("/events", EVENT)
-        assert time.monotonic() - began < 2, "1 s, on a machine that is not busy"
+        assert loop.time() - began < 1.01
         assert answer.status_code in (503, 504)  # the old leader had taken it: then nobody knows
         assert await backend.get("/channels/chat", info="cache") == 503
         assert (await backend.post("/events", EVENT)).status_code in (503, 504)
 
-    run(story, nodes=3)
 
-
-def test_a_refusal_says_whether_the_event_may_be_published(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_a_refusal_says_whether_the_event_may_be_published(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with http_api() as (_, backend):
         for error, status, retry in ((NotAccepted("no"), 503, "1"), (OutcomeUnknown("?"), 504, None)):
             monkeypatch.setattr(publishing, "publish", lambda *asked, error=error: asked[-1](error))
             answer = await backend.post("/events", EVENT)
             assert (answer.status_code, answer.headers.get("retry-after")) == (status, retry)
 
-    run(story)
 
-
-def test_requests_leave_nothing_that_only_the_collector_frees(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_leave_nothing_that_only_the_collector_frees(monkeypatch: pytest.MonkeyPatch) -> None:
     """It visits no old objects (runtime/collector.py). An error that its own traceback holds would stay for ever."""
+    async with http_api() as (_, backend):
 
-    async def story(served: Served, backend: Backend) -> None:
         async def ask(body: object, status: int) -> None:
             data = json.dumps(body).encode()
             assert await backend.post_a_part("/events", data, len(data)) == status
@@ -352,14 +318,11 @@ def test_requests_leave_nothing_that_only_the_collector_frees(monkeypatch: pytes
         finally:
             gc.enable()
 
-    run(story)
 
-
-@pytest.mark.uvloop
 async def test_the_built_in_app_is_for_this_machine_alone() -> None:
     """Everybody knows its secret, and any page of the web can send requests to loopback."""
-
-    async def story(served: Served, backend: Backend) -> None:
+    async with asyncio.timeout(20), serving() as all_:
+        backend = all_.backends[0]
         assert (await backend.post("/events", EVENT)).status_code == 200
         assert (await backend.post("/events", EVENT, {"origin": "http://localhost:8000"})).status_code == 200
         for headers in (
@@ -370,16 +333,11 @@ async def test_the_built_in_app_is_for_this_machine_alone() -> None:
         ):
             assert (await backend.post("/events", EVENT, headers)).status_code == 403, headers
 
-    async with asyncio.timeout(20), serving() as all_:
-        await story(all_, all_.backends[0])
 
-
-def test_python_s_library_ends_a_user_s_connections_without_naming_the_app() -> None:
-    async def story(served: Served, backend: Backend) -> None:
+async def test_python_s_library_ends_a_user_s_connections_without_naming_the_app() -> None:
+    async with http_api() as (_, backend):
         path = "/users/ann/terminate_connections"
         query = backend.signed("POST", path, {}, b"{}")
         answer = await backend.client.post(path, params=query, content=b"{}")
         assert (answer.status_code, answer.json()) == (200, {})
         assert (await backend.post("/users/ann/terminate_connections", {})).json() == {}
-
-    run(story)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
@@ -11,13 +12,15 @@ from riverbus.core.edge.signatures import is_authorized
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.apps import BUILT_IN
 from tests.runtime.edge.edges import serving
-from tests.runtime.edge.test_server import OWN, run
+from tests.runtime.edge.test_server import OWN
+
+pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 
 SAID = {"page": "p", "number": 1, "name": "Ann", "text": "hi"}
 
 
-def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
-    async def story() -> None:
+async def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
+    async with asyncio.timeout(30):
         async with serving(OWN) as front:
             assert (await front.client.get("/")).status_code == 404
             script = await front.client.get("/resume.js")
@@ -34,39 +37,31 @@ def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
             answer = await front.client.post("/pusher/auth", data=form, headers={"origin": "http://localhost:8000"})
             assert answer.headers["access-control-allow-origin"] in ("*", "http://localhost:8000")
 
-    run(story)
-
 
 @pytest.mark.parametrize("path", ["/pusher/auth", "/broadcasting/auth"])
-def test_channels_and_users_are_signed(path: str) -> None:
+async def test_channels_and_users_are_signed(path: str) -> None:
     async def signed(front: Any, path: str, **form: str) -> dict[str, str]:
         answer: dict[str, str] = (await front.client.post(path, data={"socket_id": "1.1", **form})).json()
         return answer
 
-    async def story() -> None:
-        async with serving() as front:
-            private = await signed(front, path, channel_name="private-a")
-            assert is_authorized(BUILT_IN, private["auth"], "1.1:private-a")
-            member = await signed(front, path, channel_name="presence-a", user_id="7", name="Ann")
-            assert json.loads(member["channel_data"]) == {"user_id": "7", "user_info": {"name": "Ann"}}
-            assert is_authorized(BUILT_IN, member["auth"], "1.1:presence-a:" + member["channel_data"])
-            user = await signed(front, "/pusher/user-auth", user_id="7")
-            assert is_authorized(BUILT_IN, user["auth"], "1.1::user::" + user["user_data"])
-
-    run(story)
+    async with asyncio.timeout(30), serving() as front:
+        private = await signed(front, path, channel_name="private-a")
+        assert is_authorized(BUILT_IN, private["auth"], "1.1:private-a")
+        member = await signed(front, path, channel_name="presence-a", user_id="7", name="Ann")
+        assert json.loads(member["channel_data"]) == {"user_id": "7", "user_info": {"name": "Ann"}}
+        assert is_authorized(BUILT_IN, member["auth"], "1.1:presence-a:" + member["channel_data"])
+        user = await signed(front, "/pusher/user-auth", user_id="7")
+        assert is_authorized(BUILT_IN, user["auth"], "1.1::user::" + user["user_data"])
 
 
-def test_what_is_said_again_with_the_same_number_is_there_once() -> None:
-    async def story() -> None:
-        async with serving() as front:
-            for _ in range(3):
-                assert (await front.client.post("/chat", json=SAID)).status_code == 200
-            assert (await front.client.post("/chat", json={**SAID, "number": 2})).status_code == 200
-            assert front.node.engine is not None
-            machine = front.node.engine.machine(b"presence-chat")
-            assert len(machine.range(b"presence-chat", ID_MIN, ID_MAX)) == 2
-            for wrong in (b"", b"[]", b'{"page":1}', b"\xff"):
-                assert (await front.client.post("/chat", content=wrong)).status_code == 400
-            assert (await front.client.post("/chat", content=b"x" * 20_000)).status_code == 413
-
-    run(story)
+async def test_what_is_said_again_with_the_same_number_is_there_once() -> None:
+    async with asyncio.timeout(30), serving() as front:
+        for _ in range(3):
+            assert (await front.client.post("/chat", json=SAID)).status_code == 200
+        assert (await front.client.post("/chat", json={**SAID, "number": 2})).status_code == 200
+        assert front.node.engine is not None
+        machine = front.node.engine.machine(b"presence-chat")
+        assert len(machine.range(b"presence-chat", ID_MIN, ID_MAX)) == 2
+        for wrong in (b"", b"[]", b'{"page":1}', b"\xff"):
+            assert (await front.client.post("/chat", content=wrong)).status_code == 400
+        assert (await front.client.post("/chat", content=b"x" * 20_000)).status_code == 413

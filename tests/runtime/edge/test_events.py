@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from riverbus.core.edge import publishing
 from riverbus.messages import ID_MIN
 from riverbus.runtime.edge import api
-from tests.runtime.edge.serving import Backend, Served
-from tests.runtime.edge.test_api import EVENT, run
+from tests.runtime.edge.test_api import EVENT, http_api
 
 
-def test_each_request_without_an_outcome_has_its_own_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(served: Served, backend: Backend) -> None:
+@pytest.mark.uvloop
+async def test_each_request_without_an_outcome_has_its_own_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with http_api() as (_, backend):
         waiting: asyncio.Queue[Callable[[object], None]] = asyncio.Queue()
         monkeypatch.setattr(publishing, "publish", lambda *asked: waiting.put_nowait(asked[-1]))
         requests, tells = [], []
@@ -30,8 +30,6 @@ def test_each_request_without_an_outcome_has_its_own_deadline(monkeypatch: pytes
         for tell in tells:  # too late for all but the last one
             tell([ID_MIN])
         assert (await requests[3]).status_code == 200
-
-    run(story)
 
 
 @given(st.lists(st.sampled_from([*"aZ_0==&&%+; é", "%41", "auth_key=", "&x=y"])).map("".join))

@@ -19,6 +19,7 @@ from riverbus.edge_messages import App
 from riverbus.runtime.config.units import Address
 from tests.kit.cluster import die_with_parent, until
 from tests.kit.ports import free_ports
+from tests.kit.programs import need
 from tests.runtime.edge.edges import Front, serving
 
 PAGE = Path(__file__).parents[3] / "docs/operate/proxies.md"
@@ -40,8 +41,8 @@ BROWSER = "127.0.0.9"
 @asynccontextmanager
 async def proxy(name: str, path: Path, nodes: Sequence[Address]) -> AsyncIterator[str]:
     """Its address."""
-    if (program := shutil.which(name) or shutil.which(name, path="/usr/sbin")) is None:
-        pytest.skip(f"{name} is not installed")
+    program = shutil.which(name, path="/usr/sbin") or name
+    need(program)
     [port] = free_ports(1)
     found = re.search(rf"^```{name}\n(.*?)^```", PAGE.read_text(), re.M | re.S)
     assert found is not None
@@ -60,30 +61,8 @@ async def proxy(name: str, path: Path, nodes: Sequence[Address]) -> AsyncIterato
 
 @pytest.mark.parametrize("name", COMMANDS)
 @pytest.mark.uvloop
+@pytest.mark.full
 async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp_path: Path) -> None:
-    async def story() -> None:
-        async with AsyncExitStack() as stack:
-            fronts = [await stack.enter_async_context(serving(APP, proxies=("127.0.0.1/32",))) for _ in range(3)]
-            address = await stack.enter_async_context(proxy(name, tmp_path, [front.address for front in fronts]))
-            client = await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}"))
-
-            async def is_up() -> bool:
-                try:
-                    return (await client.get("/resume.js")).status_code == 200
-                except httpx.TransportError:
-                    return False
-
-            await until(is_up, f"{name} answers")
-            await stop(await visit(address, fronts))
-            await visit(address, fronts)
-            await listen(client, fronts)
-            for front in fronts:
-                await stop(front)
-            later = await client.get("/sse/key/news")
-            assert (later.status_code, later.headers["content-type"]) == (200, "text/event-stream")
-            assert later.headers["access-control-allow-origin"] == "*"
-            assert (await client.post("/apps/1/events")).status_code in (502, 503)
-
     async def stop(front: Front) -> None:
         await front.server.send_away(0)
         await front.server.close()
@@ -117,4 +96,24 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
                     pass
 
     async with asyncio.timeout(60):
-        await story()
+        async with AsyncExitStack() as stack:
+            fronts = [await stack.enter_async_context(serving(APP, proxies=("127.0.0.1/32",))) for _ in range(3)]
+            address = await stack.enter_async_context(proxy(name, tmp_path, [front.address for front in fronts]))
+            client = await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}"))
+
+            async def is_up() -> bool:
+                try:
+                    return (await client.get("/resume.js")).status_code == 200
+                except httpx.TransportError:
+                    return False
+
+            await until(is_up, f"{name} answers")
+            await stop(await visit(address, fronts))
+            await visit(address, fronts)
+            await listen(client, fronts)
+            for front in fronts:
+                await stop(front)
+            later = await client.get("/sse/key/news")
+            assert (later.status_code, later.headers["content-type"]) == (200, "text/event-stream")
+            assert later.headers["access-control-allow-origin"] == "*"
+            assert (await client.post("/apps/1/events")).status_code in (502, 503)

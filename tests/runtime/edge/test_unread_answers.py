@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import time
 from contextlib import suppress
@@ -13,73 +14,62 @@ from riverbus.runtime.http_server import Impatient
 from tests.kit.cluster import until
 from tests.runtime.edge.edges import serving
 from tests.runtime.edge.test_pace import UPGRADE
-from tests.runtime.edge.test_server import run
+
+pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 
 
-def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
+async def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
     """A refusal quotes the request. So each is long."""
     query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
     request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
-
-    async def story() -> None:
-        async with serving() as front:
-            with socket.socket() as stranger:
-                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-                stranger.connect(front.address)
-                connections = front.server._server._server.server_state.connections
-                await until(lambda: bool(connections), "the connection is accepted")
-                (connection,) = connections
-                connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
-                for _ in range(30):
-                    with suppress(BlockingIOError):
-                        stranger.send(request, socket.MSG_DONTWAIT)
-                    await front.client.get("/resume.d.ts")  # the node has read what came before
-                assert 0 < connection.transport.get_write_buffer_size() < 128 * limits.KIB
-
-    run(story)
+    async with asyncio.timeout(30), serving() as front:
+        with socket.socket() as stranger:
+            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            stranger.connect(front.address)
+            connections = front.server._server._server.server_state.connections
+            await until(lambda: bool(connections), "the connection is accepted")
+            (connection,) = connections
+            connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+            for _ in range(30):
+                with suppress(BlockingIOError):
+                    stranger.send(request, socket.MSG_DONTWAIT)
+                await front.client.get("/resume.d.ts")  # the node has read what came before
+            assert 0 < connection.transport.get_write_buffer_size() < 128 * limits.KIB
 
 
-def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 1)
     request = f"GET /sse/app-key/news?since={'%00' * 5000} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
-
-    async def story() -> None:
-        async with serving() as front:
-            with socket.socket() as stranger:
-                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
-                stranger.connect(front.address)
-                connections = front.server._server._server.server_state.connections
-                await until(lambda: bool(connections), "the connection is accepted")
-                transport = next(iter(connections)).transport
-                transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
-                stranger.sendall(request)
-                await until(transport.is_closing, "the request is refused")
-                assert transport.get_write_buffer_size()
-                await front.client.get("/resume.d.ts")
-                assert not transport.get_write_buffer_size()
-
-    run(story)
+    async with asyncio.timeout(30), serving() as front:
+        with socket.socket() as stranger:
+            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+            stranger.connect(front.address)
+            connections = front.server._server._server.server_state.connections
+            await until(lambda: bool(connections), "the connection is accepted")
+            transport = next(iter(connections)).transport
+            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
+            stranger.sendall(request)
+            await until(transport.is_closing, "the request is refused")
+            assert transport.get_write_buffer_size()
+            await front.client.get("/resume.d.ts")
+            assert not transport.get_write_buffer_size()
 
 
-def test_no_task_is_left_of_a_stranger_who_asks_for_a_websocket_behind_answers_that_he_does_not_read() -> None:
+async def test_no_task_is_left_of_a_stranger_who_asks_for_a_websocket_behind_answers_that_he_does_not_read() -> None:
     query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
     request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
-
-    async def story() -> None:
-        async with serving() as front:
-            state = front.server._server._server.server_state
-            with socket.socket() as stranger:
-                stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
-                stranger.connect(front.address)
-                await until(lambda: bool(state.connections), "the connection is accepted")
-                (connection,) = state.connections
-                assert isinstance(connection, Impatient)
-                connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
-                connection.transport.set_write_buffer_limits(1)
-                stranger.sendall(request)
-                await until(lambda: connection.flow.write_paused, "an answer is blocked")
-                stranger.sendall(b"GET /resume.d.ts HTTP/1.1\r\nhost: localhost\r\n\r\n" + UPGRADE)
-                await until(lambda: connection not in state.connections, "the upgrade is read")
-            await until(lambda: not state.tasks, "the task of the request has ended")
-
-    run(story)
+    async with asyncio.timeout(30), serving() as front:
+        state = front.server._server._server.server_state
+        with socket.socket() as stranger:
+            stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+            stranger.connect(front.address)
+            await until(lambda: bool(state.connections), "the connection is accepted")
+            (connection,) = state.connections
+            assert isinstance(connection, Impatient)
+            connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
+            connection.transport.set_write_buffer_limits(1)
+            stranger.sendall(request)
+            await until(lambda: connection.flow.write_paused, "an answer is blocked")
+            stranger.sendall(b"GET /resume.d.ts HTTP/1.1\r\nhost: localhost\r\n\r\n" + UPGRADE)
+            await until(lambda: connection not in state.connections, "the upgrade is read")
+        await until(lambda: not state.tasks, "the task of the request has ended")

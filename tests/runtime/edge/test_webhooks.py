@@ -64,6 +64,7 @@ async def answering(
     ],
     ids=("ok", "empty", "long", "unfinished", "redirect", "redirect to no name", "error", "garbage", "silence"),
 )
+@pytest.mark.virtual_time
 async def test_only_an_answer_of_success_counts(answer: bytes, is_taken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "HOOK_ANSWER_S", 2.0 if answer else 0.1)
 
@@ -114,7 +115,8 @@ async def test_a_request_has_the_urls_password_and_takes_the_proxy_of_the_enviro
     assert direct.startswith(b"POST /hook HTTP/1.1\r\n")
 
 
-def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.needs("openssl")
+async def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def reasons(url: str) -> list[str]:
         poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
         with capture_logs() as lines:
@@ -126,19 +128,16 @@ def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, monkeypat
         assert {line["url"] for line in lines} == {url.partition("?")[0]}
         return [line["reason"] for line in lines]
 
-    async def story() -> None:
-        async with answering(b"HTTP/1.1 410 Gone\r\ncontent-length: 0\r\n\r\n", []) as url:
-            assert await reasons(f"{url}?key=secret") == ["it answered with status 410"]
-        async with answering(b"", [], tls=tls) as url:
-            [reason] = await reasons(url.replace("http:", "https:"))
-            assert "certificate verify failed" in reason
-        monkeypatch.setattr(webhooks, "HOOK_ANSWER_S", 0.1)
-        async with answering(b"", []) as url:
-            assert await reasons(url) == ["it did not answer within 0.1 s"]
-
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain(*Authority(tmp_path).issue("server"))
-    asyncio.run(story())
+    async with answering(b"HTTP/1.1 410 Gone\r\ncontent-length: 0\r\n\r\n", []) as url:
+        assert await reasons(f"{url}?key=secret") == ["it answered with status 410"]
+    async with answering(b"", [], tls=tls) as url:
+        [reason] = await reasons(url.replace("http:", "https:"))
+        assert "certificate verify failed" in reason
+    monkeypatch.setattr(webhooks, "HOOK_ANSWER_S", 0.1)
+    async with answering(b"", []) as url:
+        assert await reasons(url) == ["it did not answer within 0.1 s"]
 
 
 async def test_a_webhook_that_nobody_serves_is_refused_and_a_stop_waits_for_none() -> None:

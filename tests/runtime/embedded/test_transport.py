@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import cast
 
 from riverbus import Bus
@@ -30,13 +28,9 @@ class FakeDialer:
 
 
 @contract.each_check
-def test_contract(check: contract.Check) -> None:
-    @asynccontextmanager
-    async def open_bus() -> AsyncIterator[Bus]:
-        async with Bus(FakeDialer(), 5.0) as bus:
-            yield bus
-
-    asyncio.run(contract.run(open_bus, check))
+async def test_contract(check: contract.Check) -> None:
+    async with asyncio.timeout(20), Bus(FakeDialer(), 5.0) as bus:
+        await check(bus)
 
 
 class Recorder(asyncio.Protocol):

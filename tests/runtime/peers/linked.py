@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import structlog
-import uvloop
 
 from riverbus.core.state.roster import Roster
 from riverbus.peer_messages import PeerMessage
@@ -29,15 +28,6 @@ from riverbus.wire.peers.frames import HANDSHAKE, LINK, FrameDecoder, encode
 SECRET = b"the secret of the test cluster"
 WAIT_S = 15.0
 NOWHERE = Address("127.0.0.1", 1)
-
-
-def run(story: Coroutine[Any, Any, None]) -> None:
-    """Run a test's coroutine on uvloop; an exception that only the loop hears of fails it too."""
-    errors: list[dict[str, Any]] = []
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.get_loop().set_exception_handler(lambda _, context: errors.append(context))
-        runner.run(story)
-    assert errors == [], errors
 
 
 class Node:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-import ssl
 import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -18,8 +17,7 @@ from redis.exceptions import AuthenticationError, ClusterDownError, NoPermission
 
 import riverbus
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised
-from tests.kit.ports import free_port_range
-from tests.kit.processes import read_line, started, stop
+from tests.kit.processes import free_listeners, is_ready, read_line, serving, stop
 from tests.kit.processes import riverbus as command
 from tests.runtime.certificates import Authority
 
@@ -243,8 +241,10 @@ def no_secret_is_written(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(120)
-async def test_the_matrix_on_three_nodes(tmp_path: Path) -> None:
-    async with supervised(make_cluster(tmp_path, 3, 4, CONFIG)) as cluster:
+@pytest.mark.full
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_the_matrix_on_three_nodes(tmp_path: Path, shards: int) -> None:
+    async with supervised(make_cluster(tmp_path, 3, shards, CONFIG)) as cluster:
         await nothing_before_auth(cluster)
         await grants_hold_on_every_node(cluster)
         await changes_reach_every_node(cluster)
@@ -257,7 +257,8 @@ async def test_the_matrix_on_three_nodes(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(60)
-def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) -> None:
+@pytest.mark.needs("openssl")
+async def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "authority")
     cert, key = authority.issue("server")
     mine = authority.issue("client")
@@ -270,7 +271,7 @@ def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) -> None:
     )
     flags = ["--config", str(config), "--tls-cert", str(cert), "--tls-key", str(key), "--tls-ca", str(authority.ca)]
 
-    async def story(url: str) -> None:
+    async def check_clients(url: str) -> None:
         place = url.removeprefix("redis://")
         files = f"ssl_ca_certs={authority.ca}&ssl_certfile={mine[0]}&ssl_keyfile={mine[1]}"
         async with riverbus.connect(f"rediss://u:pw-hunter6@{place}?{files}") as bus:
@@ -286,28 +287,16 @@ def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) -> None:
             async with riverbus.connect(f"rediss://u:pw-hunter6@{place}?ssl_ca_certs={authority.ca}&deadline=1"):
                 pass
 
-    with tls_node(tmp_path / "data", authority, flags) as (url, admin, process):
-        asyncio.run(story(url))
-        context = ssl.create_default_context(cafile=str(authority.ca))
-        assert urllib.request.urlopen(f"https://{admin}/readyz", context=context).status == 200
+    ports = free_listeners()
+    with serving(tmp_path / "data", *flags, ports=ports, tls=authority.client()) as (url, _, process):
+        await check_clients(url)
+        assert is_ready(ports["admin"], authority.client())
         authority.issue("server")  # the same files again
         process.send_signal(signal.SIGHUP)
         seen: list[bytes] = []
         while sum(b"the certificate was read again" in line for line in seen) < 2:
             seen.append(read_line(process))
-        asyncio.run(story(url))
-        assert urllib.request.urlopen(f"https://{admin}/readyz", context=context).status == 200
+        await check_clients(url)
+        assert is_ready(ports["admin"], authority.client())
         assert not any(b"hunter" in line for line in seen)
-
-
-@contextlib.contextmanager
-def tls_node(data: Path, authority: Authority, flags: list[str]) -> Any:
-    """As `tests.kit.processes.node`, of a node whose admin endpoint speaks HTTPS."""
-    first = free_port_range(3)
-    resp, admin, peer = (f"127.0.0.1:{first + number}" for number in range(3))
-    places = ["--data", str(data), "--resp", resp, "--admin", admin, "--peer", peer]
-    with started("serve", *places, *flags) as process:
-        while b"node started" not in read_line(process):
-            pass
-        yield f"redis://{resp}", admin, process
         assert stop(process) == 0

@@ -16,6 +16,8 @@ from riverbus.runtime.config.users import Tls
 from riverbus.runtime.security.tls import Certificates
 from tests.runtime.certificates import Authority
 
+pytestmark = pytest.mark.needs("openssl")
+
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Path:

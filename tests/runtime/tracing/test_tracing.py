@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64decode
-from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -20,18 +20,16 @@ from riverbus.runtime.tracing.records import PACKED, Record, Step
 ANY_PORT = {"listen": "127.0.0.1:0"}
 
 
-def run(data: Path, story: Callable[[Node], Awaitable[None]]) -> None:
-    async def alone() -> None:
-        flags = {"node": {"data": data}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT, "http": ANY_PORT}
-        node = Node(load(flags=flags, environ={}))
-        try:
-            await node.start()
-            async with asyncio.timeout(30):
-                await story(node)
-        finally:
-            await node.close()
-
-    asyncio.run(alone())
+@asynccontextmanager
+async def started_node(data):
+    flags = {"node": {"data": data}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT, "http": ANY_PORT}
+    node = Node(load(flags=flags, environ={}))
+    try:
+        await node.start()
+        async with asyncio.timeout(30):
+            yield node
+    finally:
+        await node.close()
 
 
 async def ask(node: Node, step: str, **given: object) -> Any:
@@ -53,8 +51,8 @@ def replaced(node: Node) -> int:
     return sum(callable(getattr(type(part), name, None)) for part in parts_of(node) for name in vars(part))
 
 
-def test_two_traces_at_once_are_refused_and_the_end_leaves_nothing_behind(tmp_path: Path) -> None:
-    async def story(node: Node) -> None:
+async def test_two_traces_at_once_are_refused_and_the_end_leaves_nothing_behind(tmp_path: Path) -> None:
+    async with started_node(tmp_path / "data") as node:
         assert replaced(node) == 0
         assert await ask(node, "begin", name="a", seconds=60) == {}
         assert await ask(node, "begin", name="a", seconds=60) == {}, "the same request may come twice"
@@ -71,8 +69,6 @@ def test_two_traces_at_once_are_refused_and_the_end_leaves_nothing_behind(tmp_pa
         assert (replaced(node), Recorder.is_on()) == (0, False), "what is handed out grows no more"
         await ask(node, "end", name="a")
         assert await ask(node, "begin", name="b", seconds=1) == {}
-
-    run(tmp_path / "data", story)
     assert not Recorder.is_on(), "a node that stops ends it"
 
 
@@ -84,14 +80,14 @@ def test_a_trace_has_a_longest_time(seconds: str) -> None:
         _seconds(seconds)
 
 
-def test_a_trace_ends_when_who_asked_is_gone_and_when_it_is_full(
+async def test_a_trace_ends_when_who_asked_is_gone_and_when_it_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def until_over() -> None:
         while Recorder.is_on():  # noqa: ASYNC110 - it tells nobody
             await asyncio.sleep(0.01)
 
-    async def story(node: Node) -> None:
+    async with started_node(tmp_path / "data") as node:
         monkeypatch.setattr(limits, "TRACE_SILENCE_S", 0.1)
         await ask(node, "begin", name="a", seconds=60)
         await until_over()
@@ -103,5 +99,3 @@ def test_a_trace_ends_when_who_asked_is_gone_and_when_it_is_full(
         await until_over()
         found = await ask(node, "part", name="b", part=0)
         assert not found["is_whole"]
-
-    run(tmp_path / "data", story)
