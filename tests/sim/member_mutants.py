@@ -38,7 +38,7 @@ _CHANGING: dict[str, object] = {
     "fault_pace_s": 2.0,
 }
 LEAVING: dict[str, object] = {
-    "nodes": 3, "fault_kinds": LEAVING_KINDS, "fault_pace_s": 2.0, "has_operator": False,
+    "nodes": 3, "fault_kinds": LEAVING_KINDS, "fault_pace_s": 2.0, "has_operator": False, "has_upgrade": False,
     "weather": Weather(), "window": Window(), "drift": 0.0, "streams": 0, "members": 0, "turn_s": 0.001,
 }  # fmt: skip
 

@@ -57,6 +57,11 @@ def findings(mutant, run):
     return {problem.split()[0] for problem in outcome.problems} - {"Traceback"}
 
 
+def problems_without(mutant, run):
+    """What the same run breaks without the bug. A find counts only if that is nothing."""
+    return run_seed(Options(**run, changes=mutant.changes)).problems
+
+
 def candidates(mutant, count):
     """So many runs, the cheap ones first: short ones, and those of small clusters with few clients."""
 
@@ -77,6 +82,9 @@ def renew(name, count):
     for tries, run in enumerate(candidates(mutant, count), 1):
         found = findings(mutant, run)
         if found & set(mutant.rules):
+            if problems := problems_without(mutant, run):
+                print(f"{name}: {run} FAILS WITHOUT THE BUG: {problems[0]}", flush=True)
+                return False
             store(load() | {name: run})
             print(f"{name}: seed {run['seed']}, at try {tries}", flush=True)
             return True

@@ -4,10 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from riverbus.sim.campaign import run_seed
-from riverbus.sim.world import Options
 from tests.sim import mutant_seeds
-from tests.sim.mutant_seeds import ALL, COMMAND, findings, load
+from tests.sim.mutant_seeds import ALL, COMMAND, findings, load, problems_without
 
 ADVICE = f"A change to the engine shifts seeds. Search anew with `{COMMAND}`."
 
@@ -24,7 +22,7 @@ def test_a_seeded_bug_is_found_by_its_checker(name):
 @pytest.mark.full
 @pytest.mark.parametrize("name", ALL)
 def test_without_the_bug_the_stored_run_breaks_no_rule(name):
-    assert run_seed(Options(**stored_run(name), changes=ALL[name].changes)).problems == []
+    assert problems_without(ALL[name], stored_run(name)) == []
 
 
 def test_the_search_replaces_only_the_runs_that_miss_and_takes_no_other_checker(monkeypatch, tmp_path, capsys):
