@@ -34,7 +34,7 @@ pytestmark = pytest.mark.full
 
 RATE = 1000
 OF_OTHERS = {"stolen", "crowded"}  # a machine that has other work, too
-OF_SPEED = {"flush_slow", "flush_stalled", "loop_held", "loop_full", "behind"}  # only the long form rules them out
+OF_SPEED = {"flush_slow", "flush_stalled", "loop_held", "busy_channel", "behind"}  # the long form rules them out
 
 
 class Cluster(NamedTuple):
