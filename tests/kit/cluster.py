@@ -12,6 +12,7 @@ import json
 import shutil
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -141,10 +142,11 @@ class Node:
         return found
 
     async def wait_ready(self, timeout_s: float = READY_S) -> None:
-        process = self.process
-        await asyncio.to_thread(
-            processes.wait_ready, self.admin_port, lambda: process and process.returncode, self.log_tail, timeout_s
-        )
+        deadline = time.monotonic() + timeout_s
+        while await asyncio.to_thread(
+            processes.is_starting, self.admin_port, self.process and self.process.returncode, self.log_tail, deadline
+        ):
+            await asyncio.sleep(POLL_S)
 
     def log_text(self) -> str:
         return self.log.read_text(errors="replace") if self.log.exists() else ""

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -119,13 +119,13 @@ def is_ready(admin_port: int, tls: ssl.SSLContext | None = None) -> bool:
             return False
 
 
-def wait_ready(admin_port, exit_code, log, timeout_s=DEADLINE_S, tls=None) -> None:
-    """Until the node takes writes. Fails with `log()` at the deadline, or when `exit_code()` is not None."""
-    deadline = time.monotonic() + timeout_s
-    while not is_ready(admin_port, tls):
-        assert exit_code() is None, f"the node ended with code {exit_code()}\n{log()}"
-        assert time.monotonic() < deadline, f"the node is not ready after {timeout_s} s\n{log()}"
-        time.sleep(POLL_S)
+def is_starting(admin_port, exit_code, log, deadline, tls=None) -> bool:
+    """False once the node takes writes. Fails with `log()` if it has ended, or at the deadline."""
+    if is_ready(admin_port, tls):
+        return False
+    assert exit_code is None, f"the node ended with code {exit_code}\n{log()}"
+    assert time.monotonic() < deadline, f"the node does not get ready\n{log()}"
+    return True
 
 
 class Served(NamedTuple):
@@ -139,8 +139,10 @@ def serving(data: Path, *arguments: str, ports=None, tls=None, wait=True) -> Ite
     """A node that is killed when the block ends. `tls` is a client's context, for an admin endpoint with HTTPS."""
     ports = ports or free_listeners()
     with started("serve", *serve_arguments(data, ports), *arguments) as process:
-        if wait:
-            wait_ready(ports["admin"], process.poll, lambda: _final_output(process), tls=tls)
+        deadline = time.monotonic() + DEADLINE_S
+        while wait and is_starting(ports["admin"], process.poll(), lambda: _final_output(process), deadline, tls):
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(POLL_S)
         yield Served(f"redis://127.0.0.1:{ports['resp']}", f"127.0.0.1:{ports['admin']}", process)
 
 
