@@ -143,7 +143,7 @@ class Node:
 
     async def wait_ready(self, timeout_s: float = READY_S) -> None:
         deadline = time.monotonic() + timeout_s
-        while await asyncio.to_thread(
+        while await asyncio.to_thread(  # noqa: ASYNC110 - another process can only be polled
             processes.is_starting, self.admin_port, self.process and self.process.returncode, self.log_tail, deadline
         ):
             await asyncio.sleep(POLL_S)
