@@ -297,8 +297,9 @@ def test_any_bytes_give_what_the_reference_gives(data: bytes, cuts: list[int], a
     assert fuzz_resp.singles(nouns) == fuzz_resp.expected(data, authenticated=authenticated)
 
 
-def test_fuzz_for_a_moment() -> None:
-    assert fuzz_resp.run(seconds=2.0, seed=1) > 50
+def test_fuzzed_input_is_read_as_the_slow_reader_reads_it() -> None:
+    for case in range(3000):
+        fuzz_resp.one_case(1_000_000_007 + case)
 
 
 def test_an_error_reply_never_breaks_its_line() -> None:
