@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"}  # the first that knows each level
+# The first release that knows each level:
+RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # from the first tagged release on: LEVEL - 1
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
@@ -21,6 +22,7 @@ AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings 
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
 BUNDLED_WRITES = 5  # from this level on, pipelined XADDs with MAXLEN, or BUS.PUBLISHRUNs, may be one operation
+ALL_OR_NOTHING = 6  # from this level on, a transaction or a script is admitted as a whole, before its first write
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 
