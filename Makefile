@@ -5,6 +5,7 @@
 # make failover  clients in seven languages while nodes are killed: the table of docs/benchmarks/client-failover.md
 # make wheel   the packages of a release, in dist/, tried with each Python of this machine
 # make upgrade a rolling upgrade from the release before this one, which it builds
+# make lowest  the quick tests with the lowest versions of the dependencies that pyproject.toml allows
 # make test    the quick tests, which need nothing else;  make test-full  the others
 # make check   format, lint, types and the house's own rules;  make bench  the benchmarks
 
@@ -17,7 +18,7 @@ SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
-.PHONY: setup clients peers suites failover run bytecode test test-full check wheel bench upgrade sim storm full-size soak storage malformed fuzz lock clean
+.PHONY: setup clients peers suites failover run bytecode test test-full check wheel bench upgrade lowest sim storm full-size soak storage malformed fuzz lock clean
 .DEFAULT_GOAL := setup
 
 setup: $(VENV)/.installed
@@ -171,20 +172,34 @@ $(PEERS)/.installed: Makefile | $(VENV)/.python
 bench: setup peers
 	$(BIN)/python -m benchmarks.growth; curves=$$?; $(BIN)/python -m benchmarks.run && exit $$curves
 
-# The release before this one. There is no tag yet, so it is a commit.
+# The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := a0beebb
+PREVIOUS_COMMIT := 15e86f2f
 
-$(PREVIOUS)/.built: | $(VENV)/.python
+$(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	rm -rf $(PREVIOUS)
 	mkdir $(PREVIOUS)
-	git archive $(PREVIOUS_COMMIT) | tar --extract --directory $(PREVIOUS)
+	@# --touch: with their old dates, cargo would take these sources for built.
+	git archive $(PREVIOUS_COMMIT) | tar --extract --touch --directory $(PREVIOUS)
+	if [ -d native/target/release ]; then cp -a --parents native/target/release $(PREVIOUS); fi
 	$(MAKE) --directory $(PREVIOUS) .venv/.built PYTHON=$(PYTHON)
 	@touch $@
 
 # A rolling upgrade from there to here, and back before it is finished.
-upgrade: setup $(PREVIOUS)/.built
+upgrade: setup $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)
 	$(PYTEST) -m long -s tests/upgrade
+
+# pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.
+LOWEST := .venv-lowest
+UV := uv==0.13.15
+
+lowest: setup
+	$(BIN)/python -m venv --clear $(LOWEST)
+	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check $(UV)
+	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) --resolution lowest-direct \
+		--requirements pyproject.toml --all-extras --group dev
+	cp -r $(VENV)/lib/python*/site-packages/riverbus* $(LOWEST)/lib/python*/site-packages/
+	$(LOWEST)/bin/python -m pytest -m 'not full and not long' $(PYTEST_FLAGS)
 
 # Longer than the tests' slices: 2,000 simulated clusters; everything, over an hour on two cores; thousands of power cuts and flipped
 # bits; a million malformed inputs to each edge; the interface fuzzer's own uses.
@@ -223,4 +238,4 @@ lock: setup
 	$(BIN)/python -m tools.lock
 
 clean:
-	rm -rf $(VENV) $(CLIENTS) $(PEERS) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache
+	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(LOWEST) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache
