@@ -12,15 +12,16 @@ from pathlib import Path
 
 from tools.modules import Module
 
-NOUNS = frozenset({"commands", "limits", "edge_messages", "messages", "peer_messages"})
+NOUNS = frozenset({"commands", "limits", "edge_messages", "messages", "peer_messages", "units"})
 LAYERS: dict[str, frozenset[str]] = {
     # A: what A may import. The nouns may import each other.
     "nouns": frozenset({"nouns"}),
-    "certificates": frozenset(),
+    "text_files": frozenset({"nouns"}),
+    "certificates": frozenset({"text_files"}),
     "wire": frozenset({"nouns", "wire", "_native"}),
     "core": frozenset({"nouns", "core", "_native"}),
     "console": frozenset({"nouns", "console", "core", "wire"}),
-    "runtime": frozenset({"certificates", "nouns", "runtime", "console", "core", "wire", "_native"}),
+    "runtime": frozenset({"certificates", "text_files", "nouns", "runtime", "console", "core", "wire", "_native"}),
     "sim": frozenset({"nouns", "sim", "core", "wire", "_native"}),
     "client": frozenset({"certificates", "nouns", "client", "wire"}),
     "sync": frozenset({"nouns", "client"}),
@@ -29,7 +30,7 @@ LAYERS: dict[str, frozenset[str]] = {
     "conformance": frozenset({"nouns", "client", "wire", "conformance"}),
     "fuzz": frozenset({"fuzz"}),
     "cli": frozenset({"bridge", "cli", "client", "conformance", "console", "core", "fuzz", "nouns", "riverbus"})
-    | {"certificates", "runtime", "sim", "wire", "_native"},
+    | {"certificates", "text_files", "runtime", "sim", "wire", "_native"},
     "riverbus": frozenset({"nouns", "client", "sync"}),
 }
 # The embedded bus is the client and a node in one process.

@@ -6,9 +6,15 @@ so such a key is an error here. Its other errors name neither the file nor the m
 
 from __future__ import annotations
 
+import os
 import ssl
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NoReturn
+
+from riverbus.text_files import read_text
 
 File = str | Path
 
@@ -25,7 +31,8 @@ def client_context(ca: File | None = None, cert: File | None = None, key: File |
     Raises ValueError.
     """
     try:
-        context = ssl.create_default_context(cafile=ca)
+        with _for_openssl(ca) if ca else nullcontext() as ca_file:
+            context = ssl.create_default_context(cafile=ca_file)
     except OSError as error:
         raise ValueError(f"{ca}: {_reason(error)}") from None
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -37,14 +44,33 @@ def client_context(ca: File | None = None, cert: File | None = None, key: File |
 def load(context: ssl.SSLContext, cert: File, key: File | None = None, ca: File | None = None) -> None:
     """Without `key`, the certificate's file has the key as well. Raises ValueError."""
     try:
-        context.load_cert_chain(cert, key, password=_refuse)
+        with _for_openssl(cert) as cert_file, _for_openssl(key) if key else nullcontext() as key_file:
+            context.load_cert_chain(cert_file, key_file, password=_refuse)
     except (OSError, _EncryptedError) as error:
         raise ValueError(_fault_of(cert, key or cert, error)) from None
     try:
         if ca is not None:
-            context.load_verify_locations(ca)
+            with _for_openssl(ca) as ca_file:
+                context.load_verify_locations(ca_file)
     except OSError as error:
         raise ValueError(f"{ca}: {_reason(error)}") from None
+
+
+def _pem_of(path: File) -> bytes:
+    return read_text(path, errors="replace").encode()  # the comments around the blocks may be in any encoding
+
+
+@contextmanager
+def _for_openssl(path: File) -> Iterator[File]:
+    """The file, or a nameless copy in plain UTF-8. `ssl` takes keys only by path, and OpenSSL reads no UTF-16."""
+    pem = _pem_of(path)
+    if os.path.isfile(path) and Path(path).read_bytes().replace(b"\r\n", b"\n") == pem:
+        yield path
+        return
+    with open(os.memfd_create("pem"), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as copy:
+        copy.write(pem)
+        copy.flush()
+        yield f"/proc/self/fd/{copy.fileno()}"
 
 
 def _refuse() -> NoReturn:
@@ -54,7 +80,7 @@ def _refuse() -> NoReturn:
 def _fault_of(cert: File, key: File, error: OSError | _EncryptedError) -> str:
     for path, kind in ((cert, "CERTIFICATE"), (key, "PRIVATE KEY")):
         try:
-            text = Path(path).read_bytes()
+            text = _pem_of(path)
         except OSError as unreadable:
             return f"{path}: {_reason(unreadable)}"
         if f"{kind}-----".encode() not in text:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from riverbus.cli.admin_client import TlsFiles, ask
+from riverbus.cli.admin_client import ask
+from riverbus.cli.options import TlsFiles
 from riverbus.runtime.config.units import Address
 from tests.deploy import image
 from tests.kit.ports import free_port_range

@@ -33,7 +33,8 @@ def _parameter(parameter: Any) -> tuple[str, str, str]:
         usage = value
     else:
         usage = ", ".join([*parameter.opts, *parameter.secondary_opts]) + ("" if parameter.is_flag else f" {value}")
-    variable = f" Environment: `{parameter.envvar}`." if parameter.envvar else ""
+    names = [parameter.envvar] if isinstance(parameter.envvar, str) else parameter.envvar
+    variable = f" Environment: {', '.join(map(code, names))}." if names else ""
     return code(usage), _default(parameter), (parameter.help or "") + variable
 
 

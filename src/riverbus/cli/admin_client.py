@@ -7,9 +7,7 @@ with `--admin` the ports of any nodes, which want the operator's token.
 from __future__ import annotations
 
 import asyncio
-import functools
 import http.client
-import inspect
 import os
 import ssl
 import time
@@ -23,8 +21,8 @@ from urllib.parse import urlencode
 import msgspec
 import typer
 
-from riverbus.certificates import client_context
 from riverbus.cli import output
+from riverbus.cli.options import TlsFiles, secret_in, tls_options, with_options
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in
 from riverbus.runtime.config.units import Address, parse_address, parse_duration
 
@@ -35,13 +33,6 @@ TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
 
 Place = Address | Path  # an admin port, or a node's data directory
 
-TlsCa = Annotated[
-    Path | None, typer.Option(help="For nodes that use admin.tls: the authorities of their certificates.")
-]
-TlsCert = Annotated[
-    Path | None, typer.Option(help="For nodes that use admin.tls.ca: the certificate to show, and perhaps its key.")
-]
-TlsKey = Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")]
 Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
 
 
@@ -73,30 +64,27 @@ def end_with(left: str, look: str) -> None:
         raise typer.Exit(output.GOES_ON)
 
 
-class TlsFiles(NamedTuple):
-    """The options --tls-ca, --tls-cert and --tls-key. Without any, the nodes are asked over HTTP."""
+class Credentials(NamedTuple):
+    """What an admin port may ask for. The socket in a data directory needs none."""
 
-    ca: Path | None
-    cert: Path | None
-    key: Path | None
-
-    def context(self) -> ssl.SSLContext | None:
-        """Ends the command if one of the options is wrong."""
-        if self.key is not None and self.cert is None:
-            output.fail("--tls-key goes with --tls-cert", code=output.USAGE)
-        try:
-            return client_context(*self) if any(self) else None
-        except ValueError as error:
-            output.fail(f"TLS: {error}", code=output.USAGE)
+    tls_files: TlsFiles
+    token: str | None
+    token_file: Path | None
 
 
-def nodes_of(admin: str, tls_files: TlsFiles) -> tuple[list[Address], ssl.SSLContext | None]:
-    """Ends the command if one of its options is wrong."""
-    try:
-        addresses = [parse_address(part) for part in admin.split(",") if part.strip()]
-    except ValueError as error:
-        output.fail(f"--admin: {error}", code=output.USAGE)
-    return addresses, tls_files.context()
+@with_options(tls_options)
+def credential_options(
+    tls_files: TlsFiles,
+    token: Annotated[
+        str | None,
+        typer.Option(
+            envvar=[TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"],
+            help="For --admin: admin.operator_token, or admin.token to only read.",
+        ),
+    ] = None,
+    token_file: Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")] = None,
+) -> Credentials:
+    return Credentials(tls_files, token, token_file)
 
 
 class NoAnswer(Exception):
@@ -108,6 +96,7 @@ class Cluster:
 
     def __init__(
         self,
+        credentials: Credentials,
         data: Annotated[
             Path,
             typer.Option(envvar="RIVERBUS_NODE_DATA", readable=False, help="Data directory of a node on this machine."),
@@ -115,12 +104,6 @@ class Cluster:
         admin: Annotated[
             str | None, typer.Option(metavar="HOST:PORT,...", help="Instead of --data: admin addresses of any nodes.")
         ] = None,
-        token_file: Annotated[
-            Path | None, typer.Option(help=f"For --admin: file with admin.operator_token. Or set {TOKEN_VARIABLE}.")
-        ] = None,
-        tls_ca: TlsCa = None,
-        tls_cert: TlsCert = None,
-        tls_key: TlsKey = None,
     ) -> None:
         """The parameters are the options of the command. Ends it if one of them is wrong."""
         self.places: Sequence[Place] = _nodes_in(data)
@@ -128,13 +111,15 @@ class Cluster:
         self.tls: ssl.SSLContext | None = None
         if admin is None:
             return
-        self.places, self.tls = nodes_of(admin, TlsFiles(tls_ca, tls_cert, tls_key))
+        try:
+            self.places = [parse_address(part) for part in admin.split(",") if part.strip()]
+        except ValueError as error:
+            output.fail(f"--admin: {error}", code=output.USAGE)
         if not self.places:
             output.fail("--admin: names no node", code=output.USAGE)
-        try:
-            self.token = os.environ.get(TOKEN_VARIABLE) if token_file is None else token_file.read_text().strip()
-        except (OSError, UnicodeDecodeError) as error:
-            output.fail(f"--token-file {token_file}: {output.reason(error)}", code=output.USAGE)
+        tls_files, token, token_file = credentials
+        self.tls = tls_files.context()
+        self.token = token if token_file is None else secret_in(token_file, "--token-file").strip()
 
     def ask(self, method: str, path: str, given: Mapping[str, object] | None = None) -> Any:
         """The answer. Ends the command if no node gives one."""
@@ -218,18 +203,8 @@ def _nodes_in(data: Path) -> list[Path]:
     return [(data / name).parent for name in next(filter(None, sockets), [])] or [data]
 
 
-def asks_cluster(command: Callable[..., None]) -> Callable[..., None]:
-    """Decorates a command whose first parameter is a cluster. The command line gets the options of `Cluster` for it."""
-    _, *own = inspect.signature(command, eval_str=True).parameters.values()
-    options = inspect.signature(Cluster, eval_str=True).parameters.values()
-
-    @functools.wraps(command)
-    def run(**given: Any) -> None:
-        cluster = Cluster(**{option.name: given.pop(option.name) for option in options})
-        command(cluster, **given)
-
-    run.__signature__ = inspect.Signature([*own, *options])  # type: ignore[attr-defined]  # typer reads it
-    return run
+# Decorates a command whose first parameter is a Cluster.
+asks_cluster = with_options(with_options(credential_options)(Cluster))
 
 
 def ask(

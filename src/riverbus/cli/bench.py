@@ -11,15 +11,20 @@ from rich.table import Table
 
 from riverbus.cli import output
 from riverbus.cli.bench_load import BenchError, Outcome, Work, measure
-from riverbus.cli.client_options import URL_DEFAULT, Url
+from riverbus.cli.client_options import asks_bus, explained
+from riverbus.cli.options import as_bytes
 from riverbus.client.address import Address, parse_url
 
 _SHARES = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
 
 
+@asks_bus
 def bench(
+    url: str,
     msgs: Annotated[int, typer.Option(min=1, help="Messages to publish.")] = 100_000,
-    size: Annotated[int, typer.Option(min=0, help="Size of each message in bytes.")] = 100,
+    size: Annotated[
+        int, typer.Option(parser=as_bytes, metavar="BYTES", help="Size of each message, such as 100 or 4KiB.")
+    ] = 100,
     clients: Annotated[int, typer.Option(min=1, help="Publishing connections, spread over the URL's hosts.")] = 1,
     subscribers: Annotated[int, typer.Option(min=0, help="Subscribed connections.")] = 0,
     pipeline: Annotated[int, typer.Option(min=1, help="Commands in flight on each connection.")] = 256,
@@ -30,7 +35,6 @@ def bench(
     peer: Annotated[
         str | None, typer.Option(metavar="URL", help="Measure this server too, and print the ratio.")
     ] = None,
-    url: Url = URL_DEFAULT,
     json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
 ) -> None:
     """Publish at full speed, or at a rate, and print throughput and latencies."""
@@ -60,6 +64,8 @@ def _measure(name: str, target: Address, work: Work, is_quiet: bool) -> Outcome:
             return uvloop.run(measure(target, work))
         with output.errors.status(f"publishing {work.messages:,} messages of {work.size} bytes to {name}"):
             return uvloop.run(measure(target, work))
+    except BenchError as error:
+        raise BenchError(str(error) if name == "peer" else explained(str(error))) from error
     except OSError as error:
         raise BenchError(f"{name} cannot be reached: {output.reason(error)}") from error
 

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json, run
+from riverbus.cli.client_options import Json, Login, login_options, run
+from riverbus.cli.options import with_options
 from riverbus.client.address import Address, parse_url
 from riverbus.runtime.config.units import format_duration, parse_duration
 
@@ -30,7 +31,9 @@ CLIENTS_SHOWN = 5
 CHANNELS_SHOWN = 20
 
 
+@with_options(login_options)
 def bridge(
+    login: Login,
     source: Annotated[
         str, typer.Argument(metavar="FROM", envvar="REDIS_URL", help="The Redis: redis://[USER:PASSWORD@]HOST[:PORT].")
     ],
@@ -63,6 +66,8 @@ def bridge(
 ) -> None:
     """Mirror a Redis and Riverbus both ways, while clients move from one to the other. Ctrl-C ends it.
 
+    The options for the user, the password and TLS are for Riverbus. Those of Redis go into its URL.
+
     The exit code is 0 if every message arrived on the other side, in order, and 1 if not.
     """
     from riverbus.bridge.mirror import Plan
@@ -72,7 +77,7 @@ def bridge(
         redis, database = _parse_redis(source)
         patterns, keys = (tuple(map(os.fsencode, dict.fromkeys(globs))) for globs in (channels or ["*"], streams or []))
         every_s, quiet_s = (parse_duration(each) / 1000 for each in (every, quiet))
-        plan = Plan(redis, parse_url(target), name, patterns, keys, database, quiet_s)
+        plan = Plan(redis, parse_url(login.added_to(target)), name, patterns, keys, database, quiet_s)
         places = [parse_place(each) for each in prepare or []]
         if not re.fullmatch(r"[\w.-]{1,64}", name, re.ASCII):
             raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")

@@ -13,7 +13,7 @@ from rich.table import Table
 import riverbus
 from riverbus.cli import output
 from riverbus.cli.admin_client import patience_of
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Url, run
+from riverbus.cli.client_options import DEADLINE_S, Json, asks_bus, run
 from riverbus.client.nouns import id_from
 from riverbus.runtime.config.units import format_bytes
 
@@ -30,11 +30,14 @@ class Sort(StrEnum):
     SUBSCRIBERS = "subscribers"
 
 
+@asks_bus
 def channels(
+    url: str,
     pattern: Annotated[str, typer.Argument(help="Only channels that match, such as 'orders.*'.")] = "*",
-    sort: Annotated[Sort, typer.Option(help="What decides which channels come first.")] = Sort.NAME,
+    sort: Annotated[
+        Sort, typer.Option(case_sensitive=False, help="What decides which channels come first.")
+    ] = Sort.NAME,
     limit: Annotated[int, typer.Option(min=1, help="Print at most this many channels.")] = 100,
-    url: Url = URL_DEFAULT,
     json: Json = False,
 ) -> None:
     """Print the channels that have messages or subscribers.
@@ -70,12 +73,13 @@ def _row(reply: Any) -> dict[str, Any]:
     return {name.decode(): value for name, value in reply.items()}
 
 
+@asks_bus
 def erase(
+    url: str,
     channel: Annotated[str, typer.Argument(help="Channel or stream.")],
     ids: Annotated[list[str] | None, typer.Argument(help="Ids of the messages, as `riverbus log` shows them.")] = None,
     everything: Annotated[bool, typer.Option("--all", help="Erase all messages of the channel.")] = False,
     wait: Annotated[str, typer.Option(metavar="TIME", help="Wait so long for the disks; 0s: don't.")] = "10m",
-    url: Url = URL_DEFAULT,
 ) -> None:
     """Erase messages, and wait until they are on no node's disk any more.
 

@@ -10,6 +10,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, ask, asks_cluster, reasons_of
+from riverbus.text_files import read_first_line
 
 config_commands = typer.Typer(
     help="Print, check or reload a configuration; print a dashboard and alerts.", no_args_is_help=True
@@ -45,11 +46,13 @@ def password() -> None:
     """Read a password from the terminal or standard input, and print a hash of it for the configuration."""
     from riverbus.runtime.config.passwords import hash_slowly
 
-    text = typer.prompt("Password", hide_input=True, err=True) if sys.stdin.isatty() else sys.stdin.readline()
-    text = text.rstrip("\r\n")
+    if sys.stdin.isatty():
+        text = typer.prompt("Password", hide_input=True, err=True)
+    else:
+        text = read_first_line(sys.stdin.buffer)
     if not text:
         output.fail("the password is empty", code=output.USAGE)
-    print(hash_slowly(text.encode()))
+    print(hash_slowly(text.encode(errors="surrogateescape")))
 
 
 @config_commands.command()

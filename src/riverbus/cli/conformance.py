@@ -14,7 +14,8 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json
+from riverbus.cli.client_options import Json, Login, explained, login_options
+from riverbus.cli.options import with_options
 from riverbus.client.address import parse_url
 
 if TYPE_CHECKING:
@@ -24,7 +25,9 @@ _COLOURS = {"holds": "green", "differs": "bold red", "not supported": "yellow", 
 _WIDTH = 17
 
 
+@with_options(login_options)
 def conformance(
+    login: Login,
     url: Annotated[
         str,
         typer.Argument(help="redis://HOST:PORT[,HOST:PORT...], or for Pusher http://KEY:SECRET@HOST:PORT/apps/ID."),
@@ -45,7 +48,7 @@ def conformance(
     counts: Counter[Verdict] = Counter()
     group = ""
     try:
-        for result in _results(url, [each.lower() for each in only or []], configure):
+        for result in _results(url, login, [each.lower() for each in only or []], configure):
             counts[result.verdict] += 1
             if json:
                 output.print_json(result._asdict())
@@ -57,7 +60,7 @@ def conformance(
     except ValueError as error:
         output.fail(str(error), code=output.USAGE)
     except Unreachable as error:
-        output.fail(str(error), code=output.USAGE)
+        output.fail(explained(str(error), is_ours=False), code=output.USAGE)
     if not counts:
         output.fail("there is no such check", code=output.USAGE)
     output.errors.print("\n" * (not json) + ", ".join(f"{counts[each]} {each}" for each in Verdict if counts[each]))
@@ -65,7 +68,7 @@ def conformance(
         raise typer.Exit(output.FAILED)
 
 
-def _results(url: str, words: list[str], may_configure: bool) -> Iterator[Result]:
+def _results(url: str, login: Login, words: list[str], may_configure: bool) -> Iterator[Result]:
     """Raises ValueError for a URL that can't be read, and Unreachable."""
 
     def is_wanted(group: str, name: str) -> bool:
@@ -74,11 +77,13 @@ def _results(url: str, words: list[str], may_configure: bool) -> Iterator[Result
     if url.startswith(("redis://", "rediss://")):
         from riverbus.conformance.redis.suite import check_redis
 
-        return check_redis(parse_url(url), may_configure, is_wanted)
+        return check_redis(parse_url(login.added_to(url, is_ours=False)), may_configure, is_wanted)
     from riverbus.conformance.pusher.promises import check_pusher
     from riverbus.conformance.pusher.site import site_of
 
-    return check_pusher(site_of(url), is_wanted)
+    if login.user or login.password:
+        raise ValueError("a Pusher server has no users: write the app's KEY:SECRET@ before the host")
+    return check_pusher(site_of(url, login.tls_files.context()), is_wanted)
 
 
 def _print(result: Result) -> None:

@@ -29,7 +29,9 @@ import typer
 from riverbus import certificates, limits
 from riverbus.cli import dev_page, output
 from riverbus.cli.admin_client import TOKEN_VARIABLE, ask
+from riverbus.cli.options import as_seconds
 from riverbus.runtime.config.units import Address
+from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
     from riverbus.cli.dev_console import DevConsole
@@ -114,7 +116,7 @@ def dev(
     shards: Annotated[int | None, typer.Option(help="Number of Raft groups.")] = None,
     config: Annotated[Path | None, typer.Option(help="TOML file for all nodes.")] = None,
     revive: Annotated[
-        float, typer.Option(metavar="SECONDS", min=0, help="Start a killed node again after this time.")
+        float, typer.Option(metavar="SECONDS", parser=as_seconds, help="Start a killed node again after this time.")
     ] = REVIVE_S,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C. A node that is killed comes back."""
@@ -126,7 +128,7 @@ def dev(
     settings = _settings(config)
     try:
         secret_file = _secret_file(data / "secret", 32)
-        token = _secret_file(data / "operator-token", 16).read_text().strip()
+        token = read_text(_secret_file(data / "operator-token", 16)).strip()
     except OSError as error:
         output.fail(f"--data {data}: {error.strerror}")
     if (configured := settings.admin.operator_token) is not None:

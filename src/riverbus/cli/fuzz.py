@@ -104,6 +104,6 @@ def _loaded(target: str) -> Any:
 
 def _write(path: Path, text: str) -> None:
     try:
-        path.write_text(text)
+        path.write_text(text, encoding="utf-8")
     except OSError as error:
         output.fail(f"--output {path}: {error.strerror}", code=output.USAGE)

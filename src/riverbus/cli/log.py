@@ -7,17 +7,18 @@ from typing import Annotated
 import typer
 
 import riverbus
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Url, run
+from riverbus.cli.client_options import DEADLINE_S, Json, asks_bus, run
 from riverbus.cli.messages import print_message
 
 
+@asks_bus
 def log(
+    url: str,
     channel: Annotated[str, typer.Argument(help="Channel to read.")],
     first: Annotated[str, typer.Option(metavar="ID", help="Begin with this id. `(ID` begins just after it.")] = "-",
     last: Annotated[str, typer.Option(metavar="ID", help="End with this id.")] = "+",
     limit: Annotated[int | None, typer.Option(min=1, help="Print at most this many messages.")] = None,
     reverse: Annotated[bool, typer.Option("--reverse", help="Print the newest first.")] = False,
-    url: Url = URL_DEFAULT,
     json: Json = False,
 ) -> None:
     """Print a channel's history, the oldest message first."""

@@ -34,7 +34,10 @@ class Change(StrEnum):
 @asks_cluster
 def member(
     cluster: Cluster,
-    change: Annotated[Change, typer.Argument(metavar="list|add|remove|replace|promote|demote", show_default=False)],
+    change: Annotated[
+        Change,
+        typer.Argument(metavar="list|add|remove|replace|promote|demote", case_sensitive=False, show_default=False),
+    ],
     nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE...", show_default=False)] = None,
     learner: Annotated[bool, typer.Option("--learner", help="With add: nodes that never vote.")] = False,
     wait: Wait = "10m",
@@ -163,7 +166,7 @@ def transfer(
     """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
     if node != "auto" and not node.isdecimal():
         output.fail(f"{node!r} is neither a node's number nor auto", code=output.USAGE)
-    wanted = None if node == "auto" else int(node)
+    wanted = None if node.lower() == "auto" else int(node)
 
     def progress(found: Any) -> str:
         if wanted is None or any(row["node"] == wanted and shard in row["leads"] for row in found["members"]):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from io import BufferedReader
 from itertools import chain, islice, repeat
@@ -14,18 +15,19 @@ import typer
 
 import riverbus
 from riverbus.cli import output
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Url, run
+from riverbus.cli.client_options import DEADLINE_S, Json, asks_bus, run
 from riverbus.messages import MessageId
 
 IN_FLIGHT = 256  # messages published together; the input may be larger than memory
 READ_BYTES = 65_536
 
 
+@asks_bus
 def pub(
+    url: str,
     channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
     message: Annotated[str | None, typer.Argument(help="By default, each line of standard input.")] = None,
     count: Annotated[int, typer.Option(min=1, help="Publish each message this many times.")] = 1,
-    url: Url = URL_DEFAULT,
     json: Json = False,
 ) -> None:
     """Publish, and print each message's id once a majority of the nodes has it on disk."""
@@ -35,10 +37,11 @@ def pub(
 
 def _batches_of_input() -> Iterator[list[bytes]]:
     """Each batch has the lines of one read, so that lines from a slow pipe are published at once."""
-    rest = b""
+    rest, mark = b"", BOM_UTF8
     while chunk := cast(BufferedReader, sys.stdin.buffer).read1(READ_BYTES):
-        *lines, rest = (rest + chunk).split(b"\n")
+        *lines, rest = (rest + chunk).removeprefix(mark).split(b"\n")
         if lines:
+            mark = b""
             yield [line.removesuffix(b"\r") for line in lines]
     if rest:
         yield [rest]

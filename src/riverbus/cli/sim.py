@@ -15,6 +15,8 @@ import typer
 import xxhash
 
 from riverbus.cli import output
+from riverbus.cli.options import as_minutes, as_seconds
+from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
     from riverbus.sim.campaign import Outcome, Totals
@@ -29,7 +31,7 @@ def sim(
         int | None, typer.Option(min=1, max=7, help="Nodes of each cluster. By default each seed decides.")
     ] = None,
     chaos: Annotated[
-        float, typer.Option(metavar="SECONDS", min=0, help="Simulated time during which faults happen.")
+        float, typer.Option(metavar="SECONDS", parser=as_seconds, help="Simulated time during which faults happen.")
     ] = 60.0,
     rate: Annotated[
         float | None,
@@ -38,7 +40,9 @@ def sim(
         ),
     ] = None,
     jobs: Annotated[int, typer.Option(min=0, help="Number of processes. 0: one for each core.")] = 0,
-    minutes: Annotated[float, typer.Option(min=0, help="Begin no new seed after this time. 0: run all.")] = 0,
+    minutes: Annotated[
+        float, typer.Option(metavar="N", parser=as_minutes, help="Begin no new seed after this time. 0: run all.")
+    ] = 0,
     faults: Annotated[bool, typer.Option(help="Inject faults.")] = True,
     only_faults: Annotated[
         str | None,
@@ -46,7 +50,9 @@ def sim(
     ] = None,
     shrink_s: Annotated[
         float,
-        typer.Option("--shrink", metavar="SECONDS", min=0, help="Look this long for fewer faults that still fail."),
+        typer.Option(
+            "--shrink", metavar="SECONDS", parser=as_seconds, help="Look this long for fewer faults that still fail."
+        ),
     ] = 120.0,
     story: Annotated[
         Path | None, typer.Option("--scenario", metavar="FILE", help="Run this story, and nothing else.")
@@ -91,7 +97,7 @@ def _tell_story(file: Path) -> None:
     from riverbus.sim import scenario
 
     try:
-        output.write_line(scenario.run(file.read_text()).rstrip("\n").encode())
+        output.write_line(scenario.run(read_text(file)).rstrip("\n").encode())
     except scenario.ScenarioError as error:
         output.fail(f"{file}: {error}")
 

@@ -13,7 +13,8 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Place, TlsCa, TlsCert, TlsFiles, TlsKey, ask, nodes_of
+from riverbus.cli.admin_client import Cluster, Credentials, Place, ask, credential_options, reasons_of
+from riverbus.cli.options import with_options
 from riverbus.core.state.roster import name_of
 from riverbus.runtime.config.units import format_bytes
 
@@ -21,7 +22,9 @@ ADMIN_DEFAULT = "127.0.0.1:9601"
 _COLUMNS = ("shard", "role", "leader", "term", "commit", "applied", "channels", "messages", "bytes")
 
 
+@with_options(credential_options)
 def status(
+    credentials: Credentials,
     admin: Annotated[
         str | None,
         typer.Option(
@@ -34,26 +37,22 @@ def status(
         Path | None,
         typer.Option(envvar="RIVERBUS_NODE_DATA", help="Instead of --admin: a node's data directory."),
     ] = None,
-    token: Annotated[
-        str | None, typer.Option(envvar="RIVERBUS_ADMIN_TOKEN", help="The admin token.", show_default=False)
-    ] = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON: an object, or a list for several nodes.")] = False,
 ) -> None:
     """Show whether nodes are ready, who leads which shard, and how far each replica has come.
 
     If one of several nodes doesn't answer, the others are still shown, and the exit code is 1.
     """
-    addresses, tls = nodes_of(admin or ADMIN_DEFAULT, TlsFiles(tls_ca, tls_cert, tls_key))
-    places: list[Place] = [data] if data is not None and admin is None else [*addresses]
-    found = [_status_of(place, token, tls) for place in places]
+    if data is not None and admin is None:
+        cluster = Cluster(credentials, data)
+    else:
+        cluster = Cluster(credentials, admin=admin or ADMIN_DEFAULT)
+    found = [_status_of(place, cluster.token, cluster.tls) for place in cluster.places]
     problems = [state["error"] for state in found if "error" in state]
     if json and not (problems and len(found) == 1):
         output.print_json(found[0] if len(found) == 1 else found)
     else:
-        for place, state in zip(places, map(_with_names, found), strict=True):
+        for place, state in zip(cluster.places, map(_with_names, found), strict=True):
             if "error" in state:
                 continue
             if output.is_terminal():
@@ -71,6 +70,8 @@ def _status_of(address: Place, token: str | None, tls: ssl.SSLContext | None) ->
         ready = ask(address, "/readyz", None, tls)[1]
     except OSError as error:
         return {"admin": str(address), "error": f"no node answers at {address}: {output.reason(error)}"}
+    if code == 401:
+        state = reasons_of(code, state)[0]
     if code != 200 or not isinstance(state, dict) or not isinstance(ready, dict):
         return {"admin": str(address), "error": f"{address} answers {code}: {state}"}
     return {**state, "admin": str(address), "reasons": ready.get("reasons", [])}

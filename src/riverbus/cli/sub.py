@@ -9,7 +9,7 @@ import typer
 
 import riverbus
 from riverbus.cli import output
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Url, run
+from riverbus.cli.client_options import DEADLINE_S, Json, asks_bus, run
 from riverbus.cli.messages import print_gap, print_message
 from riverbus.client.nouns import Gap, Message
 from riverbus.client.subscription import Subscription
@@ -17,14 +17,15 @@ from riverbus.client.subscription import Subscription
 LOSS_S = 1.0  # a change to another node takes less
 
 
+@asks_bus
 def sub(
+    url: str,
     channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...", help="Channels, or patterns with --pattern.")],
     since: Annotated[
         str | None, typer.Option(metavar="ID", help="Begin after the message with this id. 0-0: begin with the oldest.")
     ] = None,
     pattern: Annotated[bool, typer.Option("--pattern", help="Take the names as patterns, like PSUBSCRIBE.")] = False,
     count: Annotated[int | None, typer.Option(min=1, help="Stop after this many messages.")] = None,
-    url: Url = URL_DEFAULT,
     json: Json = False,
 ) -> None:
     """Subscribe, and print each message until Ctrl-C. If the node dies, it goes on at another one, without a gap."""

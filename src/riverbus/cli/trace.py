@@ -16,6 +16,7 @@ import typer
 from riverbus import limits
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster
+from riverbus.cli.options import as_seconds
 from riverbus.cli.trace_file import write
 from riverbus.cli.trace_records import NodeTrace, align
 from riverbus.cli.trace_summary import lines
@@ -29,7 +30,10 @@ _TRIES = 5  # for a part of a node's records
 @asks_cluster
 def trace(
     cluster: Cluster,
-    seconds: Annotated[float, typer.Option(help=f"How long to record, up to {limits.TRACE_S_MAX:.0f}.")] = 10.0,
+    seconds: Annotated[
+        float,
+        typer.Option(metavar="TIME", parser=as_seconds, help=f"How long to record, up to {limits.TRACE_S_MAX:.0f}."),
+    ] = 10.0,
     file: Annotated[
         Path, typer.Option("--output", "-o", metavar="FILE", help="Ends in .gz: the file is compressed.")
     ] = Path("trace.json"),

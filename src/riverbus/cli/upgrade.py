@@ -20,7 +20,7 @@ class Step(StrEnum):
 @asks_cluster
 def upgrade(
     cluster: Cluster,
-    step: Annotated[Step, typer.Argument(metavar="status|finalize", show_default=False)],
+    step: Annotated[Step, typer.Argument(metavar="status|finalize", case_sensitive=False, show_default=False)],
     without: Annotated[
         list[str] | None,
         typer.Option(metavar="NODE", help="With finalize: a node that is down, and may stay so."),

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, unquote
 
 from riverbus.certificates import client_context
 from riverbus.limits import CLIENT_NAME_BYTES_MAX
+from riverbus.units import parse_seconds
 
 PORT_DEFAULT = 6380
 # The same names as in redis-py.
@@ -91,7 +92,7 @@ def _client_name(name: str | None) -> str | None:
 
 def _seconds(options: dict[str, str], name: str, default: float) -> float:
     try:
-        value = float(options.get(name, default))
+        value = parse_seconds(options[name]) if name in options else default
     except ValueError:
         value = 0.0
     if not 0 < value < float("inf"):
@@ -118,7 +119,7 @@ def _tls_context(options: dict[str, str]) -> ssl.SSLContext:
     if key is not None and cert is None:
         raise ValueError("ssl_keyfile needs ssl_certfile")
     context = client_context(options.get("ssl_ca_certs"), cert, key)
-    wanted = options.get("ssl_cert_reqs", "required")
+    wanted = options.get("ssl_cert_reqs", "required").lower()
     if wanted not in ("required", "none"):
         raise ValueError(f"ssl_cert_reqs is 'required' or 'none', not {wanted!r}")
     names = options.get("ssl_check_hostname", "true").lower()

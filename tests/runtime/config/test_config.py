@@ -272,10 +272,10 @@ def test_units() -> None:
     assert parse_address("[::1]:6380") == Address("::1", 6380)
     assert str(Address("::1", 6380)) == "[::1]:6380"
     assert parse_cluster("1=a:1, 2=b:2,") == {1: "a:1", 2: "b:2"}
-    for wrong in ("", "10", "m", "1.5h", "-1s", 5, None):
+    for wrong in ("", "10", "m", "1,5h", "-1s", 5, None):
         with pytest.raises(ValueError, match="is not a duration"):
             parse_duration(wrong)
-    for wrong in ("", "MiB", "1Mib", "-1", "1.5MiB", True, None):
+    for wrong in ("", "MiB", "1Mbit", "-1", "1,5MiB", True, None):
         with pytest.raises(ValueError, match="is not a size"):
             parse_bytes(wrong)
     for text in ("", "host", ":1", "host:", "host:70000", "::1:1", "host:x", "host:-1"):

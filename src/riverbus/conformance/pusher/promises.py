@@ -182,7 +182,7 @@ async def _ask(site: Site) -> dict[str, str]:
         async with page_at(site) as page:
             if not page.socket_id:
                 raise Unreachable(f"{site.address} does not let a page in: {in_words(page.first)}")
-        async with httpx.AsyncClient(base_url=site.address, timeout=10) as client:
+        async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=10) as client:
             answer = await Backend(client, site.app).get("/channels")
     except (OSError, TimeoutError, ValueError, LookupError, httpx.HTTPError, WebSocketException) as error:
         raise Unreachable(f"{site.address}: {error or type(error).__name__}") from None

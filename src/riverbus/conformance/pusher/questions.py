@@ -224,7 +224,7 @@ async def answers(site: Site) -> Answers:
             async with asyncio.timeout(STORY_S):
                 found.update(await story)
 
-    async with httpx.AsyncClient(base_url=site.address, timeout=20) as client:
+    async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=20) as client:
         backend = Backend(client, site.app)
         await asyncio.gather(
             *(heeded(on_a_page(title, messages)) for title, messages in ON_A_PAGE.items()),

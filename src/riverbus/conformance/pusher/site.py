@@ -11,6 +11,7 @@ import hmac
 import json
 import re
 import secrets
+import ssl
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -39,6 +40,7 @@ class Site(NamedTuple):
     address: str  # http://HOST:PORT
     app: App
     run: str  # stands in all names of this run
+    tls: ssl.SSLContext | None = None  # for https, instead of the default
 
     def own(self, name: str) -> str:
         kind = _KIND.match(name)
@@ -52,7 +54,7 @@ class Site(NamedTuple):
         return self._replace(app=msgspec.structs.replace(self.app, secret=secret))
 
 
-def site_of(url: str) -> Site:
+def site_of(url: str, tls: ssl.SSLContext | None = None) -> Site:
     """Reads Pusher's form, http://KEY:SECRET@HOST:PORT/apps/ID. The default app is that of `riverbus serve`.
 
     Raises ValueError, which does not show the secret.
@@ -70,7 +72,9 @@ def site_of(url: str) -> Site:
         secret=unquote(parts.password or "app-secret"),
         prefix=b"",
     )
-    return Site(f"{scheme}://{parts.netloc.rpartition('@')[2]}", app, f"run{secrets.token_hex(4)}")
+    return Site(
+        f"{'https' if tls else scheme}://{parts.netloc.rpartition('@')[2]}", app, f"run{secrets.token_hex(4)}", tls
+    )
 
 
 class Backend:
@@ -157,7 +161,8 @@ class Page:
 @asynccontextmanager
 async def page_at(site: Site, key: str | None = None) -> AsyncIterator[Page]:
     url = f"{site.address.replace('http', 'ws', 1)}/app/{key or site.app.key}?protocol=7&client=js&version=8.4.0"
-    async with connect(url, max_size=None) as connection:
+    tls = (site.tls or True) if url.startswith("wss:") else None
+    async with connect(url, max_size=None, ssl=tls) as connection:
         yield Page(site, connection, json.loads(await connection.recv()))
 
 

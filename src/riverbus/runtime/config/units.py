@@ -1,28 +1,20 @@
-"""Reads and writes durations, sizes and addresses of a configuration.
+"""Reads and writes the values of a configuration: addresses, and the sizes and durations of riverbus/units.py.
 
-A duration needs a unit ("10m", "1h30m", "250ms"), because some people would take a bare number for seconds and others
-for milliseconds. A size is a number of bytes, or has a unit such as "64MiB". The text of each ValueError is for the
-operator who wrote the value.
+The text of each ValueError is for the operator who wrote the value.
 """
 
 from __future__ import annotations
 
 import ipaddress
 import os
-import re
 from typing import NamedTuple, TypeAlias
 
-Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
+from riverbus.units import format_bytes as format_bytes
+from riverbus.units import format_duration as format_duration
+from riverbus.units import parse_bytes as parse_bytes
+from riverbus.units import parse_duration as parse_duration
 
-_DURATION_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-_DURATION = re.compile(r"(?:\d+(?:ms|s|m|h|d))+")
-_DURATION_PART = re.compile(r"(\d+)(ms|s|m|h|d)")
-_BYTES = {"": 1, "B": 1}
-for _power, _letter in enumerate("KMGT", start=1):
-    _BYTES[_letter + "iB"] = 1024**_power
-    _BYTES[_letter + "B"] = 1000**_power
-_BYTES["kB"] = 1000
-_SIZE = re.compile(r"(\d+)\s*([A-Za-z]*)")
+Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class Address(NamedTuple):
@@ -97,35 +89,3 @@ def parse_cluster(text: str) -> dict[int, str]:
             raise ValueError(f"node {int(node)} appears twice")
         members[int(node)] = address.strip()
     return members
-
-
-def parse_duration(text: object) -> int:
-    """Milliseconds."""
-    if not isinstance(text, str) or not _DURATION.fullmatch(text.strip()):
-        raise ValueError(f"{text!r} is not a duration: write a number and ms, s, m, h or d, such as 10m")
-    return sum(int(count) * _DURATION_MS[unit] for count, unit in _DURATION_PART.findall(text))
-
-
-def parse_bytes(text: object) -> int:
-    if isinstance(text, int) and not isinstance(text, bool):
-        return text
-    match = _SIZE.fullmatch(text.strip()) if isinstance(text, str) else None
-    if match is None or match[2] not in _BYTES:
-        raise ValueError(f"{text!r} is not a size: write bytes, or a number and KiB, MiB, GiB, TiB, KB, MB, GB or TB")
-    return int(match[1]) * _BYTES[match[2]]
-
-
-def format_duration(ms: int) -> str:
-    """Writes a duration in the largest unit that divides it."""
-    for unit in ("d", "h", "m", "s"):
-        if ms and ms % _DURATION_MS[unit] == 0:
-            return f"{ms // _DURATION_MS[unit]}{unit}"
-    return f"{ms}ms"
-
-
-def format_bytes(size: int) -> str:
-    """Writes a size in the largest binary unit that divides it."""
-    for unit in ("TiB", "GiB", "MiB", "KiB"):
-        if size and size % _BYTES[unit] == 0:
-            return f"{size // _BYTES[unit]}{unit}"
-    return str(size)

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from riverbus.commands import DURABILITIES, BusRuleGet, BusRuleList, Command, RuleDel, RuleSet
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
+from riverbus.units import parse_bytes, parse_duration
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
@@ -16,9 +20,17 @@ from riverbus.wire.redis.parsing import (
 )
 
 _LIMIT_MAX = 2**62  # core/state/rules.py UNLIMITED
-_AMOUNT = re.compile(rb"([0-9]{1,18})([A-Za-z]*)")
-_TIMES = {b"": 1, b"ms": 1, b"s": 1000, b"m": 60_000, b"h": 3_600_000, b"d": 86_400_000}
-_SIZES = {b"": 1, b"b": 1, b"kib": 2**10, b"mib": 2**20, b"gib": 2**30, b"kb": 10**3, b"mb": 10**6, b"gb": 10**9}
+_BARE = re.compile(rb"[0-9]{1,18}")
+
+
+class _Units(NamedTuple):
+    examples: str
+    parse: Callable[[str], int]
+
+
+# As everywhere in a command, case does not matter: `1gb` is `1GB`, and `5M` is `5m`.
+_TIMES = _Units("ms s m h d", lambda text: parse_duration(text.lower()))
+_SIZES = _Units("b kib mib gib kb mb gb", lambda text: parse_bytes(text.upper()))
 
 
 def parse_set(args: list[bytes]) -> Command:
@@ -31,7 +43,7 @@ def parse_set(args: list[bytes]) -> Command:
         given[option] = args[at + 1]
     return RuleSet(
         pattern=_pattern(args[2]),
-        messages=_amount(given, b"COUNT", {b"": 1}, 0, _LIMIT_MAX),
+        messages=_amount(given, b"COUNT", None, 0, _LIMIT_MAX),
         age_ms=_amount(given, b"AGE", _TIMES, 0, _LIMIT_MAX),
         size=_amount(given, b"BYTES", _SIZES, 0, _LIMIT_MAX),
         durability=_durability(given.get(b"DURABILITY", b"quorum")),
@@ -70,18 +82,18 @@ def _durability(argument: bytes) -> str:
     return word
 
 
-def _amount(given: dict[bytes, bytes], option: bytes, units: dict[bytes, int], least: int, most: int) -> int | None:
+def _amount(given: dict[bytes, bytes], option: bytes, units: _Units | None, least: int, most: int) -> int | None:
     """A number. It may have a unit if `units` has some: `10m`, `64MiB`."""
     argument = given.get(option)
     if argument is None:
         return None
-    match = _AMOUNT.fullmatch(argument)
-    unit = None if match is None else units.get(match[2].lower())
-    if match is None or unit is None:
-        known = [name.decode() for name in units if name]
-        hint = f", with or without a unit ({' '.join(known)})" if known else ""
+    value = int(argument) if _BARE.fullmatch(argument) else None
+    if value is None and units:
+        with suppress(ValueError):
+            value = units.parse(text_of(argument))
+    if value is None:
+        hint = f", with or without a unit ({units.examples})" if units else ""
         raise CommandError(f"ERR {option.decode()} is a number of 0 or more{hint}, not '{text_of(argument)}'")
-    value = int(match[1]) * unit
     if not least <= value <= most:
         raise CommandError(f"ERR {option.decode()} is from {least} to {most}, not {value}")
     return value
