@@ -165,7 +165,7 @@ class Node(Driver):
                 self._stopped.result()
                 return
             if taking.result() is not durable_log:
-                durable_log = taking.result()
+                durable_log, self._shards = taking.result(), identity.shards
                 self._opened.callback(durable_log.close)
         members = Members(identity.peer, place.roster)
         is_joining = not identity.is_seated
