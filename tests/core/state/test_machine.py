@@ -218,7 +218,7 @@ def test_the_sweep_goes_on_over_entries() -> None:
     assert machine.channel_count == 0
 
 
-def test_the_oldest_chunks_of_all_channels_go_first_when_memory_is_short() -> None:
+def test_at_level_1_the_oldest_chunks_go_first_when_memory_is_short() -> None:
     machine = StateMachine(Rules(default=FOREVER.default, shard_bytes_max=20_000))
     for number in range(6):
         publish(machine, START_MS + number, (b"%d" % number, [b"x" * 3000]))

@@ -23,6 +23,8 @@ LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
 BUNDLED_WRITES = 5  # from this level on, pipelined XADDs with MAXLEN, or BUS.PUBLISHRUNs, may be one operation
 ALL_OR_NOTHING = 6  # from this level on, a transaction or a script is admitted as a whole, before its first write
+LARGEST_FIRST = 6  # from this level on, a lack of memory cuts the largest channels, and not the oldest messages
+FITTED_BUDGET = 6  # from this level on, nodes say how much they can retain, and the default budget follows that
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

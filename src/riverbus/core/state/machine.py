@@ -26,6 +26,7 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.chunks import newest
 from riverbus.core.state.channels.history import ReadResult, View
+from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.channels.windows import Cut
@@ -115,7 +116,7 @@ class StateMachine:
         entry = decode_entry(data)
         store, keyspace = self._store, self._keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
-        keyspace.index, generation = index, store.generation
+        keyspace.index, generation, memory_before = index, store.generation, store.memory_bytes
         events: list[Event] = []
         keyspace.events = events
         outcomes = array("Q")
@@ -126,7 +127,7 @@ class StateMachine:
         keyspace.expire_due()
         if keyspace.has_flushed:
             keyspace.discard_some()
-        store.make_room(time_ms)
+        store.make_room(time_ms, memory_before)
         stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
         keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
         self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, outcomes, stored, keys)))
@@ -143,6 +144,8 @@ class StateMachine:
             else:
                 is_whole = append_all(self._keyspace, part, self._append)
                 outcomes.frombytes(part.effects())
+                if self._store.ranking.heaps:
+                    self._store.ranking.changed.update([name for _, name, _, _ in part.named_in(None)])
                 if is_whole and len(parts) == 1:
                     return part
                 results += part
@@ -157,6 +160,8 @@ class StateMachine:
         outcomes.extend(effect_of(outcome))
         for each in runs:
             outcomes.extend(each.first or ())
+        if self._store.ranking.heaps:
+            self._store.ranking.changed.update([each.run.channel for each in runs])
         return WriteResult(op, outcome, runs, events)
 
     def _append(self, run: Run) -> MessageId | BusError:
@@ -404,6 +409,10 @@ class StateMachine:
     def explicit_bytes(self) -> int:
         """The part of `memory_bytes` that belongs to keys and streams, which are never dropped."""
         return self._store.explicit_bytes
+
+    @property
+    def ranking(self) -> Ranking:
+        return self._store.ranking
 
     @property
     def cut(self) -> Cut:

@@ -169,6 +169,8 @@ class Restore:
         store.floor = MessageId(ms, seq)
         store.dropped = dropped
         self._announced = tuple(counters)
+        *_, memory, _ = counters
+        store.prepare_ranking(memory)  # it then grows slice by slice, and not at once in the next entry
         self._machine = StateMachine.restored(self._keyspace, index, time_ms, running_hash)
 
     def _take_tombstones(self, record: bytes) -> None:

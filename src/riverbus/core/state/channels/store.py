@@ -1,7 +1,7 @@
 """Holds all channels of a shard, and drops messages because of their age, a lack of memory, or new rules.
 
 A `Window` is a rule in force. It keeps its channels in a heap, by the time of the newest message of their oldest chunk.
-The sweep frees what is too old from there. If the shard holds too much, the oldest chunk of all is dropped first.
+The sweep frees what is too old from there. If the shard holds too much, the largest channels shrink (ranking.py).
 Keys in a heap may be too low, never too high. They are corrected when they come to the top, so a busy channel costs its
 heap nothing. A change of rules retires all windows, and later entries move the channels to the new ones.
 
@@ -13,25 +13,27 @@ forgotten; `floor` is the highest id among the forgotten ones.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from heapq import heappop, heappush
+from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
 from riverbus._native import CHUNK_COST
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
+from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Cut, Window
-from riverbus.core.state.levels import SHARED_TOMBSTONES
+from riverbus.core.state.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.state.rules import MEMORY, QUORUM, UNLIMITED, Rules
 from riverbus.limits import MESSAGE_BYTES_MAX, RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
 PARTITIONS = 1024  # so many that it takes no noticeable time to grow one, or to copy it for a snapshot
 SWEEP_STEPS = 256  # channels that one entry looks at
-EVICT_STEPS = 512
+EVICT_STEPS = 512  # chunks that one entry drops for lack of memory, besides those that make up for what it added
 SHARE_STEPS = 4096  # in place of EVICT_STEPS when an entry takes memory from the shard: frees tens of MB in some ms
+RANKED_FROM = 0.75  # the ranking is built while the memory fills up from this part of its limit
 MIGRATE_STEPS = 256
 CHUNKS_PER_STEP = 64  # the sweep drops so many chunks of one channel at a time
 CHUNKS_PER_ENTRY = 1024  # the sweep, or a change of rules, drops so many in one entry; the next entry continues
@@ -58,6 +60,8 @@ class Store:
 
     def __init__(self, rules: Rules) -> None:
         self.partitions: list[dict[bytes, Channel]] = [{} for _ in range(PARTITIONS)]
+        self.ranking = Ranking(self.partitions)
+        self._evict_steps = EVICT_STEPS  # of the entry that is being applied
         self.level = 1  # of the shard's log
         self.channels = 0
         self.messages = 0
@@ -122,9 +126,12 @@ class Store:
         self._take_rules(self.rules)
 
     def take_share(self, size: int) -> None:
-        """Sets the shard's memory. Much of the excess is dropped now, and later entries drop the rest."""
+        """Sets the shard's memory. This entry drops much of the excess, and later entries drop the rest."""
         self.share = self.memory_max = max(1, size)
-        self._evict(SHARE_STEPS)
+        if self.level >= LARGEST_FIRST:
+            self._evict_steps = SHARE_STEPS
+        else:
+            self._evict_oldest(SHARE_STEPS)
 
     def window_for(self, name: bytes) -> Window:
         if self._window_of and (matching := self._patterns.matching(name)):
@@ -166,6 +173,8 @@ class Store:
         self.channels += 1
         self.memory_bytes += CHANNEL_COST + len(name)
         self.enqueue(channel, window)
+        if self.ranking.heaps:
+            self.ranking.changed.add(name)
         return channel
 
     def enqueue(self, channel: Channel, window: Window) -> None:
@@ -209,6 +218,9 @@ class Store:
         self._hold(channel, CHANNEL_COST + len(channel.name) + len(channel.tail))
         if channel.home is not None:
             self.enqueue(channel, channel.home)
+        if self.ranking.heaps:
+            self.ranking.changed.add(channel.name)
+            self.ranking.catch_up()
 
     def adopt_chunk(self, channel: Channel, chunk: bytes) -> None:
         if channel.chunks is None:
@@ -230,7 +242,9 @@ class Store:
         return self.floor if packed is None else unpack(packed)
 
     def preserve(self, channel: Channel) -> None:
-        """Must be called before a channel changes: a snapshot that is being written may need a copy."""
+        """Must be called before a channel changes: a snapshot may need a copy, and its rank may change."""
+        if self.ranking.heaps:
+            self.ranking.changed.add(channel.name)
         if channel.epoch != self.epoch:
             if self.snapshot is not None:
                 self.snapshot.preserve(channel)
@@ -286,10 +300,17 @@ class Store:
         if time_ms >= self.due_ms:
             self._sweep(time_ms)
 
-    def make_room(self, time_ms: int) -> None:
+    def make_room(self, time_ms: int, memory_before: int) -> None:
         """Ends an entry: drops messages that exceed the shard's memory, and frees memory. The work is bounded."""
-        if self.memory_bytes > self.memory_max:
-            self._evict(EVICT_STEPS)
+        if self.ranking.changed:
+            self.ranking.catch_up()
+        if self.memory_bytes > RANKED_FROM * self.memory_max:
+            if self.level >= LARGEST_FIRST:
+                self.prepare_ranking(self.memory_bytes)
+                self._evict_largest(self._evict_steps, memory_before)
+            else:
+                self._evict_oldest(EVICT_STEPS)
+        self._evict_steps = EVICT_STEPS
         if self.aborted and self.aborted[-1].discard_some():
             self.aborted.pop()
         if self.retired or self.next_rules is not None:
@@ -298,9 +319,13 @@ class Store:
         if garbage:
             del garbage[-(FREED_PER_ENTRY + len(garbage) // 64) :]
 
+    def prepare_ranking(self, memory: int) -> None:
+        """Builds the ranking in proportion to the memory in use, so that it is complete at the limit."""
+        self.ranking.cover(int(PARTITIONS * (memory / self.memory_max - RANKED_FROM) / (1 - RANKED_FROM)))
+
     def _pop(self, window: Window) -> Channel | None:
         """Takes the first channel out of the heap, to change it. None: it is a stream now, and leaves the heap."""
-        channel = heappop(window.heap)
+        channel = window.pop()
         self.preserve(channel)
         if channel.is_explicit:
             channel.home = None
@@ -355,8 +380,35 @@ class Store:
         else:
             self.push(channel, window)
 
-    def _evict(self, steps: int) -> None:
-        """Drops the oldest chunks of the shard while it holds too much memory. Streams are spared."""
+    def _drop_chunk(self, channel: Channel) -> None:
+        length, size = channel.length, channel.retained_bytes
+        freed = channel.drop_chunk(self.garbage)
+        self.count_out(length - channel.length, size - channel.retained_bytes, freed)
+
+    def _evict_largest(self, steps: int, memory_before: int) -> None:
+        """Drops the oldest chunks of the largest channels while the shard holds too much. Streams are spared.
+
+        Steps count only once the entry has freed what it added, so no flood outruns them.
+        """
+        cut, before = self.cut, self.dropped
+        while steps and self.memory_bytes > self.memory_max and (channel := self.ranking.first()) is not None:
+            self.preserve(channel)
+            rank = rank_of(channel)
+            while steps and self.memory_bytes > self.memory_max and rank_of(channel) == rank:
+                if self.memory_bytes <= memory_before:
+                    steps -= 1
+                if channel.length:
+                    cut.memory_ms = max(cut.memory_ms, channel.key())
+                if not channel.has_chunks:
+                    assert channel.home is not None
+                    channel.home.remove(channel)
+                    self.forget(channel)
+                    break
+                self._drop_chunk(channel)
+        cut.memory += self.dropped - before
+
+    def _evict_oldest(self, steps: int) -> None:
+        """What entries below the level LARGEST_FIRST do instead: they drop the oldest chunks of the whole shard."""
         cut, before = self.cut, self.dropped
         for _ in range(steps):
             windows = [window for window in (*self.retired, *self.windows) if window.heap]
@@ -372,9 +424,7 @@ class Store:
                 if not channel.has_chunks:
                     self.forget(channel)
                     continue
-                length, size = channel.length, channel.retained_bytes
-                freed = channel.drop_chunk(self.garbage)
-                self.count_out(length - channel.length, size - channel.retained_bytes, freed)
+                self._drop_chunk(channel)
             self.push(channel, window)
         cut.memory += self.dropped - before
 
@@ -394,7 +444,9 @@ class Store:
         for channel in channels:
             check_invariants(channel)
         homes = {id(channel): channel.home for channel in channels}
-        queued = [(window, channel) for window in (*self.retired, *self.windows) for channel in window.heap]
+        windows = (*self.retired, *self.windows)
+        assert all(window.heap[0].home is window for window in windows if window.heap)
+        queued = [(window, channel) for window in windows for channel in window.heap if channel.home is not None]
         assert len(queued) == sum(home is not None for home in homes.values())
         for window, channel in queued:
             assert homes[id(channel)] is window
@@ -406,6 +458,7 @@ class Store:
         assert sum(channel.memory() for channel in channels) + keyspace_memory == self.memory_bytes
         assert explicit + keyspace_memory == self.explicit_bytes
         assert all(channel.home is not None or channel.is_explicit for channel in channels)
+        self.ranking.invariants()
         self.tombstones.invariants()
         assert all(self.get(name) is None for name, _ in self.tombstones.items())
         assert len(self.tombstones) <= TOMBSTONES_MAX

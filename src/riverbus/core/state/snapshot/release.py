@@ -29,6 +29,8 @@ def release_some(keyspace: Keyspace) -> bool:
     if freed + len(partitions) + store.channels + keyspace.count <= _PER_STEP:
         partitions.clear()  # a small state goes at once, without the loop below
         keys.clear()
+        store.ranking.heaps.clear()
     while partitions and freed < _PER_STEP:
         freed += 1 + len(partitions.pop()) + len(keys.pop())
+        del store.ranking.heaps[len(partitions) :]
     return bool(partitions)

@@ -1,0 +1,115 @@
+"""Finds the channel that gives up memory next: an empty one, or else the largest. Streams are never chosen.
+
+The answer depends on the channels alone. So this index is no part of the replicated state, and each replica builds it
+when it likes: partition by partition as memory fills up. While memory is plentiful it is empty, and costs nothing.
+
+Each partition has a heap of ranks, and one more heap has their heads. A channel that changes gets a new rank. The old
+one is discarded when it comes to the top, or when its heap has grown enough to be rebuilt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from heapq import heappop, heappush
+from struct import Struct
+from zlib import crc32
+
+from riverbus.core.state.channels.channel import Channel
+
+_ORDER = Struct(">QQ")
+_SIZE_MAX = 2**64 - 1
+_SIZE_BITS = 4  # sizes count as equal if so many leading bits are: they differ by less than an eighth
+_MESSAGE_COST = 16  # between the 4 bytes that a message adds to a run, and the 29 of a run of its own
+_CHANGED_MAX = 2048  # so many changed channels wait for their new ranks, so a busy one is seldom ranked
+_SLACK = 8  # outdated ranks that even the smallest heap may hold
+
+
+def rank_of(channel: Channel) -> bytes:
+    """The lowest goes first. Of channels of one size, that is the one idle for longest. A change needs a new level."""
+    if not channel.length:
+        return _ORDER.pack(0, channel.last_ms) + channel.name
+    size = channel.retained_bytes + _MESSAGE_COST * channel.length + len(channel.name)
+    ignored = size.bit_length() - _SIZE_BITS
+    return _ORDER.pack(_SIZE_MAX - (size >> ignored << ignored), channel.last_ms) + channel.name
+
+
+class Ranking:
+    """While there are `heaps`, the name of every channel that changes must be added to `changed`."""
+
+    def __init__(self, partitions: Sequence[dict[bytes, Channel]]) -> None:
+        self._partitions = partitions
+        self.heaps: list[list[bytes]] = []  # of the first partitions
+        self.changed: set[bytes] = set()
+        self._heads: list[tuple[bytes, int]] = []  # with the number of the partition
+
+    @property
+    def is_complete(self) -> bool:
+        return len(self.heaps) == len(self._partitions)
+
+    def cover(self, partitions: int) -> None:
+        """Extends the index to so many partitions."""
+        for number in range(len(self.heaps), min(partitions, len(self._partitions))):
+            self.heaps.append(_ranks_of(self._partitions[number].values()))
+            self._offer_head(number)
+
+    def release(self, partitions: int) -> None:
+        """Frees the index of so many partitions."""
+        del self.heaps[-partitions:]
+        self._rebuild_heads()
+
+    def catch_up(self, waiting_max: int = _CHANGED_MAX) -> None:
+        """Ranks the changed channels, if there are more than so many. None may be in the middle of its change."""
+        if len(self.changed) <= waiting_max:
+            return
+        for name in self.changed:
+            number = crc32(name) % len(self._partitions)
+            partition = self._partitions[number]
+            channel = partition.get(name)
+            if channel is None or channel.is_explicit or number >= len(self.heaps):
+                continue
+            heap, rank = self.heaps[number], rank_of(channel)
+            heappush(heap, rank)
+            # The threshold differs by partition, so that an even load does not rebuild all of them in one entry.
+            if len(heap) > _SLACK + len(partition) * (1.5 + number / len(self._partitions)):
+                heap[:] = _ranks_of(partition.values())
+                self._offer_head(number)
+            elif heap[0] is rank:
+                self._offer_head(number)
+        self.changed.clear()
+
+    def first(self) -> Channel | None:
+        """Completes the index if it has to."""
+        self.catch_up(0)
+        self.cover(len(self._partitions))
+        while self._heads:
+            rank, number = self._heads[0]
+            channel = self._partitions[number].get(rank[_ORDER.size :])
+            if channel is not None and not channel.is_explicit and rank_of(channel) == rank:
+                return channel
+            heappop(self._heads)
+            heap = self.heaps[number]
+            if heap and heap[0] == rank:
+                heappop(heap)
+                self._offer_head(number)
+        return None
+
+    def _offer_head(self, number: int) -> None:
+        if len(self._heads) > 2 * len(self._partitions):
+            self._rebuild_heads()
+        elif heap := self.heaps[number]:
+            heappush(self._heads, (heap[0], number))
+
+    def _rebuild_heads(self) -> None:
+        self._heads = sorted((heap[0], number) for number, heap in enumerate(self.heaps) if heap)
+
+    def invariants(self) -> None:
+        heads = set(self._heads)
+        for number, heap in enumerate(self.heaps):
+            if partition := self._partitions[number]:
+                unchanged = (channel for name, channel in partition.items() if name not in self.changed)
+                assert set(_ranks_of(unchanged)) <= set(heap)
+                assert not heap or (heap[0], number) in heads
+
+
+def _ranks_of(channels: Iterable[Channel]) -> list[bytes]:
+    return sorted([rank_of(channel) for channel in channels if not channel.is_explicit])
