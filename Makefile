@@ -209,10 +209,7 @@ sim: setup
 storm: setup
 	$(BIN)/riverbus sim --seed 1 --seeds 100000 --minutes 33 --json
 	$(MAKE) --jobs 2 storage malformed
-	$(PYTEST) -m long -s tests/faults/test_scenarios.py tests/faults/test_rolling_restart.py \
-		tests/faults/test_backup.py
-	$(PYTEST) -m long -s --timeout 1800 \
-		tests/core/consensus/test_membership.py tests/bridge/test_moving.py tests/cli/test_watching.py
+	$(PYTEST) -m long -s --timeout 1800 tests/faults tests/core tests/sim tests/bridge tests/cli
 
 # Members change, and a backup is restored, with a GiB of messages. Up to five nodes hold it in memory.
 full-size: setup
