@@ -73,6 +73,7 @@ class App(msgspec.Struct, frozen=True, kw_only=True):
     old_secret: str = ""
     prefix: bytes
     origins: tuple[str, ...] = ()
+    has_native_clients: bool = False
     has_client_events: bool = True
     is_enabled: bool = True
     has_counts: bool = False  # are pages told how many subscribers a channel has?

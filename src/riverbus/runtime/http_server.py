@@ -57,6 +57,7 @@ class HttpServer:
             if is_shared:
                 listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             listening.bind(name)
+            listening.listen(config.backlog)  # two processes that start together can both bind, but only one listens
         except OSError as error:
             listening.close()
             raise cannot_listen(address, error) from error

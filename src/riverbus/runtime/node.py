@@ -189,14 +189,14 @@ class Node(Driver):
         log.info("node started", node=config.node.id, resp=str(config.resp.listen), data=str(data))
 
     async def _open_edge(self, engine: Engine) -> None:
-        """Let pages in. A node whose configuration doesn't say where may go without them: others may have the port."""
+        """Opens the browsers' port. Failing is fatal only if the configuration both names the port and uses it."""
         config, http = self.config, self.config.http
         edge = EdgeServer(engine, self.turn, self._sessions_max(), http.proxies)
-        edge.configure(apps_of(config.app))
+        edge.configure(apps_of(config.app, http.listen.is_loopback))
         try:
             await edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
         except OSError as error:
-            if "listen" in http.model_fields_set:
+            if "listen" in http.model_fields_set and (config.app or http.shared):
                 raise
             log.warning("browsers can't connect to this node: see http.listen", reason=str(error))
             return
@@ -315,7 +315,7 @@ class Node(Driver):
         self.engine.registry.users.is_stale = True
         self._configure_clients(self.engine, self.clients)
         if self.edge is not None:
-            self.edge.configure(apps_of(config.app))
+            self.edge.configure(apps_of(config.app, config.http.listen.is_loopback))
         if any(name.startswith("log.") for name in reloaded.taken):
             logs.configure(config.log.level, config.log.format)
         log.info("the configuration was read again", taken=reloaded.taken, needs_restart=reloaded.needs_restart)
@@ -405,6 +405,7 @@ class Node(Driver):
 
     def _own_status(self, engine: Engine) -> dict[str, object]:
         return {
+            "apps": engine.edge.status(),
             "stalls": self.stalls.count,
             "cluster_id": None if self.links is None else self.links.identity.cluster_id,
             "backup_at": self._backup_at,

@@ -39,6 +39,8 @@ def merged(old: Config, new: Config, shards: int) -> Config:
                 problems.append(f"node.{name}: must stay {was}, or the node won't start again with its data directory")
     if old.user and not new.user:  # perhaps somebody is still writing the file
         problems.append("[[user]]: without users everybody may connect: restart the node if you want that")
+    if old.app and not new.app and not old.http.listen.is_loopback:
+        problems.append("[[app]]: without apps all browsers are disconnected: restart the node if you want that")
     if problems:
         raise ConfigError(problems)
     return config

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
-from typing import Annotated
+from collections.abc import Mapping
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
 
@@ -36,7 +38,7 @@ def _event_pattern(pattern: str) -> str:
 def _origin(pattern: str) -> str:
     """Checks that an origin has the form in which browsers send it."""
     if _ORIGIN.fullmatch(pattern) is None:
-        raise ValueError(f"{pattern!r} matches no page: write a scheme and a host alone, such as https://example.com")
+        raise ValueError(f"{pattern!r} matches no origin: write a scheme and a host alone, such as https://example.com")
     return pattern
 
 
@@ -48,6 +50,19 @@ def _askable(url: HttpUrl) -> HttpUrl:
     except (httpx.InvalidURL, ValueError) as error:
         raise ValueError(f"no host can have this name: {error}") from error
     return url
+
+
+def _listed(value: object) -> object:
+    """A list in an environment variable is JSON, or has commas between its items."""
+    if not isinstance(value, str):
+        return value
+    return json.loads(value) if value.lstrip().startswith("[") else [part.strip() for part in value.split(",")]
+
+
+def _webhooks(value: object) -> object:
+    """A URL alone stands for a webhook with the default settings."""
+    hooks = _listed(value)
+    return [{"url": hook} if isinstance(hook, str) else hook for hook in hooks] if isinstance(hooks, list) else hooks
 
 
 Key = Annotated[str, Field(pattern=r"^[A-Za-z0-9_\-]{1,64}$")]
@@ -78,10 +93,14 @@ class WebhookSection(Section):
 
 
 class AppSection(Section):
-    """An app for pages and their backends. It is the same on all nodes."""
+    """An app for browsers and their backends. It is the same on all nodes."""
 
-    id: str = Field(pattern="^[0-9]{1,20}$", description="a number: some libraries take nothing else")
-    key: Key = Field(description="public: pages connect by it")
+    id: str = Field(
+        pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.\-]{0,63}$",
+        coerce_numbers_to_str=True,
+        description="a number or a word; Pusher's Python library takes only numbers",
+    )
+    key: Key = Field(description="public: clients connect by it")
     secret: SecretStr = Field(min_length=1, description="for the backend only: it signs")
     old_secret: SecretStr | None = Field(default=None, description="still taken while the secret is being changed")
     prefix: str | None = Field(
@@ -89,19 +108,23 @@ class AppSection(Section):
         max_length=200,
         description="what its channels' names begin with on the bus; default: the id and a colon",
     )
-    origins: tuple[Origin, ...] = Field(default=(), description="from where pages may connect; none: from anywhere")
-    client_events: bool = Field(default=True, description="may pages send events to each other?")
-    subscription_count: bool = Field(default=False, description="tell pages how many subscribers a channel has")
+    origins: Annotated[tuple[Origin, ...], BeforeValidator(_listed)] = Field(
+        default=(), description="from where browsers may connect; none: from anywhere"
+    )
+    native_clients: bool = Field(default=False, description="with origins, also admit clients that are not browsers")
+    client_events: bool = Field(default=True, description="may clients send events to each other?")
+    subscription_count: bool = Field(default=False, description="tell clients how many subscribers a channel has")
     members: int = Field(default=PAGE_MEMBERS_MAX, ge=1, le=10_000, description="users in a presence channel")
     data: Data = Field(default=PAGE_EVENT_BYTES_MAX, description="of an event")
-    client_events_per_second: int = Field(default=PAGE_EVENTS_PER_SECOND, ge=1, description="of each page")
-    connections: int = Field(default=0, ge=0, description="pages at each node; 0: no limit")
+    client_events_per_second: int = Field(default=PAGE_EVENTS_PER_SECOND, ge=1, description="of each client")
+    connections: int = Field(default=0, ge=0, description="at each node; 0: no limit")
     connections_per_second: int = Field(default=0, ge=0, description="new ones from one address, at each node")
     events_per_second: int = Field(default=0, ge=0, description="that backends may publish, at each node")
     grace: Grace = Field(
-        default=int(PAGE_GRACE_S * 1000), description="a user whose last page is gone stays so long: it may reload"
+        default=int(PAGE_GRACE_S * 1000),
+        description="a user whose last connection is gone stays so long: it may reload",
     )
-    webhooks: tuple[WebhookSection, ...] = Field(default=(), max_length=16)
+    webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
     enabled: bool = True
 
     def app(self) -> App:
@@ -112,6 +135,7 @@ class AppSection(Section):
             old_secret="" if self.old_secret is None else self.old_secret.get_secret_value(),
             prefix=(f"{self.id}:" if self.prefix is None else self.prefix).encode(),
             origins=self.origins,
+            has_native_clients=self.native_clients,
             has_client_events=self.client_events,
             is_enabled=self.enabled,
             has_counts=self.subscription_count,
@@ -126,8 +150,23 @@ class AppSection(Section):
         )
 
 
-def apps_of(sections: tuple[AppSection, ...]) -> tuple[App, ...]:
-    return tuple([section.app() for section in sections]) or (BUILT_IN,)
+def apps_of(sections: tuple[AppSection, ...], is_loopback: bool = True) -> tuple[App, ...]:
+    """The built-in app's secret is public, so a port that a network can reach never has it."""
+    return tuple([section.app() for section in sections]) or ((BUILT_IN,) if is_loopback else ())
+
+
+def with_variables(tables: list[Any], variables: Mapping[str, str]) -> tuple[list[Any], int]:
+    """The file's [[app]] tables with the app of RIVERBUS_APP_*, and the index of that app.
+
+    The variables override the table with their id, or the only table if they have no id. Otherwise they add an app.
+    """
+    for at, table in enumerate(tables):
+        if not isinstance(table, dict):
+            continue
+        has_ids = "id" in variables and "id" in table
+        if str(table["id"]) == variables["id"] if has_ids else len(tables) == 1:
+            return [*tables[:at], {**table, **variables}, *tables[at + 1 :]], at
+    return [*tables, dict(variables)], len(tables)
 
 
 def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
@@ -147,7 +186,7 @@ def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
 def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
     """The dangers if `listen` can be reached from a network."""
     reached = f"http.listen: {listen} can be reached from a network"
-    found = [] if sections else [f"{reached}: add an [[app]] with a key and a secret"]
+    found = []
     for app in [section.app() for section in sections]:
         if min(map(len, app.secrets)) < SECRET_LENGTH_MIN:
             found.append(f"{reached}, and the secret of app {app.id!r} is shorter than {SECRET_LENGTH_MIN} characters")
