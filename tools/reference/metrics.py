@@ -34,6 +34,7 @@ def _status() -> dict[str, Any]:
     status = _fields(metrics.NODE) | {"version": "0", "cluster_id": "0", "node": 1, "voters": [1, 2]}
     status["shards"] = [_fields(metrics.SHARDS) | {"shard": 0, "role": "leader"}]
     status["sessions"] = _fields(metrics.SESSIONS)
+    status["apps"] = {"1": _fields(metrics.APPS)}
     status["log"] = _fields(metrics.LOG)
     for each in metrics.LABELLED:
         (status[each.part] if each.part else status)[each.field] = {"any": 0}

@@ -18,11 +18,11 @@ from riverbus.runtime.config.config import Config
 
 ROWS = (
     *(*metrics.NODE, *metrics.SHARDS, *metrics.SESSIONS, *metrics.LOG, *metrics.LABELLED, metrics.PEERS),
-    *(*metrics.HISTOGRAMS, *metrics.LATENCIES),
+    *(*metrics.APPS, *metrics.HISTOGRAMS, *metrics.LATENCIES),
 )
 OTHERS = {"riverbus_build_info", "riverbus_cluster_info", *(f"process_{name}" for name in ("open_fds", "max_fds"))}
 OTHERS |= {"process_cpu_seconds_total", "process_resident_memory_bytes"}
-LABELS = {"job", "instance", "shard", "peer", "version", "id", "le", *(row.label for row in metrics.LABELLED)}
+LABELS = {"job", "instance", "shard", "peer", "app_id", "version", "id", "le", *(row.label for row in metrics.LABELLED)}
 
 
 def panels() -> Iterator[dict[str, Any]]:

@@ -92,6 +92,7 @@ FIRST = (
 ROWS: dict[str, Sequence[Row | Labelled]] = {
     "Node": (*metrics.NODE, metrics.PEERS, *metrics.HISTOGRAMS, *metrics.LATENCIES),
     "Clients and messages": (*metrics.SESSIONS, *metrics.LABELLED),
+    "Apps": metrics.APPS,
     "Shards": metrics.SHARDS,
     "Log": metrics.LOG,
 }

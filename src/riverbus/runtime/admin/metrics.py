@@ -85,6 +85,15 @@ SESSIONS = (
     Row("early_answers", "riverbus_messages_answered_early_total", "messages acknowledged before they were in the log"),
     Row("error_replies", "riverbus_clients_error_replies_total", "errors answered"),
 )
+APPS = (
+    Row("connected", "riverbus_app_connected", "the app's WebSockets and event streams at this node"),
+    Row("opened", "riverbus_app_opened_total", "the app's WebSockets and event streams since the start"),
+    Row("received_messages", "riverbus_app_received_messages_total", "WebSocket messages from the app's clients"),
+    Row("received_bytes", "riverbus_app_received_bytes_total", "bytes from the app's clients"),
+    Row("sent_bytes", "riverbus_app_sent_bytes_total", "bytes to the app's clients"),
+    Row("api_requests", "riverbus_app_api_requests_total", "HTTP API requests with the app's signature"),
+    Row("published_events", "riverbus_app_published_events_total", "events published by the HTTP API, one per channel"),
+)
 LOG = (
     Row("batches", "riverbus_log_batches_total", "batches of the log made durable"),
     Row("writes", "riverbus_log_writes_total", "writes to the log's files"),
@@ -191,6 +200,7 @@ class _StatusCollector(Collector):
         yield from _families(SHARDS, shards)
         sessions = status.get("sessions", {})
         yield from _families(SESSIONS, [({}, sessions)])
+        yield from _families(APPS, [({"app_id": app}, traffic) for app, traffic in status.get("apps", {}).items()])
         yield from _peers(status)
         for each in LABELLED:
             yield from _labelled(each, status.get(each.part, {}) if each.part else status)
