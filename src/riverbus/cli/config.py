@@ -85,11 +85,14 @@ def check(
 ) -> None:
     """Check a configuration, together with the environment's settings and the files that it names."""
     from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.doubts import doubts
     from riverbus.runtime.security.accounts import read_secret, server_context, user_of
 
     problems: list[str] = []
+    warnings: list[str] = []
     try:
         config = load(file)
+        warnings = doubts(config)
         read_secret(config.node.secret_file)
         for name, tls in config.tls_sections.items():
             if tls.is_on:
@@ -99,8 +102,10 @@ def check(
     except ConfigError as error:
         problems = error.problems
     if json:
-        output.print_json({"ok": not problems, "problems": problems})
+        output.print_json({"ok": not problems, "problems": problems} | ({"warnings": warnings} if warnings else {}))
         raise typer.Exit(output.USAGE if problems else 0)
+    for warning in warnings:
+        output.errors.print(f"warning: {warning}")
     if problems:
         output.fail(*problems, code=output.USAGE)
     print(f"{file}: ok")

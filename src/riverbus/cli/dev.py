@@ -149,13 +149,17 @@ def dev(
 def _settings(path: Path | None) -> Config:
     """The configuration that all nodes share. Ends the command if it has an error."""
     from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.doubts import doubts
 
     here = {"listen": "127.0.0.1:0"}
     flags = {"node": {"id": 1, "cluster": ""}, "resp": here, "peer": here, "admin": here, "http": here}
     try:
-        return load(path, flags)
+        config = load(path, flags)
     except ConfigError as error:
         output.fail(*error.problems, code=output.USAGE)
+    for warning in doubts(config):
+        output.errors.print(f"warning: {warning}")
+    return config
 
 
 def _secret_file(path: Path, size: int) -> Path:

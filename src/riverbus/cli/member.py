@@ -164,7 +164,7 @@ def transfer(
     json: Json = False,
 ) -> None:
     """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
-    if node != "auto" and not node.isdecimal():
+    if node.lower() != "auto" and not node.isdecimal():
         output.fail(f"{node!r} is neither a node's number nor auto", code=output.USAGE)
     wanted = None if node.lower() == "auto" else int(node)
 

@@ -96,7 +96,16 @@ def serve(
     except ConfigError as error:
         output.fail(*error.problems, code=output.USAGE)
     logs.configure(settings.log.level, settings.log.format)
-    run(settings, read)
+    run(_with_warnings(settings), lambda: _with_warnings(read()))
+
+
+def _with_warnings(config: Config) -> Config:
+    from riverbus.runtime.admin import logs
+    from riverbus.runtime.config.doubts import doubts
+
+    for warning in doubts(config):
+        logs.get("process").warning("check the configuration", reason=warning)
+    return config
 
 
 def run(config: Config, reread: Callable[[], Config]) -> None:

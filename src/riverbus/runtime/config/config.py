@@ -25,8 +25,10 @@ from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.checks import contradictions, exposures
 from riverbus.runtime.config.units import Address, parse_address, parse_bytes, parse_cluster, parse_duration
 from riverbus.runtime.config.users import ClientTls, Section, Tls, User
+from riverbus.runtime.config.variables import ENVIRONMENT_PREFIX, settings_in
+from riverbus.text_files import read_text
+from riverbus.units import parse_choice
 
-ENVIRONMENT_PREFIX = "RIVERBUS_"
 LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
 FLAGS = {  # the keys that flags of `riverbus serve` set
     "node.data": "--data",
@@ -43,7 +45,6 @@ FLAGS = {  # the keys that flags of `riverbus serve` set
     "tls.key": "--tls-key",
     "tls.ca": "--tls-ca",
 }
-_NOT_SETTINGS = frozenset({"RIVERBUS_CONFIG", "RIVERBUS_URL"})  # options of the command line
 _HISTORY_MAX = 2**62  # UNLIMITED in core/state/rules.py
 
 
@@ -103,7 +104,7 @@ class Node(Section):
         max_length=limits.NODES_MAX,
         description="peer addresses of members of a running cluster, which this node is to join: HOST:PORT,...",
     )
-    admit: Literal["invited", "secret"] = Field(
+    admit: Annotated[Literal["invited", "secret"], BeforeValidator(parse_choice)] = Field(
         default="invited",
         description="who may join: nodes that `riverbus member add` has named, or all with node.join and the secret",
     )
@@ -176,6 +177,7 @@ class ChannelHistory(Section):
 
 
 def _durability(value: Any) -> Any:
+    value = parse_choice(value)
     if value not in DURABILITIES:
         raise ValueError(f"choose {', '.join(DURABILITIES[:-1])} or {DURABILITIES[-1]}")
     return value
@@ -267,11 +269,17 @@ class Journal(Section):
     )
 
 
+def _log_level(value: object) -> object:
+    """Also takes the names of redis.conf, and "warn"."""
+    level = parse_choice(value)
+    return {"verbose": "debug", "notice": "info", "warn": "warning"}.get(str(level), level)
+
+
 class Log(Section):
-    level: Literal["debug", "info", "warning", "error"] = Field(
+    level: Annotated[Literal["debug", "info", "warning", "error"], BeforeValidator(_log_level)] = Field(
         default="info", description="debug, info, warning or error"
     )
-    format: Literal["auto", "text", "json"] = Field(
+    format: Annotated[Literal["auto", "text", "json"], BeforeValidator(parse_choice)] = Field(
         default="auto", description="auto: text on a terminal, JSON elsewhere"
     )
 
@@ -347,9 +355,9 @@ def load(
 
 def _from_file(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text())
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigError([f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}"]) from None
+        return tomllib.loads(read_text(path))
+    except OSError as error:
+        raise ConfigError([f"{path}: cannot be read: {error.strerror}"]) from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError([f"{path}: is not TOML: {error}"]) from None
 
@@ -357,9 +365,7 @@ def _from_file(path: Path) -> dict[str, Any]:
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     """`RIVERBUS_NODE_SECRET_FILE=x` -> {"node": {"secret_file": "x"}}. Sections may contain sections."""
     tree: dict[str, Any] = {}
-    for variable in sorted(environ):
-        if not variable.startswith(ENVIRONMENT_PREFIX) or variable in _NOT_SETTINGS:
-            continue
+    for variable in reversed(settings_in(environ, Config)):  # a value for a whole section comes last, and is refused
         words = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
         place = tree
         model: type[BaseModel] = Config

@@ -15,7 +15,7 @@ from riverbus.runtime.config.users import Section
 _HEAD = """\
 # Riverbus configuration. Every value below is the default: keep only what you change.
 # Precedence: flags, then the environment (RIVERBUS_SECTION_KEY, such as RIVERBUS_NODE_ID), then this file.
-# Durations: ms s m h d. Sizes: bytes, or KiB MiB GiB TiB (KB MB GB TB are decimal).
+# Durations: ms s m h d w. Sizes: bytes, or a unit: 1GiB, 1Gi and 1gb are binary, 1GB and 1G are decimal.
 """
 
 _TAIL = """\

@@ -1,0 +1,58 @@
+"""Warns of a configuration that is valid, but probably not what its author meant."""
+
+from __future__ import annotations
+
+import codecs
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from riverbus.limits import KIB
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.variables import ignored_in
+
+_NODE_BYTES_MIN = 64 * KIB  # less is useless for a node, and plausible as a number of megabytes
+_CHANNEL_BYTES_MIN = 4 * KIB
+_MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+
+
+def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
+    """One line for each warning."""
+    ignored = [f"{variable}: is not a setting, and is ignored" for variable in ignored_in(environ, Config)]
+    return [*_small_sizes(config), *_marked_secret(config.node.secret_file), *ignored]
+
+
+def _small_sizes(config: Config) -> Iterator[str]:
+    sizes = [
+        ("limits.retained", config.limits.retained, _NODE_BYTES_MIN),
+        ("limits.client_memory", config.limits.client_memory, _NODE_BYTES_MIN),
+        ("limits.disk_reserve", config.limits.disk_reserve, _NODE_BYTES_MIN),
+        ("limits.snapshot_log", config.limits.snapshot_log, _NODE_BYTES_MIN),
+        ("limits.bytes_per_second", config.limits.bytes_per_second, KIB),
+        ("limits.user_bytes_per_second", config.limits.user_bytes_per_second, KIB),
+        ("journal.size", config.journal.size, _NODE_BYTES_MIN),
+        ("history.bytes", config.history.bytes, _CHANNEL_BYTES_MIN),
+        *(
+            (f"channel.{n}.history.bytes", rule.history.bytes, _CHANNEL_BYTES_MIN)
+            for n, rule in enumerate(config.channel)
+        ),
+    ]
+    for name, size, least in sizes:
+        if size and size < least:
+            yield f'{name}: is only {size} bytes; for more, write a unit, such as "{size}MiB"'
+
+
+def _marked_secret(path: Path | None) -> Iterator[str]:
+    """The secret is bytes, not text. Without the mark, an upgraded node would lose its peers that still count it."""
+    if path is None or not os.path.isfile(path):  # a pipe can only be read once
+        return
+    try:
+        with path.open("rb") as file:
+            is_marked = file.read(3).startswith(_MARKS)
+    except OSError:  # `read_secret` reports it
+        return
+    if is_marked:
+        yield (
+            f"node.secret_file: {path} begins with a byte order mark, which is a part of the secret: "
+            "all nodes need an exact copy of this file"
+        )
