@@ -1,7 +1,7 @@
 """Django views that publish and read, without asyncio.
 
-Needs `pip install riverbus django`, and a node: `riverbus serve`. The client may be used by all threads, and after the
-forks of gunicorn and Celery, so one for the whole project is right. The views and the middleware are what a project
+Needs `pip install . django` in a clone, and a node: `riverbus serve`. The client may be used by all threads, and after
+the forks of gunicorn and Celery, so one for the whole project is right. The views and the middleware are what a project
 needs; the settings are those of a program in one file.
 """
 

@@ -1,6 +1,6 @@
 """Two implementations of one interface, compared: the search finds the bug and prints the test that shows it.
 
-Needs the extra: pip install 'riverbus[fuzz]'. No bus is running.
+Needs `pip install '.[fuzz]'` in a clone. No bus is running.
 """
 
 from typing import Protocol

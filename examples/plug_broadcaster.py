@@ -1,6 +1,6 @@
 """encode/broadcaster with history: a browser that lost its connection gets what it missed, by its last event's id.
 
-Needs the extra: pip install 'riverbus[broadcaster]', and a node: `riverbus serve`.
+Needs `pip install '.[broadcaster]'` in a clone, and a node: `riverbus serve`.
 """
 
 import asyncio

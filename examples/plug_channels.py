@@ -1,6 +1,6 @@
 """Django Channels over Riverbus: a consumer's group has history, so that a slow consumer misses nothing in silence.
 
-Needs the extra: pip install 'riverbus[channels]', and a node: `riverbus serve`.
+Needs `pip install '.[channels]'` in a clone, and a node: `riverbus serve`.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Tests of your own program against a cluster in the test's process, which can be made to fail.
 
-Needs the extra: pip install 'riverbus[pytest]'. No node needs to run; `pytest` finds the fixtures by itself.
+Needs `pip install '.[pytest]'` in a clone. No node needs to run; `pytest` finds the fixtures by itself.
 """
 
 import asyncio

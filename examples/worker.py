@@ -1,6 +1,6 @@
 """A worker: each order goes to one of them, and to another one if the first is killed before it has finished.
 
-Needs `pip install riverbus`, and a node: `riverbus serve`. Start some, publish to `orders`, and kill what you like:
+Needs `pip install .` in a clone, and a node: `riverbus serve`. Start some, publish to `orders`, and kill what you like:
 
     python worker.py ann & python worker.py bob &
     riverbus pub orders 'two books'

@@ -4,7 +4,7 @@
         await bus.publish("chat", "hello")
 
 riverbus.sync has the same without asyncio. The names below are imported when they are first used, so that a node does
-not load the client, and a client does not load a node. `embedded` is a node: it needs `pip install 'riverbus[server]'`.
+not load the client, and a client does not load a node. `embedded` is a node: it needs the extra `server`.
 """
 
 from __future__ import annotations

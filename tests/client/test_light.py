@@ -12,7 +12,7 @@ from tests.client.fake_server import served, url_of
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
 SERVER = [re.split(r"[<>=]", each)[0].replace("-", "_") for each in PROJECT["optional-dependencies"]["server"]]
-# What `pip install riverbus` does not bring can't be imported.
+# What `pip install .` does not bring can't be imported.
 HIDE = f"""
 import sys
 
@@ -53,11 +53,11 @@ print({name.split(".")[1] for name in sys.modules if name.startswith("riverbus."
 def test_the_command_line_says_what_to_install() -> None:
     said = run("from riverbus.cli import run; sys.argv = ['riverbus', 'serve']; run()", code=1)
     assert said.startswith("riverbus: there is no typer: only the Python client is installed.")
-    assert "pip install 'riverbus[server]'" in said
+    assert "pip install '.[server]'" in said
     assert said.count("\n") == 1
 
 
 def test_a_bus_in_the_process_says_what_to_install() -> None:
     for call in ("riverbus.embedded()", "riverbus.sync.embedded()"):
         text = f"import riverbus\ntry:\n    {call}\nexcept ModuleNotFoundError as error:\n    print(error)"
-        assert "a bus in this process is a node, so say: pip install 'riverbus[server]'" in run(text)
+        assert "an embedded bus is a node. In a clone of Riverbus: pip install '.[server]'" in run(text)

@@ -72,5 +72,6 @@ def test_commands_and_flags_in_the_docs_exist():
         assert {word for word in words if word.startswith("--")} <= flags | {"--help"}, line
 
 
-def test_no_page_installs_from_pypi():
-    assert [page.name for page in PAGES if re.search(r"pip install ['\"]?riverbus(?!\S* @)", page.read_text())] == []
+def test_nothing_installs_from_pypi():
+    files = [*PAGES, *ROOT.glob("src/**/*.py"), *ROOT.glob("examples/**/*.py")]
+    assert [file for file in files if re.search(r"pip install ['\"]?riverbus(?!\S* @)", file.read_text())] == []

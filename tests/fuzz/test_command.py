@@ -92,7 +92,7 @@ def test_without_hypothesis_the_extra_is_named_and_printed_tests_still_run() -> 
     hidden = "import sys; sys.modules['hypothesis'] = None; "
     command = "sys.argv[1:] = ['fuzz', 'a:A', '--reference', 'a:A', '--test', 'a:A']; "
     _, stderr = run("-c", hidden + command + "from riverbus.cli.main import main; main()", code=2)
-    assert "pip install 'riverbus[fuzz]'" in stderr
+    assert "pip install '.[fuzz]'" in stderr
     stdout, _ = run(
         "-c",
         hidden + "import riverbus.fuzz as f; from collections import OrderedDict\n"
@@ -101,7 +101,7 @@ def test_without_hypothesis_the_extra_is_named_and_printed_tests_still_run() -> 
         "try: f.assert_equivalent\nexcept ImportError as error: print(error)",
         code=0,
     )
-    assert "pip install 'riverbus[fuzz]'" in stdout
+    assert "pip install '.[fuzz]'" in stdout
 
 
 @pytest.mark.full

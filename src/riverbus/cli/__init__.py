@@ -14,6 +14,6 @@ def run() -> None:
             raise
         sys.exit(
             f"riverbus: there is no {missing.name}: only the Python client is installed. For nodes and commands, "
-            "say: pip install 'riverbus[server]'"
+            "run in a clone of Riverbus: pip install '.[server]'"
         )
     main()

@@ -43,7 +43,7 @@ def fuzz(
     try:
         import hypothesis  # noqa: F401 - an optional extra
     except ModuleNotFoundError:
-        output.fail("fuzzing needs Hypothesis, which is not installed: pip install 'riverbus[fuzz]'", code=output.USAGE)
+        output.fail("fuzzing needs Hypothesis. In a clone of Riverbus: pip install '.[fuzz]'", code=output.USAGE)
     from riverbus.fuzz.contract import make_contract
     from riverbus.fuzz.equivalence import SHRINKS_MAX, disagreement
     from riverbus.fuzz.interface import Unusable

@@ -21,7 +21,7 @@ try:
     from riverbus.runtime.config.config import Config, load
     from riverbus.runtime.embedded.node import EmbeddedNode
 except ModuleNotFoundError as missing:
-    text = f"there is no {missing.name}: a bus in this process is a node, so say: pip install 'riverbus[server]'"
+    text = f"there is no {missing.name}: an embedded bus is a node. In a clone of Riverbus: pip install '.[server]'"
     raise ModuleNotFoundError(text, name=missing.name) from missing
 
 

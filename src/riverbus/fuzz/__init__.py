@@ -55,6 +55,6 @@ def __getattr__(name: str) -> object:
             except ModuleNotFoundError as error:
                 if error.name != "hypothesis":
                     raise
-                message = "searching needs Hypothesis, which is not installed: pip install 'riverbus[fuzz]'"
+                message = "searching needs Hypothesis. In a clone of Riverbus: pip install '.[fuzz]'"
                 raise ImportError(message, name="hypothesis") from error
     raise AttributeError(f"module 'riverbus.fuzz' has no attribute {name!r}")
