@@ -123,7 +123,9 @@ class Engine:
             self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
         self.mark: Callable[[int], None] = self.turns.mark
-        self.upkeep = Upkeep(settings, self.shards, links, self.timers, self.clocks, self._ask, self.mark, self.unready)
+        self.upkeep = Upkeep(
+            settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
+        )
         is_seated = not settings.is_joining
         self.regrouping = Regrouping(self.members, self.shards, self.upkeep.successors, self.fresh_shards, is_seated)
         self._look_who_belongs()
@@ -153,7 +155,7 @@ class Engine:
         self.turns.on_tick(self.flushed_batch, self.completed_batch)
         self.clocks.on_tick()
         self.disk.on_tick(now, self.flushed_batch, self.completed_batch, self.log.stalled())
-        self.upkeep.on_tick(self.regrouping.is_seated and not self.disk.is_hanging, self.disk.is_full)
+        self.upkeep.on_tick(self.regrouping.is_seated and not self.disk.is_hanging)
         self.regrouping.on_tick(now, self.flushed_batch, self.completed_batch)
         self.leaving.on_tick(now)
         self.rows.on_tick(now)
@@ -175,7 +177,8 @@ class Engine:
 
     def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
         """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
-        rest, step = iter(messages), self.replicas.groups.step
+        rest = filter(self.disk.takes, messages) if self.disk.is_tight else iter(messages)
+        step = self.replicas.groups.step
         for _ in messages:  # each step takes at least one
             try:
                 if (message := step(peer, rest)) is None:
@@ -237,12 +240,12 @@ class Engine:
 
     def _on_forward(self, peer: int, forward: Forward) -> None:
         replica = self._shard(forward.shard).replica
-        if self.disk.is_full:
-            taken: int | BusError = DiskFull("the leader's disk is full")
-        elif not replica.is_leader or replica.term != forward.term:
-            taken = NotAccepted("the leader changed before the command was proposed")
+        if not replica.is_leader or replica.term != forward.term:
+            taken: int | BusError = NotAccepted("the leader changed before the command was proposed")
         else:
             taken = writes_in(forward.batch)
+        if isinstance(taken, int) and not self.disk.admits(forward.batch):
+            taken = DiskFull("the leader's disk is full")
         if isinstance(taken, int):
             replica.submit(peer, forward.seq, forward.batch)
             self.turns.rounds.on_arrival(taken, len(forward.batch) + taken * limits.WRITE_BYTES)

@@ -21,7 +21,9 @@ from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.cleaning import Cleaning
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.departed import Departed
+from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.membership import read_group
+from riverbus.core.consensus.reclaiming import Reclaiming
 from riverbus.core.consensus.retention import Retention
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.consensus.successors import SETTLED_S, Successors
@@ -44,6 +46,7 @@ class Upkeep:
         links: Links,
         timers: Timers,
         clocks: Clocks,
+        disk: DiskWatch,
         ask: AskNodes,
         mark: Callable[[int], None],
         unready: Callable[[], list[str]],
@@ -54,10 +57,11 @@ class Upkeep:
         self._links = links
         self._timers = timers
         self._clocks = clocks
+        self._disk = disk
         self._mark = mark
         self._unready = unready
         self._next_at = 0.0
-        self.cleaning = Cleaning(shards)
+        self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
         self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
         self.successors = Successors(settings.members, timers, clocks)
         self._leads_since: dict[int, float] = {}  # by shard
@@ -169,7 +173,7 @@ class Upkeep:
             return
         self._write(shard, RulesCopy(source.version, commanded_to_bytes(source)))
 
-    def on_tick(self, is_well: bool, is_disk_full: bool) -> None:
+    def on_tick(self, is_well: bool) -> None:
         now = self._timers.now
         has_departed = self._departed.has_work
         for shard in self._shards:
@@ -179,14 +183,14 @@ class Upkeep:
                 if has_departed and shard.replica.has_committed_in_term and not shard.replica.has_submitted:
                     self._departed.go_on(shard)
         self.retention.on_tick()
-        self.cleaning.on_tick(is_disk_full)
+        self.cleaning.on_tick(now)
         if self._health.stage == Stage.STARTS and not self._unready():
             self._say(self._health._replace(stage=Stage.SERVES))
         if now < self._next_at:
             return
         self._next_at = now + _PERIOD_S
         self._resting.clear()
-        is_writable = is_well and not is_disk_full
+        is_writable = is_well and not self._disk.is_full
         self.agreement.tell_silent()
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then leaving.py hands over

@@ -32,6 +32,7 @@ from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import Sleep, client_memory_of
 from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.log import open_log
+from riverbus.runtime.disk.room import room_of
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
@@ -278,6 +279,8 @@ class Driver:
     def _act_on_tick(self, engine: Engine) -> None:
         if slept_s := self._sleep.look():
             engine.clocks.on_slept(slept_s)
+        if engine.disk.is_tight:
+            self._measure_disk(engine)
         engine.on_tick()
         if self.loop.time() >= self._look_at:
             self._look_around(engine)
@@ -290,8 +293,17 @@ class Driver:
         self._applied_entries = engine.applied_entries
         if (store := self._snapshot_store) is not None:
             store.bytes_per_s = limits.SNAPSHOT_IDLE_BYTES_PER_S if is_idle else limits.SNAPSHOT_BYTES_PER_S
-        if self.data is not None:
-            engine.disk.on_look(shortage_of(os.statvfs(self.data), self.config.limits.disk_reserve))
+        self._measure_disk(engine)
+
+    def _measure_disk(self, engine: Engine) -> None:
+        if self.data is None:
+            return
+        disk = os.statvfs(self.data)
+        room = room_of(self.data, disk, self.config.limits.disk_reserve)
+        engine.disk.on_look(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
+        engine.disk.on_room(room, [machine.memory_bytes for machine in engine.machines])
+        if self._snapshot_store is not None:
+            self._snapshot_store.log_room_bytes = engine.disk.log_room_bytes
 
     # --- other nodes tell (PeerHandler) -------------------------------------------------------------------------------
 

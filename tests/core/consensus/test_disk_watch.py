@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.limits import DISK_HANGS_S
+from riverbus.core.consensus.disk_watch import DiskWatch, Room
+from riverbus.limits import DISK_HANGS_S, MIB
 
 
 def test_a_log_that_waits_for_room_means_a_full_disk_and_not_one_that_hangs() -> None:
@@ -17,3 +17,27 @@ def test_a_log_that_waits_for_room_means_a_full_disk_and_not_one_that_hangs() ->
     assert disk.unready() == ["the log's disk does not answer"]
     disk.on_tick(DISK_HANGS_S, 1, 1, None)
     assert disk.unready() == []
+
+
+def watching(free_mib, states_mib, snapshots_mib=(), temporary_mib=0):
+    """A disk of 160 MiB, so with a margin of 20 MiB. The reserve is 32 MiB."""
+    disk, snapshots = DiskWatch(), {shard: size * MIB for shard, size in enumerate(snapshots_mib)}
+    room = Room(160 * MIB, free_mib * MIB, 32 * MIB, 0, snapshots, temporary_mib * MIB)
+    disk.on_room(room, [size * MIB for size in states_mib])
+    return disk
+
+
+def test_the_space_for_the_next_snapshots_is_not_spare() -> None:
+    assert watching(70, [1]).spare_bytes == 38 * MIB
+    assert watching(70, [30, 30]).is_full
+    assert watching(70, [30, 30], [30, 30]).spare_bytes == 20 * MIB, "one is replaced after the other"
+    assert watching(45, [30, 30], [30, 30], temporary_mib=25).spare_bytes == 20 * MIB
+
+
+def test_writes_between_two_measurements_are_paced_and_counted() -> None:
+    disk = watching(44, [0])
+    assert disk.may_propose
+    disk.on_logged(2 * MIB)
+    assert (disk.may_propose, disk.is_full) == (False, False)
+    disk.on_logged(11 * MIB)
+    assert disk.is_full

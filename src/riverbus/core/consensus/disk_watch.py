@@ -3,13 +3,52 @@
 Others have what this node's disk lacks, so publishes go on meanwhile. But a leader may not run far ahead of its own
 disk. So a node whose disk hangs hands over what it leads.
 
-A leader whose disk is full refuses publishes. There are two signs of a full disk. The world looks at the file system,
-and leaves a reserve. The log waits for room: quotas, for one, can't be seen in another way.
+A leader whose disk is full accepts only writes that free space. There are two signs of a full disk. The log waits for
+room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
+or beyond what the next snapshots need. Without those the log could never be cut again.
+
+While little is spare, a leader slows its writes down, so that reclaiming.py keeps up. A follower can't refuse writes.
+It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
 """
 
 from __future__ import annotations
 
-from riverbus.limits import DISK_HANGS_S
+from collections.abc import Mapping, Sequence
+from math import inf
+from typing import NamedTuple
+
+from riverbus._native import Raft
+from riverbus.core.consensus.freeing import batch_frees_space
+from riverbus.limits import DISK_HANGS_S, GIB, KIB, MIB
+from riverbus.peer_messages import PeerMessage, RaftMessage
+
+_TIGHT_BYTES = GIB  # less than this could be written within a second
+_MARGIN_BYTES_MAX = 32 * MIB
+_TICK_SHARE = 1 / 12  # of the spare space may be logged in one tick
+_SMALL_BYTES = 256 * KIB  # ... but at least this much. It is also all that a snapshot leaves of a full disk
+_MSG_APPEND = 3  # eraftpb.MessageType
+_NO_SNAPSHOT_ROOM = "the log's disk is full (the next snapshot needs what is free)"
+
+
+class Room(NamedTuple):
+    """A measurement of the data directory and its file system."""
+
+    total_bytes: int
+    free_bytes: int
+    reserve_bytes: int
+    log_bytes: int
+    snapshot_bytes: Mapping[int, int]  # by shard: of its newest snapshot
+    temporary_bytes: int  # of snapshots that are unfinished, or about to be deleted
+
+    @property
+    def margin_bytes(self) -> int:
+        """Is kept beside the snapshots' space, for writes in flight and for Raft's own records."""
+        return min(self.total_bytes // 8, _MARGIN_BYTES_MAX)
+
+    def needed_bytes(self, states: Sequence[int]) -> int:
+        """The space to snapshot shards of these sizes in turn. An old snapshot goes when the new one is complete."""
+        replaced = [min(size, self.snapshot_bytes.get(shard, 0)) for shard, size in enumerate(states)]
+        return sum(states) - sum(replaced) + max(replaced)
 
 
 class DiskWatch:
@@ -22,6 +61,12 @@ class DiskWatch:
         self._shortage = ""
         self._stall = ""
         self.identity_failure: str | None = None  # why the world can't write identity.json
+        self.is_tight = False  # the disk has to be measured at every tick, and writes counted in between
+        self.spare_bytes = inf
+        self._room: Room | None = None
+        self._tick_bytes = inf  # a leader may still propose so much before the next measurement
+        self._append_bytes = inf  # a follower may still append so much
+        self._can_make_room = False
 
     def on_tick(self, now: float, flushed: int, completed: int, stall: str | None) -> None:
         """`flushed`, `completed`: the log's last batch, and its last one on disk. `stall`: why it waits for room."""
@@ -32,12 +77,67 @@ class DiskWatch:
         self.is_hanging = completed < self._batch and now - self._since >= DISK_HANGS_S
 
     def on_look(self, shortage: str) -> None:
-        """Call it once a second. `shortage` says what the file system lacks, or is empty."""
+        """`shortage` says what the file system lacks, or is empty."""
         self._shortage = shortage
         self._judge()
 
+    def on_room(self, room: Room, states: Sequence[int]) -> None:
+        """`states`: each shard's size in memory, which stands for the size of its next snapshot."""
+        self._room = room
+        usable, needed, margin = room.free_bytes + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes
+        self._append_bytes = min(usable - needed, room.free_bytes) - margin // 2
+        self.spare_bytes = min(usable - max(room.reserve_bytes, needed + margin), self._append_bytes)
+        self.is_tight = self.spare_bytes < _TIGHT_BYTES
+        self._tick_bytes = max(self.spare_bytes * _TICK_SHARE, _SMALL_BYTES)
+        self._judge()
+
+    def on_reclaiming(self, is_under_way: bool) -> None:
+        """A follower that can't make room takes all entries: the next one may free space."""
+        self._can_make_room = is_under_way or self._append_bytes > 0
+
+    def on_logged(self, size: int) -> None:
+        """Call it while `is_tight`."""
+        self._tick_bytes -= size
+        self._append_bytes -= 2 * size  # the next snapshot may grow by as much
+        self.spare_bytes -= size
+        self._judge()
+
+    @property
+    def free_bytes(self) -> float:
+        return inf if self._room is None else self._room.free_bytes
+
+    def snapshot_bytes(self, shard: int) -> int:
+        return 0 if self._room is None else self._room.snapshot_bytes.get(shard, 0)
+
+    @property
+    def log_room_bytes(self) -> int:
+        """A snapshot fails rather than leave less than this to the log."""
+        return _SMALL_BYTES if self._room is None or self.is_full else self._room.margin_bytes // 2
+
+    @property
+    def is_log_too_large(self) -> bool:
+        return self.is_full or (self._room is not None and 2 * self._room.log_bytes >= self.spare_bytes)
+
+    @property
+    def may_propose(self) -> bool:
+        """If not, writes wait for the next tick."""
+        return self._tick_bytes > 0
+
+    def admits(self, batch: bytes) -> bool:
+        """May a leader accept this batch, which is well-formed? A log that waits for room can store nothing at all."""
+        return not self.is_full or (not self._stall and batch_frees_space(batch))
+
+    def takes(self, message: PeerMessage) -> bool:
+        """Counts the entries in a peer's message, or says to drop it. Call it while `is_tight`. Raises BadMessage."""
+        if type(message) is not RaftMessage or Raft.peek(message.data)[0] != _MSG_APPEND:
+            return True
+        if self._append_bytes <= 0 and self._can_make_room and len(message.data) > KIB:
+            return False
+        self.on_logged(len(message.data))
+        return True
+
     def _judge(self) -> None:
-        self.why_full = self._stall or self._shortage
+        self.why_full = self._stall or self._shortage or (_NO_SNAPSHOT_ROOM if self.spare_bytes < 0 else "")
         self.is_full = bool(self.why_full)
 
     def warnings(self) -> dict[str, str]:

@@ -183,6 +183,10 @@ class Replica:
         """There is something to propose now."""
         return not self.is_transferring and (bool(self._submitted) or self._wants_clock_entry)
 
+    @property
+    def submitted_bytes(self) -> int:
+        return sum(len(batch) for _, _, batch in self._submitted)
+
     def propose(self, time_ms: int) -> None:
         """Make entries of about ENTRY_BYTES_TARGET from the submitted batches, in order of arrival.
 

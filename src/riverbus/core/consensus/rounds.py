@@ -138,6 +138,7 @@ class ShardTurns:
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
         self._busy = set(range(len(shards)))  # shards that the next tick has to look at
         self._ticks = 0
+        self._proposed_bytes = 0  # the disk's watch hears of them after all shards, so that none starves
         self._holds_forwards = False  # writes for other leaders wait for the next turn
         self._shards = shards
         self._replicas = replicas
@@ -203,17 +204,22 @@ class ShardTurns:
             if not (holds_own if shard.replica.is_leader else self._holds_forwards):
                 self.dirty.remove(number)
                 self._end_one(shard)
+        if self._proposed_bytes:
+            self._disk.on_logged(self._proposed_bytes)
+            self._proposed_bytes = 0
         self._replicas.advance()
 
     def _end_one(self, shard: Shard) -> None:
-        replica = shard.replica
+        replica, disk = shard.replica, self._disk
         if shard.route.is_waiting and not replica.is_transferring:
             self._flush_route(shard)
         if shard.barriers.is_gathering:
             shard.barriers.submit(self._timers.now)
             shard.early.hurry()
             replica.advance()
-        if replica.has_submitted and (time_ms := self._clocks.stamp(shard.number)) is not None:
+        if replica.has_submitted and disk.may_propose and (time_ms := self._clocks.stamp(shard.number)) is not None:
+            if disk.is_tight:
+                self._proposed_bytes += replica.submitted_bytes
             self.rounds.on_begun(self._timers.now, shard.memory_acks.is_on)
             replica.propose(time_ms)  # while another node takes over, proposals wait for the next tick
         if shard.install.has_work or (shard.keeper.writer is not None and shard.keeper.is_busy):
@@ -224,10 +230,11 @@ class ShardTurns:
     def _flush_route(self, shard: Shard) -> None:
         """Send the waiting writes to the shard's leader. Without a leader they wait on, until their deadline."""
         route, replica = shard.route, shard.replica
+        route.is_disk_tight = self._disk.is_tight
         if replica.is_leader:
             target = (replica.node, replica.term)
             while (batch := route.next_batch(target)) is not None:
-                if self._disk.is_full:
+                if not self._disk.admits(batch[1]):
                     route.on_rejected(batch[0], DiskFull.code, "the disk of the shard's leader is full")
                 else:
                     replica.submit(None, batch[0], batch[1])

@@ -8,6 +8,9 @@ sent before and has not seen in the log is lost for certain. That goes to the ne
 one, and clients only notice that it takes a moment. Until then the new leader gets nothing from here: later writes
 would overtake earlier ones, and change the order of a client's publishes. If no such entry comes in time, the outcome
 is unknown.
+
+A leader whose disk is full refuses a batch unless all of it frees space. So while that may happen, writes that free
+space get batches of their own.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import Runs
 from riverbus.commands import Command, Publish, PublishOnce, PublishRun, PublishRuns, Receivers, Transaction
+from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
 from riverbus.core.journal.pages import SentBatch
@@ -73,6 +77,7 @@ class _WaitingWrite(msgspec.Struct, eq=False):
     charge_bytes: int
     waiter: Written
     deadline: float
+    frees_space: bool
 
 
 _new = tuple.__new__  # makes a noun in half the time
@@ -128,6 +133,9 @@ class Route:
         self.pending_bytes = 0
         self.room_bytes: float = pending_bytes_max  # for what is pending; see `is_full`
         self.unknown_outcomes = 0
+        self.is_disk_tight = False  # this node's, and so probably the leader's
+        self._is_leader_full = False  # it has said so, and has accepted nothing since that takes space
+        self._last_seq = 0  # of the batch that was sent last
 
     # --- towards the leader ---------------------------------------------------------------------------------------
 
@@ -187,7 +195,7 @@ class Route:
             work += min(stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
         charge_bytes = len(fields) + limits.WRITE_BYTES * work
         self.pending_bytes += charge_bytes
-        self._queue.append(_WaitingWrite(code, fields, work, charge_bytes, waiter, deadline))
+        self._queue.append(_WaitingWrite(code, fields, work, charge_bytes, waiter, deadline, frees_space(noun)))
         return True
 
     def _refuse(self, waiter: Published | Written, *published: tuple[bytes, int]) -> bool:
@@ -231,6 +239,7 @@ class Route:
                 if type(items[0]) is _WaitingForMajority and all(type(each) is _WaitingForMajority for each in items):
                     batch.seq |= IN_MEMORY
                 self._flying[batch.seq] = batch
+                self._last_seq = batch.seq
                 self.flying_bytes += batch.charge_bytes
                 self._flying_work += batch.more_work
                 return batch.seq, builder.finish(batch.seq)
@@ -238,9 +247,12 @@ class Route:
         return None
 
     def _fill(self, batch: _Batch, builder: BatchBuilder) -> None:
+        separates = self.is_disk_tight or self._is_leader_full
         while queue := self._returned or self._queue:
             waiting = queue[0]
             if batch.charge_bytes and batch.charge_bytes + waiting.charge_bytes > limits.ENTRY_BYTES_TARGET:
+                break
+            if separates and batch.items and _frees_space(waiting) != _frees_space(batch.items[0]):
                 break
             queue.popleft()
             if waiting.waiter.is_abandoned():
@@ -309,8 +321,17 @@ class Route:
             return
         if code == NotAccepted.code:
             batch.is_refused = True
-        else:
-            self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
+            return
+        if code == DiskFull.code:
+            self._is_leader_full = True
+            # Only the last batch can be sent again in parts: any other would be overtaken.
+            if seq == self._last_seq and len(set(map(_frees_space, batch.items))) > 1:
+                del self._flying[seq]
+                self.flying_bytes -= batch.charge_bytes
+                self._flying_work -= batch.more_work
+                self._returned.extendleft(reversed(batch.items))
+                return
+        self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
     def on_applied(self, seq: int, results: Results) -> None:
         """The batch is in the state machine: tell each waiter."""
@@ -321,6 +342,8 @@ class Route:
         self.flying_bytes -= batch.charge_bytes
         self._flying_work -= batch.more_work
         self._pace.done_bytes += batch.charge_bytes
+        if self._is_leader_full and seq == self._last_seq and not _frees_space(batch.items[0]):
+            self._is_leader_full = False
         if self._journal.is_on:
             self._journal.add_sent(seq, batch.sent, batch.items, results)
         if isinstance(results, Runs):
@@ -425,6 +448,10 @@ class Route:
         assert self.pending_bytes == queued + self.flying_bytes
         seqs = [seq & ~IN_MEMORY for seq in self._flying]
         assert seqs == sorted(seqs)
+
+
+def _frees_space(item: _Waiting | _WaitingWrite) -> bool:
+    return type(item) is _WaitingWrite and item.frees_space
 
 
 def _published_by(noun: object) -> list[tuple[bytes, int]]:

@@ -128,7 +128,7 @@ class Shard:
     @property
     def is_awaited(self) -> bool:
         """The next tick has something to do here."""
-        has_snapshot = self.keeper.is_wanted or self.keeper.writer is not None or self.install.is_under_way
+        has_snapshot = self.keeper.is_wanted or self.install.is_under_way
         counts_ticks = self.replica.needs_ticks or self.recovery.is_under_way
         return has_snapshot or counts_ticks or bool(self.route.pending_bytes) or self.barriers.is_waiting
 

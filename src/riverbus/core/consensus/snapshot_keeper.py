@@ -3,7 +3,7 @@
 A snapshot shows the state at one moment. It is written slice by slice, one a turn, while traffic goes on. When its file
 is durable, the snapshot is recorded in the log's meta data and offered to Raft. Then the older part of the log is cut,
 but for a tail from which a restarted node can catch up without a snapshot. A snapshot is due after so many bytes of
-log, or after so much time if anything was logged.
+log, or after so much time if anything was logged. On a small disk, reclaiming.py takes it sooner.
 
 The log's record must always name a snapshot whose file is durable. So the file of the snapshot before it is deleted
 only when the new record is durable, too.
@@ -85,7 +85,12 @@ class SnapshotKeeper:
     @property
     def is_wanted(self) -> bool:
         """`on_tick` has something to do as soon as it may."""
-        return bool(self._is_due or self._awaited or self._obsolete or self._replica.is_early_paused)
+        return bool(self._is_due or self._awaited or self.is_replacing or self._replica.is_early_paused)
+
+    @property
+    def is_replacing(self) -> bool:
+        """The disk holds a second snapshot: one that is being written, or the one before."""
+        return self._taking is not None or bool(self._obsolete)
 
     @property
     def last(self) -> Descriptor | None:

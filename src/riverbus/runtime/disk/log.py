@@ -11,8 +11,14 @@ import shutil
 from pathlib import Path
 
 from riverbus._native import Log, Raft
+from riverbus.limits import MIB
 from riverbus.runtime.disk.identity import Identity, IdentityError
 from riverbus.runtime.disk.private_files import DIRECTORY_MODE
+
+
+def _file_bytes(path: Path) -> int:
+    """The log gives space back in whole files, so a small disk gets small ones."""
+    return max(2 * MIB, min(shutil.disk_usage(path).total // 64, 32 * MIB))
 
 
 def open_log(data: Path, identity: Identity, shards: int) -> Log:
@@ -24,7 +30,7 @@ def open_log(data: Path, identity: Identity, shards: int) -> Log:
     if not identity.is_bootstrapped and path.exists():
         shutil.rmtree(path)
     path.mkdir(DIRECTORY_MODE, exist_ok=True)
-    log = Log.open(str(path))
+    log = Log.open(str(path), file_bytes=_file_bytes(path))
     if not identity.is_bootstrapped:
         for shard in range(shards):
             Raft.bootstrap(log, shard, sorted(identity.members))

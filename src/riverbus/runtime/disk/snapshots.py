@@ -40,9 +40,8 @@ log = structlog.get_logger("riverbus.snapshots")
 Done = Callable[[str | None], None]
 Fetcher = Callable[[int, int, int, Done], None]
 
-_SNAP = re.compile(r"shard-(\d+)-(\d+)\.snap")
-_FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
-_ROOM_FOR_RAFT_BYTES = DISK_RESERVE_BYTES // 4  # a snapshot leaves this much room for the log
+SNAP = re.compile(r"shard-(\d+)-(\d+)\.snap")
+FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
 
 
 class SyncFailed(Exception):
@@ -68,7 +67,7 @@ class SnapshotFile:
         self._written_bytes = 0
         self._is_over = False  # committed, aborted or released
         self._is_aborted = False
-        self._is_fetched = _FETCHED.fullmatch(part.name) is not None
+        self._is_fetched = FETCHED.fullmatch(part.name) is not None
 
     @property
     def backlog_bytes(self) -> int:
@@ -172,7 +171,7 @@ class SnapshotFile:
     def missing_room(self, bytes_to_come: int) -> int:
         """How many bytes the disk would have to have beside its free ones. The thread calls it."""
         room = os.fstatvfs(self._descriptor)
-        return max(0, bytes_to_come + _ROOM_FOR_RAFT_BYTES - room.f_bavail * room.f_frsize)
+        return max(0, bytes_to_come + self._store.log_room_bytes - room.f_bavail * room.f_frsize)
 
     def _write_all(self, data: bytes) -> None:
         if self.missing_room(len(data)):
@@ -249,6 +248,7 @@ class SnapshotStore:
         """`bytes_per_s`: the highest rate at which snapshots are written, or sent to all peers. It may be changed."""
         self.directory = data / "snapshots"
         self.bytes_per_s = bytes_per_s
+        self.log_room_bytes = DISK_RESERVE_BYTES // 4  # a snapshot leaves this much of the disk to the log
         self.fetcher: Fetcher | None = None
         self.on_written: Callable[[int], None] = lambda shard: None  # a file of the shard has room for more slices
         self.writer = FileThread(loop, "snapshot writer")
@@ -334,7 +334,7 @@ class SnapshotStore:
 
         def open_file() -> None:
             for other in self.directory.glob(f"shard-{shard}-*.part"):
-                if other != part and _FETCHED.fullmatch(other.name):
+                if other != part and FETCHED.fullmatch(other.name):
                     remove_file(other)  # it belongs to another snapshot
             file._continue()
 
@@ -353,7 +353,7 @@ class SnapshotStore:
     def _recover(self) -> None:
         """At the start, find complete snapshots and unfinished fetches. Remove other unfinished files."""
         for path in sorted(self.directory.iterdir()):
-            if match := _SNAP.fullmatch(path.name):
+            if match := SNAP.fullmatch(path.name):
                 try:
                     with path.open("rb") as file:
                         read_footer(file.fileno())
@@ -362,6 +362,6 @@ class SnapshotStore:
                 else:
                     self.on_committed(int(match[1]), int(match[2]))
         for path in sorted(self.directory.glob("*.part")):
-            match = _FETCHED.fullmatch(path.name)
+            match = FETCHED.fullmatch(path.name)
             if match is None or int(match[2]) <= max(self.indexes(int(match[1])), default=0):
                 path.unlink()
