@@ -1,16 +1,23 @@
-"""Asks the machine how much memory it has, and whether it was suspended."""
+"""Asks the machine how much memory it has, which budgets fit into that, and whether it was suspended."""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import time
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.runtime.config.config import Config
+from riverbus.core.consensus.budget import Capacity
+from riverbus.limits import MIB
+from riverbus.runtime.config.cgroups import memory_limit
+from riverbus.runtime.config.units import format_bytes
 
-_CONTAINER_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")  # cgroups 2 and 1
+if TYPE_CHECKING:
+    from riverbus.runtime.config.config import Config
+
+_PROCESS_BYTES = 128 * MIB  # the interpreter with its modules, and the log's cache
+_COPIES = 2  # a snapshot holds on to what is dropped while it is written, and a received one is loaded beside the state
+_RETAINED_PART_MIN = 16  # even the smallest machine gives this part of its memory to data
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 
 
@@ -21,13 +28,41 @@ def client_memory_of(config: Config) -> int:
     return max(limits.HOLDINGS_BYTES_MIN, min(limits.HOLDINGS_BYTES_DEFAULT, memory_bytes() // 4))
 
 
+def capacity_of(config: Config) -> Capacity:
+    """How much this node can retain beside its other budgets."""
+    memory = memory_bytes()
+    left = memory - _PROCESS_BYTES - config.journal.size - client_memory_of(config)
+    fitting = max(left // _COPIES // MIB * MIB, memory // _RETAINED_PART_MIN)
+    return Capacity(min(fitting, limits.NODE_RETAINED_BYTES_DEFAULT), not config.limits.retained)
+
+
+def retained_of(config: Config) -> int:
+    """limits.retained. If that is 0, what fits this node; another voter may have less."""
+    return config.limits.retained or capacity_of(config).retained
+
+
+def memory_warnings(config: Config) -> dict[str, str]:
+    """A warning, by subject, if the settings need more memory than there is."""
+    memory, retained = memory_bytes(), retained_of(config)
+    needed = _PROCESS_BYTES + _COPIES * retained + config.limits.client_memory + config.journal.size
+    if needed <= memory:
+        return {}
+    sizes = {
+        "limits.retained": retained,
+        "limits.client_memory": config.limits.client_memory,
+        "journal.size": config.journal.size,
+    }
+    named = " or ".join(f"{name} ({format_bytes(size)})" for name, size in sizes.items() if size)
+    return {
+        "memory settings": f"the settings do not fit the memory: this node may need {needed // MIB} MiB, and is "
+        f"killed above {memory // MIB} MiB; give it more memory, or lower {named}"
+    }
+
+
 def memory_bytes() -> int:
-    """The machine's memory, or the limit of its container."""
+    """The machine's memory, or the limit of this process' control group."""
     size = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    for path in _CONTAINER_LIMITS:
-        with contextlib.suppress(OSError, ValueError):  # the file does not exist, or says "max"
-            size = min(size, int(Path(path).read_text()))
-    return size
+    return min(size, memory_limit() or size)
 
 
 class Sleep:
