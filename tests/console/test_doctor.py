@@ -60,6 +60,17 @@ PLANTED = {
     ),
     "node_mute": (without("3", ""), "node 3 has links to the others, but does not answer"),
     "link_cut": (without("3", "1"), "no link between node 1 and node 3, though both run"),
+    "disk_full": (
+        with_node(
+            "1",
+            why_disk_full="no inodes",
+            unready=["no inodes"],
+            flush_waits_s=8.0,
+            disk_full_s=0.0,
+            warnings={"snapshots": "No space"},
+        ),
+        "the disk of node 1 is full: no inodes",
+    ),
     "unready": (with_node("1", unready=["the log's disk is full"]), "node 1 takes no writes: the log's disk is full"),
     "flush_stalled": (with_node("2", flush_waits_s=8.0), "node 2 has not finished a flush for 8 s"),
     "certificate_over": (with_node("1", certificates={"tls.cert": -3600.0}), "expired 60 min ago"),

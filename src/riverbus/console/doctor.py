@@ -16,6 +16,8 @@ from riverbus.console import signs
 from riverbus.console.facts import Facts
 from riverbus.console.signs import Fields
 
+_SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")
+
 
 class Finding(msgspec.Struct, frozen=True):
     """`broken`: something does not work now. `warning`: it works, and won't if nobody does something."""
@@ -39,8 +41,11 @@ class Trouble(NamedTuple):
 def examine(facts: Facts) -> list[Finding]:
     """The worst first; none for a healthy cluster."""
     found = []
+    full = {node for node, machine in facts.machines.items() if machine.why_disk_full}
     for row in TROUBLES:
         for fields in row.look(facts):
+            if row.name in _SYMPTOMS_OF_FULL_DISK and fields["node"] in full:
+                continue
             number = str(fields.get("node")).partition(".")[0]  # commands take the 3 of node 3.1
             texts = [text.format(number=number, **fields) for text in (row.what, row.effect, row.cure)]
             severity: Literal["broken", "warning"] = "broken" if row.is_broken else "warning"
@@ -107,6 +112,15 @@ TROUBLES = (
         "there is no link between node {one} and node {other}, though both run",
         "while one of them leads, clients of the other can't write",
         "{admit}let each reach the other's peer port in both directions (peer.listen, firewalls, routes)",
+        is_broken=True,
+    ),
+    Trouble(
+        "disk_full",
+        signs.disk_full,
+        "the disk of node {nodes} is full: {reasons}",
+        "nodes with room take over; if there are none, only writes that remove data are accepted",
+        "enlarge the disk or delete other files (df, df -i, quotas), or remove data with BUS.ERASE, XTRIM, DEL or "
+        "BUS.RULE SET: `riverbus channels --sort bytes` shows the largest. Writes then resume by themselves",
         is_broken=True,
     ),
     Trouble(

@@ -52,6 +52,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     files_max: int = 0
     disk_free_bytes: int = 0
     disk_bytes: int = 0
+    why_disk_full: str = ""  # empty if it is not
     disk_full_s: float | None = None  # at the rate of the last hours. None: not soon
     flush_waits_s: float = 0.0  # for how long the disk has not finished a flush
     held: list[Held] = []  # in the last ten minutes

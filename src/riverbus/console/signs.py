@@ -146,7 +146,7 @@ def behind(facts: Facts) -> Iterator[Fields]:
 
 def uneven(facts: Facts) -> Iterator[Fields]:
     """While a node is away the others lead more, and when it is back, that takes some seconds."""
-    able = [machine for machine in facts.machines.values() if machine.is_to_lead]
+    able = [machine for machine in facts.machines.values() if machine.is_to_lead and not machine.why_disk_full]
     is_whole = not facts.silent and not any(machine.lacks for machine in able)
     if not is_whole or len(able) < 2 or min(machine.minute.seconds for machine in able) < MINUTE_S:
         return
@@ -242,6 +242,13 @@ def flush_slow(machine: Machine) -> Fields | None:
     minute = machine.minute
     is_slow = minute.flush_ms >= FLUSH_SLOW_MS and minute.flushes >= FLUSHES_MIN and minute.seconds >= MINUTE_S
     return {"ms": round(minute.flush_ms)} if is_slow else None
+
+
+def disk_full(facts: Facts) -> Iterator[Fields]:
+    """One finding for all nodes: they store the same data, so their disks fill together."""
+    full = {node: machine.why_disk_full for node, machine in sorted(facts.machines.items()) if machine.why_disk_full}
+    if full:
+        yield {"nodes": ", ".join(full), "reasons": "; ".join(dict.fromkeys(full.values()))}
 
 
 def disk_soon_full(machine: Machine) -> Fields | None:

@@ -125,6 +125,7 @@ class MachineWatch:
             files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             disk_free_bytes=disk.f_bavail * disk.f_frsize,
             disk_bytes=disk.f_blocks * disk.f_frsize,
+            why_disk_full=engine.disk.why_full,
             disk_full_s=full_in_s(self._free, config.limits.disk_reserve),
             flush_waits_s=self._flush_waits_s(engine),
             held=[
