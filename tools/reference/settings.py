@@ -14,7 +14,7 @@ _HEAD = """# Settings
 Flags override environment variables (`RIVERBUS_NODE_ID` is `node.id`), which override the TOML file of `--config`.
 `riverbus config default` prints a complete file, and `riverbus config check FILE` validates one.
 
-Durations take `ms s m h d`. Sizes are bytes, or take `KiB MiB GiB TiB` or the decimal `KB MB GB TB`."""
+Sizes and durations have [units](../operate/configuration.md#values)."""
 
 
 def page() -> str:

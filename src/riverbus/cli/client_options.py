@@ -106,4 +106,6 @@ def run(work: Coroutine[Any, Any, None], *, interrupted_code: int = 130) -> None
     except Refused as error:
         if "unknown command 'BUS." in error.reason:
             output.fail("the server at this URL is not a Riverbus node, but perhaps a Redis")
-        output.fail(explained(error.reason))
+        if error.code in ("NOAUTH", "WRONGPASS"):
+            output.fail(explained(f"{error.code} {error.reason}"))
+        raise

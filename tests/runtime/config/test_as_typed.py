@@ -1,0 +1,155 @@
+"""Files, values and variables, as people and their tools write them."""
+
+from __future__ import annotations
+
+import io
+import ssl
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from riverbus import certificates, text_files
+from riverbus.client.address import parse_url
+from riverbus.runtime.config.config import ConfigError, load
+from riverbus.runtime.config.doubts import doubts
+from riverbus.runtime.security.accounts import read_secret
+from riverbus.units import parse_bytes, parse_duration
+from riverbus.wire.redis.rules import parse_set
+from tests.runtime.certificates import Authority
+
+FORMS = [
+    (mark, end, encoding)
+    for mark in ("", "\ufeff")
+    for end in ("\n", "\r\n", "\r")
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")
+]
+
+
+def saved(text, form):
+    mark, end, encoding = form
+    return (mark + text.replace("\n", end)).encode(encoding)
+
+
+@pytest.mark.parametrize("form", FORMS, ids=ascii)
+def test_text_is_the_same_however_it_was_saved(tmp_path, monkeypatch, form):
+    monkeypatch.setattr("locale.getencoding", lambda: "latin-1")
+    file = tmp_path / "riverbus.toml"
+    file.write_bytes(saved('[[user]]\npassword = "grüß 上"\n', form))
+    assert load(file, environ={}).user[0].plain() == ["grüß 上"]
+    assert text_files.read_first_line(io.BytesIO(saved("grüß 上\nmore\n", form))) == "grüß 上"
+
+
+def test_an_encoding_is_not_guessed_beyond_the_locale(tmp_path, monkeypatch):
+    file = tmp_path / "riverbus.toml"
+    file.write_bytes('[[user]]\npassword = "grüß"\n'.encode("latin-1"))
+    monkeypatch.setattr("locale.getencoding", lambda: "latin-1")
+    assert load(file, environ={}).user[0].plain() == ["grüß"]
+    monkeypatch.setattr("locale.getencoding", lambda: "utf-8")
+    with pytest.raises(ConfigError, match="line 2 is in an unknown encoding: save the file as UTF-8"):
+        load(file, environ={})
+
+
+def test_a_file_beyond_the_limit_is_refused(monkeypatch):
+    monkeypatch.setattr(text_files, "FILE_BYTES_MAX", 10)
+    with pytest.raises(OSError, match="a text file may have up to"):
+        text_files.read_text(__file__)
+
+
+@pytest.mark.needs("openssl")
+def test_certificates_load_however_they_were_saved_and_joined(tmp_path):
+    first, second = Authority(tmp_path), Authority(tmp_path, "second")
+    cert, key = first.issue("node")
+    ca = tmp_path / "both.pem"
+    parts = {cert: [cert.read_text()], key: [key.read_text()], ca: [first.ca.read_text(), second.ca.read_text()]}
+    for form in FORMS:
+        for file, texts in parts.items():
+            file.write_bytes(b"".join(saved(text, form) for text in texts))
+        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        certificates.load(server, cert, key, ca)
+        assert len(server.get_ca_certs()) == len(certificates.client_context(ca, cert, key).get_ca_certs()) == 2
+
+
+@pytest.mark.parametrize(("begin", "warnings"), [(b"", 0), (b"\x80\r\n\0", 0), (b"\xef\xbb\xbf", 1), (b"\xff\xfe", 1)])
+def test_a_secret_stays_its_bytes_and_a_mark_is_warned_of(tmp_path, begin, warnings):
+    file = tmp_path / "secret"
+    file.touch(0o600)
+    file.write_bytes(begin + b"0123456789abcdef\r\n")
+    assert read_secret(file) == begin + b"0123456789abcdef"
+    assert len(doubts(load(flags={"node": {"secret_file": file}}, environ={}), {})) == warnings
+
+
+@pytest.mark.parametrize(
+    ("parse", "value", "spellings"),
+    [
+        (parse_bytes, 2**30, ["1gb", "1Gb", "1Gi", "1GiB", "1 gib", "1024mb", "1073741824 bytes"]),
+        (parse_bytes, 10**9, ["1GB", "1G", "1g", "1000M", "1000000kB", "1e9", 1e9, "1_000_000_000"]),
+        (parse_bytes, 1_500_000_000, ["1.5GB", "1.5G"]),
+        (parse_bytes, 103, ["0.1Ki", ".1kb", "103B"]),
+        (parse_duration, 300_000, ["5m", "5min", "5 Minutes", "300SEC", "4m 60s"]),
+        (parse_duration, 5_400_000, ["1.5h", "1h30m0s", "1 hour 30 mins"]),
+        (parse_duration, 604_800_000, ["1w", "7 days"]),
+        (parse_duration, 0, [0, "0", "0s"]),
+    ],
+)
+def test_spellings_of_a_value(parse, value, spellings):
+    assert {each: parse(each) for each in spellings} == dict.fromkeys(spellings, value)
+
+
+def test_what_is_ambiguous_is_refused():
+    for size in ("1.000", "1,000", 1.5, "50%", "1e999", "9" * 5000, float("inf")):
+        with pytest.raises(ValueError, match="is not a size"):
+            parse_bytes(size)
+    for duration in ("1M", "1 month", "1h30", "1.2.3s", "1 5m", False):
+        with pytest.raises(ValueError, match="is not a duration"):
+            parse_duration(duration)
+
+
+@given(st.text("0159._ eEkKiIbBmMsh+-", max_size=12), st.sampled_from([parse_bytes, parse_duration]))
+def test_any_text_is_an_amount_or_a_value_error(text, parse):
+    with suppress(ValueError):
+        assert parse(text) >= 0
+
+
+def test_rules_and_urls_take_the_units_too():
+    rule = parse_set(b"BUS.RULE SET a AGE 1.5min PAYLOAD 1Ki BYTES 1gb WINDOW 5M".split())
+    assert (rule.age_ms, rule.payload, rule.size, rule.window_ms) == (90_000, 1024, 10**9, 300_000)
+    assert parse_url("redis://host?deadline=1min").deadline == 60
+
+
+def test_choices_may_be_in_any_case():
+    flags = {"channel": [{"match": "a", "durability": "None"}], "node": {"admit": "Secret"}}
+    config = load(flags=flags, environ={"RIVERBUS_LOG_FORMAT": "JSON", "RIVERBUS_TLS_CLIENT_CERTIFICATES": "Optional"})
+    assert (config.channel[0].durability, config.node.admit, config.log.format) == ("none", "secret", "json")
+    assert config.tls.client_certificates == "optional"
+    for typed, level in (("INFO", "info"), ("WARN", "warning"), ("notice", "info")):
+        assert load(environ={"RIVERBUS_LOG_LEVEL": typed}).log.level == level
+
+
+@pytest.mark.parametrize("name", ["limits.retained", "limits.disk_reserve", "history.bytes", "journal.size"])
+def test_a_size_that_lacks_its_unit_is_warned_of(name):
+    section, key = name.split(".")
+    config = load(flags={section: {key: 512}}, environ={})
+    assert doubts(config, {}) == [f'{name}: is only 512 bytes; for more, write a unit, such as "512MiB"']
+
+
+def test_variables_of_others_are_not_settings():
+    environ = {
+        "RIVERBUS_PASSWORD": "secret",
+        "RIVERBUS_USER": "ann",
+        "RIVERBUS_ADMIN_LISTEN": "a:1,b:1",
+        "RIVERBUS_PORT": "tcp://10.0.0.1:6380",
+        "RIVERBUS_PORT_6380_TCP_ADDR": "10.0.0.1",
+        "RIVERBUS_HTTP_SERVICE_HOST": "10.0.0.1",
+        "RIVERBUS_VERSION": "1",
+    }
+    config = load(environ=environ)
+    assert config == load(environ={})
+    assert doubts(config, environ) == ["RIVERBUS_VERSION: is not a setting, and is ignored"]
+
+
+@pytest.mark.parametrize("name", ["NOD_ID", "LIMIT_RETAINED", "DATA", "RESP_PORT", "NODE"])
+def test_an_attempt_at_a_setting_is_refused(name):
+    with pytest.raises(ConfigError, match=f"RIVERBUS_{name}"):
+        load(environ={f"RIVERBUS_{name}": "1", "RIVERBUS_NODE_ID": "1"})
