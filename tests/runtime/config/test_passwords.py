@@ -120,3 +120,33 @@ def test_a_network_needs_a_user_with_a_password_or_certificates() -> None:
     assert problems(tls=tls) == ""
     assert "add a [[user]]" in problems(tls={**tls, "client_certificates": "optional"})
     assert problems(user=[{"password": "p"}]) == ""
+
+
+def configured(password):
+    return load(flags={"user": [{"password": password}]}, environ={}).user[0]
+
+
+@pytest.mark.parametrize(
+    "form", ["SHA256:%s", " sha256: %s\n", "Sha-256:%s", "sha256=%s", "{SHA256}%s", "$sha256$%s", "#%s", "sha256:%s  -"]
+)
+def test_a_digest_in_any_spelling_admits_only_its_password(form):
+    for digest in (DIGEST, DIGEST.upper()):
+        assert list(user_of(configured(form % digest)).hashes) == [DIGEST]
+
+
+def test_a_slow_hash_in_capitals_is_no_plain_text():
+    user = configured(hash_slowly(b"pw").replace("scrypt", " SCRYPT"))
+    assert not user.plain()
+    assert user.slow().matches(b"pw")
+
+
+@pytest.mark.parametrize("scheme", ["SHA256:0", "SHA-256:0", "sha512:", "MD5:", "{SSHA}", "$2b$12$", "$argon2id$v=19$"])
+def test_a_hash_that_cannot_be_checked_is_refused(scheme):
+    with pytest.raises(ConfigError, match="64 hex digits") as refused:
+        configured(scheme + DIGEST)
+    assert DIGEST not in str(refused.value)
+
+
+@pytest.mark.parametrize("password", [DIGEST, " spaces ", "#1", "sha:la-la", f"shadow:{DIGEST}"])
+def test_plain_text_stays_as_it_is(password):
+    assert configured(password).plain() == [password]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import re
 import secrets
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
@@ -27,6 +28,13 @@ _SALT_BYTES, _DIGEST_BYTES = 16, 32
 _COST_MAX = 2**17
 _WRONG_MAX = 1024  # remembered wrong passwords, because programs try an old one again and again
 _NO_DIGEST = "0" * 64
+_SHA256 = re.compile(r"(?:[{$]?sha2?[-_ ]?256\s*[}$:=\s-]|#)\s*(?:0x)?([0-9a-f]{64})(?:\s+-)?", re.IGNORECASE)
+_SCHEME = re.compile(r"(sha256|scrypt)\s*:\s*(.*)", re.IGNORECASE | re.DOTALL)
+_OTHER_HASH = re.compile(
+    r"(?:[{$]?(?:s?sha[\d_-]*|md5|[bs]?crypt|(?:argon2|blake|pbkdf2)[\w-]*)\s*[}$:=]|\$(?:2[abxy]|[156y]|apr1)\$)"
+    r"\s*[\w+/=$.,:-]{22,}",
+    re.IGNORECASE,
+)
 
 
 class Slow(NamedTuple):
@@ -54,6 +62,23 @@ def hash_slowly(password: bytes) -> str:
     salt = secrets.token_bytes(_SALT_BYTES)
     digest = _scrypt(password, salt, COST)
     return f"scrypt:{COST}:{b64encode(salt).decode()}:{b64encode(digest).decode()}"
+
+
+def canonical(password: str) -> str:
+    """A configured hash as `sha256:...` or `scrypt:...`, however it was spelled. Plain text stays as it is.
+
+    Raises ValueError for a hash that can't be checked: as plain text, the hash itself would log in.
+    """
+    text = password.strip()
+    if digest := _SHA256.fullmatch(text):
+        return f"sha256:{digest[1].lower()}"
+    if scheme := _SCHEME.fullmatch(text):
+        if scheme[1].lower() == "sha256":
+            raise ValueError("sha256: needs 64 hex digits")
+        return f"scrypt:{scheme[2]}"
+    if _OTHER_HASH.fullmatch(text):
+        raise ValueError("this hash is not supported: use sha256: with 64 hex digits, or `riverbus config password`")
+    return password
 
 
 def read_slow(text: str) -> Slow:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, model_validator
 
-from riverbus.runtime.config.passwords import Slow, read_slow
-
-_DIGEST = re.compile("[0-9a-fA-F]{64}")
+from riverbus.runtime.config.passwords import Slow, canonical, read_slow
 
 
 class Section(BaseModel):
@@ -60,9 +57,6 @@ class User(Section):
             raise ValueError("give a password, or the rule nopass if the user needs none")
         if self._texts() and self.is_nopass:
             raise ValueError("a user has a password or the rule nopass, not both")
-        for text in self._texts():
-            if text.startswith("sha256:") and not _DIGEST.fullmatch(text.removeprefix("sha256:")):
-                raise ValueError("sha256: needs 64 hex digits")
         if len([text for text in self._texts() if text.startswith("scrypt:")]) > 1:
             raise ValueError("a user can have one scrypt: password")
         self.slow()
@@ -74,7 +68,7 @@ class User(Section):
 
     def _texts(self) -> list[str]:
         given = [*self.passwords] if self.password is None else [self.password, *self.passwords]
-        return [each.get_secret_value() for each in given]
+        return [canonical(each.get_secret_value()) for each in given]
 
     def plain(self) -> list[str]:
         """The passwords in plain text."""
@@ -82,7 +76,7 @@ class User(Section):
 
     def digests(self) -> list[str]:
         """The SHA-256 digests."""
-        return [text.removeprefix("sha256:").lower() for text in self._texts() if text.startswith("sha256:")]
+        return [text.removeprefix("sha256:") for text in self._texts() if text.startswith("sha256:")]
 
     def slow(self) -> Slow | None:
         """The hash that `riverbus config password` made, or None. Raises ValueError."""
