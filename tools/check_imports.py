@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tools.modules import Module
 
-NOUNS = frozenset({"commands", "limits", "edge_messages", "messages", "peer_messages", "units"})
+NOUNS = frozenset({"commands", "limits", "edge_messages", "messages", "peer_messages", "quoting", "units"})
 LAYERS: dict[str, frozenset[str]] = {
     # A: what A may import. The nouns may import each other.
     "nouns": frozenset({"nouns"}),

@@ -2,26 +2,42 @@
 
 Results go to standard output, everything else to standard error. The exit code is 0 for success, 1 for a failure, and
 2 for a mistake in the command line or the configuration. Each problem is one line, never a traceback.
+
+Every way to a terminal escapes control characters. Commands therefore never call `print`.
 """
 
 from __future__ import annotations
 
 import base64
+import json
 import os
 import sys
+from collections.abc import Iterable
 from typing import Any, NoReturn
 
 import msgspec
 import typer
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderableType
+from rich.segment import Segment
+
+from riverbus.quoting import escaped
 
 FAILED = 1
 USAGE = 2
 GOES_ON = 3  # what was asked for has happened, and the cluster is still at work on it
 REMOVED = 4  # this node does not belong to its cluster any more
 
+_NOT_UTF8 = frozenset(map(chr, range(0xDC80, 0xDD00)))  # the surrogates that stand for such bytes
+
+
+class _EscapingConsole(Console):
+    def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
+        for segment in super().render(renderable, options):
+            yield segment if segment.control else Segment(escaped(segment.text, "\n"), segment.style)
+
+
 # Without markup and emoji: messages and names are shown as they are.
-errors = Console(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
+errors = _EscapingConsole(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
 _encoder = msgspec.json.Encoder()
 
 
@@ -31,12 +47,22 @@ def is_terminal() -> bool:
 
 def console() -> Console:
     """A new one each time, because standard output may have been replaced."""
-    return Console(highlight=False, markup=False, emoji=False)
+    return _EscapingConsole(highlight=False, markup=False, emoji=False)
+
+
+def say(*lines: str) -> None:
+    """Print lines for a person. A line break inside one of them is escaped."""
+    for line in lines:
+        print(escaped(line), flush=True)
+
+
+def complain(problem: str, *details: str) -> None:
+    print("riverbus: " + "\n  ".join(map(escaped, (problem, *details))), file=sys.stderr)
 
 
 def fail(*problems: str, code: int = FAILED) -> NoReturn:
     for problem in problems:
-        print(f"riverbus: {problem}", file=sys.stderr)
+        complain(problem)
     raise typer.Exit(code)
 
 
@@ -51,11 +77,21 @@ def reason(error: BaseException) -> str:
 
 
 def print_json(value: Any) -> None:
-    write_line(_encoder.encode(value))
+    text = _encoder.encode(value).decode()
+    if not text.isprintable():  # JSON allows some control characters unescaped
+        text = "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
+    write_line(text.encode())
+
+
+def write_fields(*fields: object) -> None:
+    """One line with tabs between the fields, whatever these contain."""
+    write_line("\t".join(escaped(str(field), _NOT_UTF8) for field in fields).encode("utf-8", "surrogateescape"))
 
 
 def write_line(line: bytes) -> None:
     """Write the line now, not when the buffer is full. If nobody reads the pipe any more, end the command."""
+    if is_terminal():
+        line = escaped(line.decode(errors="backslashreplace"), "\t\n").encode()
     try:
         sys.stdout.buffer.write(line + b"\n")
         sys.stdout.buffer.flush()
@@ -93,5 +129,4 @@ def printable_name(name: str) -> str:
 
 def printable(payload: bytes) -> str:
     """A payload for a terminal, with control characters escaped."""
-    text = payload.decode(errors="backslashreplace")
-    return "".join(letter if letter.isprintable() else letter.encode("unicode_escape").decode() for letter in text)
+    return escaped(payload.decode(errors="backslashreplace"))

@@ -121,3 +121,14 @@ def logged_calls() -> Iterator[ast.Call]:
                         level in levels
                     ):
                         yield node
+
+
+@pytest.mark.parametrize("style", ["text", "json"])
+@pytest.mark.parametrize("name", ["\x1b[2J", "a\nforged", "\x9b2J\x7f", "\u202e", "\udcff"], ids=ascii)
+def test_a_name_is_text_in_every_part_of_an_event(style, name):
+    stream = lines("info", style)
+    logs.get("node").warning(f"of {name}", user=name, users=[name], exc_info=ValueError(name))
+    logging.getLogger("uvicorn").warning("of %s", name)
+    written = stream.getvalue().removesuffix("\n").split("\n")
+    assert all(line.isprintable() for line in written)
+    assert sum(not line.startswith(" ") for line in written) == 2

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import logging
 import sys
+import textwrap
 from collections.abc import Callable, Mapping, MutableMapping
 from typing import Any, TextIO
 
 import structlog
 
 from riverbus.core.state.roster import life_of, name_of
+from riverbus.quoting import escaped
 
 SECRET_WORDS = ("password", "secret", "token", "authorization", "credential")
 _NOT_SECRET = frozenset({"secret_file"})
@@ -44,7 +46,8 @@ def configure(level: str = "info", style: str = "auto", stream: TextIO | None = 
             structlog.processors.TimeStamper(fmt="iso", utc=not is_text),
             mask_secrets,
             name_peers,
-            *([] if is_text else [structlog.processors.format_exc_info]),
+            structlog.processors.format_exc_info,
+            *([_escape_texts] if is_text else []),
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(getattr(logging, level.upper())),
@@ -72,6 +75,14 @@ def name_peers(logger: object, method: str, event: MutableMapping[str, Any]) -> 
     """A structlog processor: node 3 with its second disk is `3.1`, as for `riverbus member list`."""
     if isinstance(peer := event.get("peer"), int) and life_of(peer):
         event["peer"] = name_of(peer)
+    return event
+
+
+def _escape_texts(logger: object, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Clients choose names. A traceback is indented, so that none of its lines can pass for an event."""
+    for name, value in event.items():
+        if isinstance(value, str):
+            event[name] = textwrap.indent(escaped(value, "\n"), "  ") if name == "exception" else escaped(value)
     return event
 
 
