@@ -221,7 +221,12 @@ def test_a_cure_for_a_group_names_its_database() -> None:
 
 @pytest.mark.parametrize(
     ("name", "pattern", "argument"),
-    [("*", r'"\\*"', '"*"'), ("a b", '"a b"', '"a b"'), ("a\nFLUSHALL", r'"a\nFLUSHALL"', r'"a\nFLUSHALL"')],
+    [
+        ("jobs$(touch x)", "'jobs$(touch x)'", "'jobs$(touch x)'"),
+        ("*", r'"\\*"', '"*"'),
+        ("a b", '"a b"', '"a b"'),
+        ("a\nFLUSHALL", r'"a\nFLUSHALL"', r'"a\nFLUSHALL"'),
+    ],
 )
 def test_a_cure_concerns_only_what_has_this_name(name: str, pattern: str, argument: str) -> None:
     group = change(GROUP, stream=name, waits_s=3000.0, silent_s=None)

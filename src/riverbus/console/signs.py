@@ -6,7 +6,6 @@ some false alarms. So what comes and goes by itself is no sign, and rates are th
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from math import ceil
@@ -15,7 +14,7 @@ from riverbus.console.facts import Facts, Machine
 from riverbus.core.delivery.groups import GroupTold
 from riverbus.core.delivery.topics import name_of_text
 from riverbus.core.glob import literal
-from riverbus.core.sessions.monitors import quoted
+from riverbus.quoting import redis_word
 
 FLUSH_STALLED_S, FLUSH_SLOW_MS, FLUSHES_MIN = 3.0, 50.0, 0.1
 DISK_SOON_S = 24 * 3600.0
@@ -310,14 +309,9 @@ def certificates(is_over: bool) -> Callable[[Facts], Iterator[Fields]]:
 # --- traffic ----------------------------------------------------------------------------------------------------------
 
 
-def _argument(name: bytes) -> str:
-    """A name as one argument in redis-cli. Clients choose names, and an operator will copy the command."""
-    return name.decode() if re.fullmatch(rb"[\w.:/{}-]+", name) else quoted(name)
-
-
 def _channel(channel: str) -> Fields:
     """`pattern` matches only this channel, also if its name has a star."""
-    return {"channel": channel, "pattern": _argument(literal(name_of_text(channel)))}
+    return {"channel": channel, "pattern": redis_word(literal(name_of_text(channel)))}
 
 
 def _group(group: GroupTold) -> Fields:
@@ -326,7 +320,7 @@ def _group(group: GroupTold) -> Fields:
         "group": group.group,
         "stream": f"{group.stream} in database {group.database}" if group.database else group.stream,
         "select": f"SELECT {group.database}, then " if group.database else "",
-        "names": " ".join(_argument(name_of_text(name)) for name in (group.stream, group.group)),
+        "names": " ".join(redis_word(name_of_text(name)) for name in (group.stream, group.group)),
     }
 
 
@@ -339,7 +333,7 @@ def late_subscribers(facts: Facts) -> Iterator[Fields]:
                 continue
             who = f"{client.name} at {client.address}" if client.name else client.address
             # Not by its id: at another node that is somebody else's.
-            kill = f"CLIENT KILL ADDR {client.address} at node {node}"
+            kill = f"CLIENT KILL ADDR {redis_word(client.address.encode())} at node {node}"
             end = "Disconnect, among the console's clients" if client.kind == "page" else kill
             fields = {"who": who, "end": end, "node": node, "channel": late.channel}
             loses = f"in {span(late.left_s)} it begins to lose messages" if late.left_s else "it loses messages already"

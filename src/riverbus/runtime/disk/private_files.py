@@ -13,6 +13,8 @@ from pathlib import Path
 
 import structlog
 
+from riverbus.quoting import shell_word
+
 DIRECTORY_MODE = 0o700
 OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
@@ -32,7 +34,7 @@ def make_private(data: Path, names: Iterable[str]) -> None:
         if not _restrict(path):
             raise PermissionError(
                 f"{path} is open to other users of this machine, and its mode can't be changed: "
-                f"as its owner, run chmod -R go= {data}, or give the node another data directory"
+                f"as its owner, run chmod -R go= {shell_word(data)}, or give the node another data directory"
             )
 
 
