@@ -23,6 +23,7 @@ class Answered(NamedTuple):
 
     reply: Reply
     command: str = ""
+    is_over_limit: bool = False  # a limit of the bus refuses it, and with it a whole transaction or script
 
 
 @command(is_long=True)

@@ -35,10 +35,15 @@ class Transaction(NamedTuple):
 
     `watched`: (key, `StateMachine.version` of it when WATCH came). If one of them has changed, nothing is done. A
     Publish of n payloads gives n replies; where it asks for receivers each is a `Receivers`, which the origin replaces.
+
+    From level 6 on the reply may be an error, and then nothing is done either (core/state/admission.py). The fields
+    with defaults need that level.
     """
 
     watched: tuple[tuple[bytes, int], ...]
     commands: tuple[NamedTuple, ...]
+    expected: tuple[int, ...] = ()  # for each write of a script, a digest of the result that the script was told
+    ignores_memory: bool = False  # it is the rest of an operation that other shards have admitted
 
 
 class Receivers(NamedTuple):

@@ -129,8 +129,8 @@ def test_what_is_larger_than_the_rule_allows_is_refused_alone(client: FakeClient
     assert limit in error_text(client.do(PublishRun(b"small.a", b"p", 0, (b"1", b"55555"))))
     assert limit in error_text(client.do(XAdd(b"small.s", encode_fields([b"f", b"v" * 9]))))
     client.do(Multi(), SetString(b"small.a2", b"v"), publish(b"small.a", b"12345", b"2"))
-    assert limit in str(client.do(Exec())[1])
-    assert client.do(XLen(b"small.a")) == 3
+    assert limit in error_text(client.do(Exec())), "but a transaction is refused as a whole"
+    assert client.do(XLen(b"small.a")) == 2
 
 
 # --- BUS.RULE ---------------------------------------------------------------------------------------------------------

@@ -55,7 +55,7 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
         for noun in script:
             for name in touched_by(noun):
                 machine.lend(name, rehearsal, at_ms)
-            said.append(plain(rehearsal.write(noun)))
+            said.append(plain(rehearsal.write(noun)[0]))
         rehearsal.close()
         machine.invariants()
         assert visible(machine) == before

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus import commands
 from riverbus.commands import FACTS, Command, Order, Publish, names_keys
+from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import CUT_DOWN, bounded
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
@@ -23,7 +24,11 @@ from riverbus.core.handlers.parts import by_shard
 from riverbus.core.handlers.streams import starts_of
 from riverbus.core.handlers.workload import Workload
 from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
-from riverbus.limits import TRANSACTION_WORK_MAX
+from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.transaction import aborted
+from riverbus.core.state.rules import NONE
+from riverbus.core.state.work import work_of
+from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
 from riverbus.messages import XADD, ErrorReply
 
 if TYPE_CHECKING:
@@ -46,15 +51,15 @@ _WRITES = {noun for noun in PARTS if FACTS[noun].order is Order.WRITE and noun i
 def atomic_plan(
     session: Session, queued: Sequence[Command], watched: Mapping[bytes, int]
 ) -> list[Operation] | ErrorReply | None:
-    """The operations of a transaction. None: it needs none. An error: it needs them, but they can't be made."""
+    """The operations of a transaction. None: it needs none. An error: it is refused as a whole."""
     shard_of = session.backend.shard_of
     is_needed = bool(watched) or any(type(command) in _WRITES for command in queued)
     is_wanted = is_needed or any(isinstance(command, Publish) and command.kind == XADD for command in queued)
     if not is_wanted:
-        return None
+        return _publishes_to_streams(session, queued)
     too_long = TRANSACTION_TOO_LONG if is_needed else None
     if len(queued) > TRANSACTION_WORK_MAX:
-        return too_long
+        return too_long or _refusal_of_publishes(session, queued)
     parts: dict[int, list[tuple[int, Command]]] = {shard_of(key): [] for key in watched}
     keyed = [(at, command) for at, command in enumerate(queued) if type(command) in PARTS and not _is_message(command)]
     for at, command in keyed:
@@ -64,10 +69,14 @@ def atomic_plan(
         if watched:
             return CROSS_SHARD
         if not is_needed or (len(keyed) == 1 and isinstance(keyed[0][1], _FLUSHES)):
-            return None
+            return _refusal_of_publishes(session, queued)
+    outside: list[Command] = []
     for at, command in enumerate(queued):
-        if isinstance(command, Publish) and _is_message(command) and (shard := shard_of(command.channel)) in parts:
-            parts[shard].append((at, command))
+        if isinstance(command, Publish) and _is_message(command):
+            if (shard := shard_of(command.channel)) in parts:
+                parts[shard].append((at, command))
+            else:
+                outside.append(command)
     operations = []
     for shard, some in parts.items():
         some.sort(key=itemgetter(0))
@@ -77,18 +86,53 @@ def atomic_plan(
         for one in prepared:
             load.add(one)
             if load.is_too_much:
-                return too_long
+                return too_long or _refusal_of_publishes(session, queued)
         noun = commands.Transaction(tuple(watched.items()), prepared)
         operations.append(Operation(shard, noun, [at for at, _ in some]))
-    return operations or None
+    return _refusal_of_publishes(session, outside) or _admitted(session, operations)
+
+
+def _admitted(session: Session, operations: list[Operation]) -> list[Operation] | ErrorReply | None:
+    """The first operation is admitted by its shard, and the later ones here."""
+    if len(operations) < 2:
+        return operations or None
+    first, *later = operations
+    if (refusal := foreseen_refusal(session, [(each.shard, each.noun) for each in later])) is not None:
+        return aborted(refusal.text)
+    return [first, *(each._replace(noun=each.noun._replace(ignores_memory=admits_whole(session))) for each in later)]
+
+
+def _publishes_to_streams(session: Session, queued: Sequence[Command]) -> list[Operation] | ErrorReply | None:
+    """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
+    backend = session.backend
+    publishes = [command for command in queued if type(command) is Publish]
+    names = {command.channel for command in publishes}
+    channels = (backend.machine(name).channel(name) for name in names)
+    if not any(channel is not None and channel.is_explicit for channel in channels):
+        return None
+    shards, noun = set(map(backend.shard_of, names)), commands.Transaction((), tuple(publishes))
+    is_small = work_of(noun) <= TRANSACTION_WORK_MAX and sum(map(command_bytes, queued)) <= TRANSACTION_BYTES_MAX
+    is_logged = all(backend.rule_of(name).durability != NONE for name in names)
+    if len(publishes) == len(queued) and len(shards) == 1 and is_small and is_logged:
+        return [Operation(shards.pop(), noun, list(range(len(queued))))]
+    return _refusal_of_publishes(session, queued)
+
+
+def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> ErrorReply | None:
+    """For publishes that are in no operation: would a shard refuse some, as far as this node knows?"""
+    parts: dict[int, list[Command]] = {}
+    for command in queued:
+        if type(command) is Publish:
+            parts.setdefault(session.backend.shard_of(command.channel), []).append(command)
+    refusal = foreseen_refusal(session, [(at, commands.Transaction((), tuple(some))) for at, some in parts.items()])
+    return None if refusal is None else aborted(refusal.text)
 
 
 def _pieces(session: Session, command: Command) -> dict[int, Command]:
-    """Each shard's part of a command. A RENAME from one shard to another has none: it is refused in its place."""
+    """Each shard's part of a command."""
     if isinstance(command, _FLUSHES):
         return dict.fromkeys(range(len(session.backend.machines)), command)
-    pieces = by_shard(session, command)
-    return {} if isinstance(command, commands.Rename) and len(pieces) > 1 else pieces
+    return by_shard(session, command)
 
 
 def _is_message(command: Command) -> bool:

@@ -29,12 +29,14 @@ from riverbus.commands import (
     RandomKey,
     Rename,
     Scan,
+    Transaction,
     XAdd,
     XAutoClaim,
     XClaim,
     XTrim,
 )
 from riverbus.core.delivery.outbox import PendingWrite
+from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
 from riverbus.core.handlers.parts import PartedWrite, by_shard, parts_of, put_together
 from riverbus.core.handlers.publish import refusal
@@ -226,6 +228,11 @@ def mset(session: Session, command: MSet) -> Reply:
         return write_to(session, *next(iter(parts.items())))
     if command.command == "msetnx":
         return CROSS_SHARD
+    whole = [(shard, Transaction((), (part,))) for shard, part in parts.items()]
+    if (no := foreseen_refusal(session, whole)) is not None:
+        return no
+    if admits_whole(session):
+        parts = {shard: noun._replace(ignores_memory=True) for shard, noun in whole}
     return gather_writes(session, list(parts.items()), lambda _: OK)
 
 

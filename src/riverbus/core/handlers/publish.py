@@ -12,7 +12,7 @@ from __future__ import annotations
 from itertools import groupby
 from typing import TYPE_CHECKING
 
-from riverbus.commands import Answered, Command, Order, Publish, PublishOnce, PublishRun, XAdd, name_of
+from riverbus.commands import Command, Order, Publish, PublishOnce, PublishRun, XAdd
 from riverbus.core.delivery.outbox import PendingPublish
 from riverbus.core.sessions.pending import PendingMemory, is_answered_early
 from riverbus.core.state.rules import NONE
@@ -81,36 +81,17 @@ def _publish_fleeting(session: Session, command: Publish, payloads: list[bytes])
 
 
 def refusal(session: Session, command: Command) -> ErrorReply | None:
-    """Why a rule refuses a keyed publish or an XADD, or None. Such a command is refused as a whole."""
+    """Why a rule refuses an XADD or any message of a publish, or None."""
     if not session.backend.has_special_rules:
         return None
     if isinstance(command, XAdd):
         rule = session.backend.rule_of(command.key)
         return None if len(command.body) <= rule.payload else too_large(len(command.body), rule)
-    if not isinstance(command, PublishOnce | PublishRun):
+    if not isinstance(command, Publish | PublishOnce | PublishRun):
         return None
     rule = session.backend.rule_of(command.channel)
-    if rule.durability == NONE:
+    if rule.durability == NONE and not isinstance(command, Publish):
         return NO_KEYS
-    payloads = command.payloads if isinstance(command, PublishRun) else (command.payload,)
+    payloads = (command.payload,) if isinstance(command, PublishOnce) else command.payloads
     largest = max(map(len, payloads))
     return None if largest <= rule.payload else too_large(largest, rule)
-
-
-def admitted(session: Session, commands: list[Command]) -> list[Command]:
-    """Checks the commands of a transaction, which may be one operation. A refused one becomes its error."""
-    if not session.backend.has_special_rules:
-        return commands
-    kept: list[Command] = []
-    for command in commands:
-        if not isinstance(command, Publish):
-            no = refusal(session, command)
-            kept.append(command if no is None else Answered(no, name_of(command)))
-            continue
-        rule = session.backend.rule_of(command.channel)
-        for payload in command.payloads:
-            if len(payload) > rule.payload:
-                kept.append(Answered(too_large(len(payload), rule), name_of(command)))
-            else:
-                kept.append(command._replace(payloads=[payload]))
-    return kept

@@ -5,8 +5,10 @@ When it has ended, its writes become one operation of the log, which says which 
 them has changed meanwhile, nothing is done, and the script runs again. So nobody sees a part of it, and it sees nothing
 of anybody else. An EXEC with scripts among its commands is carried out in the same way.
 
-That holds for keys of one shard. A script may use keys of several: then each shard's part is done at once, and only the
-first part depends on whether keys have changed.
+If the bus refuses one of its commands, for a limit or a rule, none of its writes is done.
+
+That holds for keys of one shard. A script may use keys of several: then only the first shard's part depends on whether
+keys have changed. Once that is done, the other parts are carried out even if their results have become different.
 """
 
 from __future__ import annotations
@@ -40,11 +42,11 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.handlers.admission import admits_whole, first_refusal, foreseen_refusal
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import Gather, GatheredWrite, has_databases
-from riverbus.core.handlers.parts import by_shard, joined
-from riverbus.core.handlers.publish import admitted
 from riverbus.core.handlers.reads import version_of
+from riverbus.core.handlers.script_writes import Part, Write, parts_of, rehearsed
 from riverbus.core.handlers.shebang import flags_of
 from riverbus.core.handlers.workload import Workload
 from riverbus.core.refusals import (
@@ -60,17 +62,21 @@ from riverbus.core.refusals import (
     SCRIPT_TOO_LONG,
 )
 from riverbus.core.sessions.inflight import command_bytes
-from riverbus.core.sessions.transaction import Execution
+from riverbus.core.sessions.transaction import Execution, aborted
+from riverbus.core.state.admission import LIMIT_ERRORS
 from riverbus.core.state.rehearsal import Rehearsal
-from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING
-from riverbus.messages import NULL_ARRAY, OK, XADD, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply, reply_bytes
+from riverbus.messages import NULL_ARRAY, OK, XADD, BusError, ErrorReply, OutcomeUnknown, Reply, reply_bytes
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _NOT_REHEARSED = (Publish, PublishOnce, PublishRun, FlushAll, FlushDatabase)
 SCRIPTS = (Eval, ScriptLoad)  # the commands that need the interpreter
+_DIVERGED = ErrorReply(
+    "UNKNOWN all writes of the script are done, but another client came between its shards, so ids or results differ "
+    "from those that it saw: give its keys a common {hash tag}"
+)
 
 Answer = Callable[[Reply], None]
 
@@ -90,6 +96,17 @@ def _names_of(command: Command) -> list[bytes]:
     """The stored names of a command's keys."""
     database = command.database if isinstance(command, Eval) else 0
     return [stored_name(key, database) for key in keys_of(command)]
+
+
+def _error_in(reply: Reply) -> ErrorReply | None:
+    """The first error of a write. A reply that was too large does not count: the script has had its own."""
+    if isinstance(reply, list):
+        return next(filter(None, map(_error_in, reply)), None)
+    return reply if isinstance(reply, ErrorReply) and reply is not REPLY_TOO_LARGE else None
+
+
+def _partly_done(reason: str) -> ErrorReply:
+    return error_reply(OutcomeUnknown(f"a part of the script's writes is done, and of the others: {reason}"))
 
 
 def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[bytes, int], is_array: bool) -> Reply:
@@ -115,11 +132,13 @@ class ScriptedExecution(Execution):
         "_fleeting",
         "_fresh",
         "_has_begun",
+        "_has_diverged",
         "_is_array",
         "_is_stepping",
         "_later",
         "_load",
         "_published",
+        "_refusal",
         "_rehearsal",
         "_replies",
         "_tries",
@@ -147,6 +166,7 @@ class ScriptedExecution(Execution):
         self._tries = 0
         self._is_stepping = False
         self._has_begun = False  # a part of the writes is done: the others have to be
+        self._has_diverged = False  # one of these others has had a conflict
         self._fresh: set[int] = set()  # for these shards this node has all that was acknowledged before
         self._answer: Answer | None = None  # takes the reply of the command that is carried out now
 
@@ -173,13 +193,14 @@ class ScriptedExecution(Execution):
         self._replies: list[Reply] = []  # the replies of `_commands`, as far as they are done
         self._database = 0  # the database of the present script
         self._used: dict[bytes, int] = {}  # versions of the keys that were used
-        self._writes: list[Command] = []
+        self._writes: list[Write] = []
+        self._refusal: ErrorReply | None = None  # the first one that a command has got
         self._published: set[bytes] = set()
         self._writing: frozenset[bytes] = frozenset()  # keys
         self._load = Workload(self._session)
         self._called_bytes = 0
         self._fleeting: list[Publish] = []
-        self._later: list[tuple[int, Transaction]] = []  # parts behind the one that depends on versions
+        self._later: list[Part] = []  # parts behind the one that depends on versions
 
     # --- one command after another ------------------------------------------------------------------------------------
 
@@ -292,9 +313,15 @@ class ScriptedExecution(Execution):
         else:
             self._carry_out(in_database(command, self._database), answer)
 
+    def is_allowed(self, command: Command) -> bool:
+        rights = self._session.rights
+        return rights is None or rights.denial(command) is None
+
     def _carry_out(self, command: Command, answer: Answer) -> None:
         session = self._session
-        [command] = admitted(session, [command])
+        if (refusal := first_refusal(session, [command])) is not None:
+            answer(self._refuse(refusal))
+            return
         if isinstance(command, Publish) and command.kind == XADD:
             command = XAdd(command.channel, command.payloads[0])
         order = FACTS[type(command)].order
@@ -307,12 +334,17 @@ class ScriptedExecution(Execution):
         elif order is Order.FREE or order is Order.READ or isinstance(command, ScriptExists | ScriptFlush):
             self._load.work += 1
             if self._load.is_too_much:
-                answer(SCRIPT_TOO_LONG)
+                answer(self._refuse(SCRIPT_TOO_LONG))
                 return
             self._answer = answer
             session.pipeline.run_for(self, command)
         else:
-            answer(NOT_IN_SCRIPT)
+            answer(self._refuse(NOT_IN_SCRIPT))
+
+    def _refuse(self, refusal: ErrorReply) -> ErrorReply:
+        """The script may catch this error and go on, but none of its writes will be done."""
+        self._refusal = self._refusal or refusal
+        return refusal
 
     def answer(self, reply: Reply) -> None:
         """Answers a command that is about the node, or about all shards, and so has no part in the rehearsal."""
@@ -341,11 +373,11 @@ class ScriptedExecution(Execution):
 
     def _publish(self, command: Publish, answer: Answer) -> None:
         if (refusal := self._weigh(command)) is not None:
-            answer(refusal)
+            answer(self._refuse(refusal))
             return
         self._session.counters.commands[name_of(command)] += 1
         self._published.add(command.channel)
-        self._writes.append(command)
+        self._writes.append(Write(command, command))
         answer(self._session.registry.fanout.receivers(command.channel, command.kind))
 
     def _rehearse_fresh(self, command: Any, answer: Answer) -> None:
@@ -353,12 +385,12 @@ class ScriptedExecution(Execution):
         backend = self._session.backend
         shards = {backend.shard_of(key) for key in touched_by(command)}
         if len(shards) > 1 and "keys" not in command._fields:
-            answer(CROSS_SHARD)
+            answer(self._refuse(CROSS_SHARD))
             return
 
         def go_on(error: BusError | None) -> None:
             if error is not None:
-                answer(error_reply(error))
+                answer(self._refuse(error_reply(error)))
             elif self._session.is_closed:
                 answer(NO_SCRIPT_RUNS)
             else:
@@ -374,7 +406,7 @@ class ScriptedExecution(Execution):
         session, backend = self._session, self._session.backend
         command = prepared_for_log(session, command, 1)
         if (refusal := self._weigh(command)) is not None:
-            return refusal
+            return self._refuse(refusal)
         session.counters.commands[name_of(command)] += 1
         for key in touched_by(command):
             if key not in self._used:
@@ -382,13 +414,12 @@ class ScriptedExecution(Execution):
             backend.machine(key).lend(key, self._rehearsal, backend.time_ms(backend.shard_of(key)))
         if FACTS[type(command)].order is not Order.WRITE:
             found = self._rehearsal.read(command)
-            return found if reply_bytes(found) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
-        reply = self._rehearsal.write(command)
+            return found if reply_bytes(found) <= limits.OUTBOX_REPLIES_BYTES_MAX else self._refuse(REPLY_TOO_LARGE)
+        reply, digest = self._rehearsal.write(command)
         if not isinstance(reply, ErrorReply):
-            if isinstance(command, XAdd) and isinstance(reply, bytes) and command.key not in self._published:
-                ms, _, seq = reply.partition(b"-")  # the entry must get the id that the script was told
-                command = command._replace(id=MessageId(int(ms), int(seq)), is_seq_auto=False)
-            self._writes.append(command)
+            self._writes.append(rehearsed(command, reply, digest, self._used.keys() & self._published))
+        elif reply in LIMIT_ERRORS:
+            self._refuse(reply)
         return reply
 
     # --- into the log -------------------------------------------------------------------------------------------------
@@ -396,67 +427,71 @@ class ScriptedExecution(Execution):
     def _write(self) -> None:
         """All commands have their replies. What they changed is written, unless somebody came between."""
         backend = self._session.backend
-        fleeting, parts = self._parts()
-        self._fleeting = fleeting
+        self._fleeting, parts = parts_of(self._session, self._writes)
         versions = {**self._used, **self._watched}
         shards = {backend.shard_of(key) for key in versions}
-        self._writing = frozenset(key for one in self._writes if type(one) is not Publish for key in touched_by(one))
+        keyed = [one.command for one in self._writes if type(one.command) is not Publish]
+        self._writing = frozenset(key for one in keyed for key in touched_by(one))
         self._leave_line()
-        if self._watched and len(shards | parts.keys()) > 1:
+        if self._refusal is not None and self._writes:
+            self._abort(self._refusal)
+        elif self._watched and len(shards | parts.keys()) > 1:
             self._finish(CROSS_SHARD)
         elif any(version_of(self._session, key) != version for key, version in versions.items()):
             self._try_again()
         elif not parts and not self._watched:
             self._finish(None)  # all that was read is still the same now
         else:
-            first = next((shard for shard in parts if shard in shards), None)
-            if first is None and self._watched:
-                first = min(shards)
-            if first is not None:
-                watched = tuple((key, at) for key, at in versions.items() if backend.shard_of(key) == first)
-                self._later = [(shard, Transaction((), tuple(some))) for shard, some in parts.items() if shard != first]
-                self._send([(first, Transaction(watched, tuple(parts.get(first, ()))))])
+            first = next((shard for shard in parts if shard in shards), min(parts or shards))
+            watched = tuple((key, at) for key, at in versions.items() if backend.shard_of(key) == first)
+            noun = parts.pop(first).noun if parts else Transaction((), ())
+            self._later = list(parts.values())
+            refusal = foreseen_refusal(self._session, [(part.shard, part.unconditional) for part in self._later])
+            if refusal is None:
+                backend.write_shard(first, noun._replace(watched=watched), self)
             else:
-                self._send([(shard, Transaction((), tuple(some))) for shard, some in parts.items()])
+                self._abort(refusal)
 
-    def _parts(self) -> tuple[list[Publish], dict[int, list[Command]]]:
-        """Publishes to channels that no log keeps; and the other writes by their shards, in order."""
-        session = self._session
-        fleeting: list[Publish] = []
-        parts: dict[int, list[Command]] = {}
-        for command in self._writes:
-            if isinstance(command, Publish) and session.backend.rule_of(command.channel).durability == NONE:
-                fleeting.append(command)
-                continue
-            for shard, part in by_shard(session, command).items():
-                parts.setdefault(shard, []).append(part)
-        return fleeting, parts
-
-    def _send(self, parts: Sequence[tuple[int, Transaction]]) -> None:
-        gather = Gather(self, len(parts), lambda replies: replies[0] if len(replies) == 1 else joined(replies))
-        for at, (shard, noun) in enumerate(parts):
-            self._session.backend.write_shard(shard, noun, GatheredWrite(gather, at))
+    def _send_later(self, nouns: Sequence[Transaction]) -> None:
+        """Writes one operation for each of the later parts. `written` gets the list of their replies."""
+        gather = Gather(self, len(nouns), list)
+        for at, (part, noun) in enumerate(zip(self._later, nouns, strict=True)):
+            rest = noun._replace(ignores_memory=admits_whole(self._session))
+            self._session.backend.write_shard(part.shard, rest, GatheredWrite(gather, at))
 
     def written(self, reply: Reply) -> None:
-        if reply is NULL_ARRAY:
+        if self._has_begun:
+            self._on_later_written(reply)
+        elif reply is NULL_ARRAY:
             self._try_again()
-            return
-        # The shard may have had no memory for a write that the script was told is done.
-        replies = reply if isinstance(reply, list) else []
-        refused = [one for one in replies if type(one) is ErrorReply and one is not REPLY_TOO_LARGE]
-        later, self._later = self._later, []
-        if type(reply) is ErrorReply or refused:
-            self._finish(reply if type(reply) is ErrorReply else refused[0])
-        elif later:
+        elif isinstance(reply, ErrorReply):
+            self._abort(reply)
+        elif (error := _error_in(reply)) is not None:
+            self._finish(error)  # below level 6, a shard refuses single writes
+        elif self._later:
             self._has_begun = True
-            self._send(later)
+            self._send_later([part.noun for part in self._later])
         else:
             self._finish(None)
 
+    def _on_later_written(self, replies: Reply) -> None:
+        if (error := _error_in(replies)) is not None:
+            self._finish(_partly_done(error.text))
+            return
+        assert isinstance(replies, list)
+        self._later = [part for part, reply in zip(self._later, replies, strict=True) if reply is NULL_ARRAY]
+        if self._later:
+            self._has_diverged = True
+            self._send_later([part.unconditional for part in self._later])
+        else:
+            self._finish(_DIVERGED if self._has_diverged else None)
+
+    def _abort(self, refusal: ErrorReply) -> None:
+        """Nothing was done."""
+        self._finish(aborted(refusal.text) if self._is_array else refusal)
+
     def failed(self, error: BusError) -> None:
-        if self._has_begun:
-            error = OutcomeUnknown(f"a part of the script's writes is done, and of the others: {error}")
-        self._finish(error_reply(error))
+        self._finish(_partly_done(str(error)) if self._has_begun else error_reply(error))
 
     def is_abandoned(self) -> bool:
         return self._session.is_closed and not self._has_begun
@@ -475,7 +510,7 @@ class ScriptedExecution(Execution):
         session.registry.script_line.written(self._writing)
         if session.is_closed:
             return
-        if error is None:
+        if error is None or error is _DIVERGED:
             for publish in self._fleeting:
                 session.backend.relay(publish.channel, publish.kind, publish.payloads)
         self.end(error or (self._replies if self._is_array else self._replies[0]))

@@ -24,10 +24,10 @@ from riverbus.commands import (
     name_of,
 )
 from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.handlers.admission import first_refusal
 from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import put_together
-from riverbus.core.handlers.publish import admitted
 from riverbus.core.handlers.reads import version_of
 from riverbus.core.handlers.script_runs import SCRIPTS, one_by_one, run_scripts
 from riverbus.core.refusals import (
@@ -45,6 +45,7 @@ from riverbus.core.sessions.transaction import (
     Execution,
     PendingExec,
     QueuedTransaction,
+    aborted,
     exec_refused,
     judged,
     names_of_exec,
@@ -110,7 +111,9 @@ def exec_(session: Session, command: Exec) -> Reply:
         session.counters.commands["xadd"] += len(adds.keys)
         names = tuple(dict.fromkeys(adds.keys))
         return _write_whole(session, session.backend.shard_of(names[0]), adds, names, transaction.bytes)
-    queued = admitted(session, _in_databases(session, judged(session, transaction.commands)))
+    queued = _in_databases(session, judged(session, transaction.commands))
+    if (refusal := first_refusal(session, queued)) is not None:
+        return aborted(refusal.text)
     if any(isinstance(command, SCRIPTS) for command in queued):
         return run_scripts(session, one_by_one(queued), watched, is_array=True)
     plan = atomic_plan(session, queued, watched)
@@ -144,6 +147,8 @@ def _as_capped_adds(session: Session, transaction: QueuedTransaction) -> XAddCap
 def _write_whole(session: Session, shard: int, noun: Command, names: tuple[bytes, ...], size: int) -> Reply:
     """The reply of this one write is that of EXEC."""
     pending = PendingExec(session.pipeline, Order.WRITE, charge_bytes=size, names=names, session=session)
+    if isinstance(noun, XAddCapped):
+        noun, pending.is_bundle = Transaction((), (noun,)), True
     session.pipeline.expect(pending)
     session.backend.write_shard(shard, noun, pending)
     return NOTHING
@@ -186,6 +191,8 @@ class _Operations:
             self._take(self._left.pop(0), iter(reply))
         if isinstance(reply, list) and self._left:
             self.begin()
+        elif isinstance(reply, ErrorReply) and any(self._replies):
+            self._fail_the_rest(reply)
         else:
             self._end(reply)
 
@@ -196,10 +203,12 @@ class _Operations:
     def failed(self, error: BusError) -> None:
         if self._session.is_closed:
             return
-        if not any(self._replies):
-            self._end(error_reply(error))
-            return
-        reply = error_reply(error)
+        if any(self._replies):
+            self._fail_the_rest(error_reply(error))
+        else:
+            self._execution.end(error_reply(error))
+
+    def _fail_the_rest(self, reply: ErrorReply) -> None:
         while self._left:
             self._take(self._left.pop(0), repeat(reply))
             reply = NOT_BEGUN

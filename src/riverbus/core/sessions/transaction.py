@@ -281,8 +281,11 @@ class PendingExec(PendingWrite, eq=False, kw_only=True):
     """The place of such an EXEC."""
 
     session: Session
+    is_bundle: bool = False  # the operation has one command, which stands for all that were queued
 
     def written(self, reply: Reply) -> None:
+        if self.is_bundle and isinstance(reply, list):
+            [reply] = reply
         if not self.session.is_closed:
             self.resolve(checked_array(self.session, reply))
 
@@ -290,7 +293,7 @@ class PendingExec(PendingWrite, eq=False, kw_only=True):
 def checked_array(session: Session, reply: Reply) -> Reply:
     """The reply of an operation that has all commands of an EXEC, or why there is none."""
     if not isinstance(reply, list):
-        return reply
+        return aborted(reply.text) if isinstance(reply, ErrorReply) else reply
     for one in reply:
         if type(one) is ErrorReply:
             session.counters.count_error(one)
@@ -328,6 +331,11 @@ def exec_refused(session: Session, refusal: str) -> ErrorReply:
     """EXEC itself is refused, in Redis' words: what was queued is forgotten, and no key is watched any more."""
     session.transaction, session.watched = None, {}
     session.pipeline.update_plain()
+    return aborted(refusal)
+
+
+def aborted(refusal: str) -> ErrorReply:
+    """The reply of an EXEC of which nothing was done."""
     return ErrorReply(f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}")
 
 

@@ -90,6 +90,15 @@ def query_in_steps(space: Keyspace, noun: Noun, now_ms: int) -> Steps:
     return (yield from answer) if isinstance(answer, Generator) else answer
 
 
+def is_read(noun: Noun) -> bool:
+    return type(noun) in _READS
+
+
+def has_conflict(space: Keyspace, noun: Transaction) -> bool:
+    """Has a watched key changed?"""
+    return any(space.version(name, space.time_ms) != version for name, version in noun.watched)
+
+
 def _carry_out(space: Keyspace, noun: Noun, append_run: Append, runs: list[RunResult]) -> Outcome:
     write = _WRITES.get(type(noun))
     if write is not None:
@@ -185,15 +194,14 @@ def _publish(noun: Publish, append_run: Append, runs: list[RunResult]) -> list[R
 
 
 def _transaction(space: Keyspace, noun: Transaction, append_run: Append, runs: list[RunResult]) -> Outcome:
-    for name, version in noun.watched:
-        if space.version(name, space.time_ms) != version:
-            return NULL_ARRAY
+    if has_conflict(space, noun):
+        return NULL_ARRAY
     outcomes: list[Outcome] = []
     room = limits.OUTBOX_REPLIES_BYTES_MAX  # each reply may be a copy of 8 MiB, and every replica makes them
     for command in noun.commands:
         if isinstance(command, Publish):
             outcomes += _publish(command, append_run, runs)
-        elif room < 0 and type(command) in _READS:
+        elif room < 0 and is_read(command):
             outcomes.append(REPLY_TOO_LARGE)
         else:
             outcome = _carry_out(space, command, append_run, runs)

@@ -19,8 +19,9 @@ import msgspec
 from xxhash import xxh3_128_digest
 
 from riverbus._native import Runs
-from riverbus.commands import XReadGroup
+from riverbus.commands import Transaction, XReadGroup
 from riverbus.core.access.replicated import AclState
+from riverbus.core.state.admission import execute_whole, needs_rehearsal, refusal_of
 from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
@@ -36,7 +37,7 @@ from riverbus.core.state.execute import append_all, execute, query, query_in_ste
 from riverbus.core.state.hook_queue import HookQueue
 from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Event, Keyspace
-from riverbus.core.state.levels import LEVEL
+from riverbus.core.state.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.places import PagePlaces
 from riverbus.core.state.rehearsal import Rehearsal
@@ -47,7 +48,7 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
-from riverbus.core.state.work import copied_bytes, field_counts, group_work, read_work
+from riverbus.core.state.work import copied_bytes, field_counts, group_work, read_work, rehearsal_work
 from riverbus.core.steps import Steps
 from riverbus.messages import ID_MIN, XADD, BusError, Message, MessageId, Reply
 
@@ -153,7 +154,8 @@ class StateMachine:
 
     def _execute(self, op: WriteOp, outcomes: array[int]) -> WriteResult:
         before = self._keyspace.events
-        outcome, runs, events = execute(self._keyspace, op.noun, self._append)
+        is_whole = type(op.noun) is Transaction and self.level >= ALL_OR_NOTHING
+        outcome, runs, events = (execute_whole if is_whole else execute)(self._keyspace, op.noun, self._append)
         if events and before:  # plain XADDs in this entry caused the events `before`
             events = [*before, *events]
             before.clear()
@@ -241,6 +243,14 @@ class StateMachine:
     def lend(self, name: bytes, rehearsal: Rehearsal, now_ms: int) -> None:
         """Copies a key for commands that are tried out."""
         rehearsal.take(name, self._keyspace, max(now_ms, self.time_ms))
+
+    def refusal_of(self, noun: Transaction) -> Reply:
+        """See admission.py."""
+        return refusal_of(self._keyspace, noun)
+
+    def admission_work(self, noun: Transaction) -> int:
+        """The work of the rehearsal that the transaction would need now."""
+        return rehearsal_work(self._keyspace, noun) if needs_rehearsal(self._keyspace, noun) else 0
 
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""

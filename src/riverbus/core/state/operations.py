@@ -65,6 +65,8 @@ class UnknownNoun(ValueError):
 class _TransactionParts(NamedTuple):
     watched: tuple[tuple[bytes, int], ...]
     commands: tuple[tuple[int, msgspec.Raw], ...]
+    expected: tuple[int, ...] = ()
+    ignores_memory: bool = False
 
 
 def _decode_ack(noun: type[Noun], decode: Callable[[bytes], Noun], fields: bytes) -> Noun:
@@ -104,7 +106,8 @@ def encode_noun(noun: Noun) -> tuple[int, bytes]:
     code = CODES[type(noun)]
     if code == _TRANSACTION:
         commands = tuple((inner, msgspec.Raw(fields)) for inner, fields in map(encode_noun, noun.commands))
-        return code, _encode(_TransactionParts(noun.watched, commands))
+        parts = _TransactionParts(noun.watched, commands, noun.expected, noun.ignores_memory)
+        return code, _encode(parts if noun.expected or noun.ignores_memory else parts[:2])  # as levels below 6 read it
     return code, _encode(noun)
 
 
@@ -136,7 +139,9 @@ def _decode_transaction(fields: bytes) -> Transaction:
     for key, version in parts.watched:
         _check_name(key)
         _check_count(version)
-    return Transaction(parts.watched, tuple(decode_noun(code, bytes(raw), True) for code, raw in parts.commands))
+    _check_numbers(parts.expected)
+    commands = tuple(decode_noun(code, bytes(raw), True) for code, raw in parts.commands)
+    return Transaction(parts.watched, commands, parts.expected, parts.ignores_memory)
 
 
 def _is_newer(noun_type: type[Noun], fields: bytes) -> bool:

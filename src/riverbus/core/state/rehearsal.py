@@ -2,25 +2,31 @@
 
 A script learns the replies of its writes from this, before anything is written. Each key is copied when a command first
 names it. A copy shares the messages of its channel, which never change, so that a long stream costs little. The keys
-may belong to several shards. Memory has no limit here: that of the shards holds when the writes are applied.
+may belong to several shards. admission.py rehearses the keys of one shard, with its limit of memory.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from xxhash import xxh3_64_intdigest
+
+from riverbus.commands import FlushAll, FlushDatabase, Pairs, Publish, Transaction
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.execute import execute, query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
-from riverbus.core.state.replies import Deferred
+from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.rules import UNLIMITED, Rules
-from riverbus.messages import Reply
+from riverbus.core.state.streams.stream import append_run, next_id
+from riverbus.messages import ID_MIN, XADD, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.state.entries import Run
     from riverbus.messages import BusError, MessageId
+
+ANY_RESULT = 0  # in place of a digest: any result but an error will do
 
 
 class Rehearsal:
@@ -32,6 +38,8 @@ class Rehearsal:
         self._space = Keyspace(self._store)
         self._space.index = 1
         self._names: set[bytes] = set()
+        self._real: Keyspace | None = None  # the shard whose memory is the limit, until all its keys are flushed
+        self._flushed: set[int] = set()  # databases
 
     def close(self) -> None:
         """Breaks the cycles of channels and windows, for nobody collects them (runtime/collector.py)."""
@@ -67,14 +75,58 @@ class Rehearsal:
             key.epoch = store.epoch
             space.adopt(key)
 
-    def write(self, command: Any) -> Reply:
-        """Carries out a write on the copies, and returns its reply."""
-        outcome = execute(self._space, command, _refuse)[0]
-        return outcome.render() if isinstance(outcome, Deferred) else outcome
+    def limit_memory(self, real: Keyspace) -> None:
+        """From now on the copies may grow only as much as the shard's keys could. All keys must be taken before."""
+        self._store.memory_max, self._store.explicit_bytes = real.store.memory_max, real.store.explicit_bytes
+        self._real = real
+
+    @property
+    def is_out_of_memory(self) -> bool:
+        """Was a write refused for memory?"""
+        return self._store.cut.refused > 0
+
+    def outcome(self, command: Any) -> Outcome:
+        """Carries out a write on the copies."""
+        if isinstance(command, FlushAll | FlushDatabase) and self._real is not None:
+            self._count_flush(self._real, command)
+        noun = Transaction((), (command,)) if isinstance(command, Publish) else command
+        return execute(self._space, noun, self._append)[0]
+
+    def write(self, command: Any) -> tuple[Reply, int]:
+        """Like `outcome`, but returns the reply and its digest."""
+        outcome = self.outcome(command)
+        return outcome.render() if isinstance(outcome, Deferred) else outcome, digest_of(outcome)
 
     def read(self, command: Any) -> Reply:
         return query(self._space, command, self._space.time_ms)
 
+    def _count_flush(self, real: Keyspace, command: FlushAll | FlushDatabase) -> None:
+        """A flush also frees the keys that were not copied."""
+        if isinstance(command, FlushAll) or real.sizes(command.database)[0] == real.count > 0:
+            self._store.explicit_bytes = real.memory - real.bytes + self._space.bytes
+            self._real = None
+        elif command.database not in self._flushed and real.sizes(command.database)[0]:
+            self._flushed.add(command.database)
+            for key in real.of(command.database, (key for part in real.partitions for key in part.values())):
+                if key.name not in self._names:
+                    channel = real.store.get(key.name) if isinstance(key, StreamKey) else None
+                    self._store.explicit_bytes -= key.memory + (0 if channel is None else channel.memory())
 
-def _refuse(run: Run) -> MessageId | BusError:
-    raise AssertionError("a publish is not rehearsed")
+    def _append(self, run: Run) -> MessageId | BusError:
+        """A plain channel is not trimmed here: its messages matter only if a later command makes it a stream."""
+        space, store = self._space, self._store
+        if isinstance(space.take(run.channel), StreamKey) or run.kind == XADD:
+            return append_run(space, run, store.get(run.channel))
+        channel = store.get(run.channel) or store.create(run.channel, space.time_ms)
+        first = next_id(channel.last_id, ID_MIN, space.time_ms, run.count)
+        assert first is not None, "only a stream has ids of the far future"
+        end = run.lengths_at + 4 * run.count + run.body_bytes
+        channel.append(first, run.kind, run.count, run.body_bytes, run.data[run.lengths_at : end])
+        return first
+
+
+def digest_of(outcome: Outcome) -> int:
+    """A number for the result of a write, above `ANY_RESULT`. Idle times, which change by themselves, don't count."""
+    if isinstance(outcome, Pairs):  # XREADGROUP with CLAIM
+        outcome = [[entry[0] for entry in entries] for _, entries in outcome.items if isinstance(entries, list)]
+    return 1 + xxh3_64_intdigest(b" ".join(b"%d" % number for number in effect_of(outcome))) // 4

@@ -11,6 +11,7 @@ from riverbus.wire.redis.makers import ONE, always, row
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
+    LimitError,
     checked_channel,
     checked_pattern,
     integer,
@@ -41,7 +42,7 @@ def parse_channels(args: list[bytes]) -> Command:
 def parse_erase(args: list[bytes]) -> Command:
     """BUS.ERASE channel [id ...]"""
     if len(args) - 2 > WRITE_ITEMS_MAX:
-        raise CommandError(f"ERR {len(args) - 2} ids, the limit is {WRITE_ITEMS_MAX}")
+        raise LimitError(f"ERR {len(args) - 2} ids, the limit is {WRITE_ITEMS_MAX}")
     return commands.Erase((checked_channel(args[1]),), stream_ids(args[2:]))
 
 

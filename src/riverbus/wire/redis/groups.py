@@ -13,6 +13,7 @@ from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECO
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
+    LimitError,
     acknowledged_ids,
     checked_channel,
     integer,
@@ -137,7 +138,7 @@ def parse_xreadgroup(args: list[bytes]) -> Command:
 
 def _check_repeats(names: Sequence[Hashable]) -> None:
     if len(names) - len(set(names)) > REPEATS_MAX:
-        raise CommandError(f"ERR the command repeats keys or ids more than {REPEATS_MAX} times")
+        raise LimitError(f"ERR the command repeats keys or ids more than {REPEATS_MAX} times")
 
 
 def _group_position(argument: bytes) -> MessageId | None:

@@ -35,6 +35,10 @@ class CommandError(Exception):
     """The command is answered with this error, whose text is complete. The connection goes on."""
 
 
+class LimitError(CommandError):
+    """The command is well formed, but exceeds a limit of the bus."""
+
+
 def text_of(argument: bytes, characters_max: int = 128) -> str:
     """An argument as a part of an error's text: shortened and on one line. Encoding it again gives the same bytes."""
     return argument[:characters_max].decode("utf-8", "surrogateescape").translate(_CR_LF)
@@ -126,7 +130,7 @@ def _range_end(argument: bytes, missing_seq: int) -> MessageId:
 def checked_channel(name: bytes) -> bytes:
     """A channel or a key. Raises CommandError if its name is too long, or is how a key of another database is kept."""
     if len(name) > CHANNEL_BYTES_MAX:
-        raise CommandError(f"ERR a key or channel of {len(name)} bytes: the limit is {CHANNEL_BYTES_MAX}")
+        raise LimitError(f"ERR a key or channel of {len(name)} bytes: the limit is {CHANNEL_BYTES_MAX}")
     if name.startswith(OTHERS):
         raise CommandError(f"ERR names that begin with {OTHERS.decode()} are the bus's own")
     return name
@@ -142,13 +146,13 @@ def writable_key(name: bytes) -> bytes:
 def checked_body(body: bytes) -> bytes:
     """A message, an entry's fields or a string's value. Raises CommandError if it is too long."""
     if len(body) > MESSAGE_BYTES_MAX:
-        raise CommandError(f"ERR message of {len(body)} bytes, the limit is {MESSAGE_BYTES_MAX}")
+        raise LimitError(f"ERR message of {len(body)} bytes, the limit is {MESSAGE_BYTES_MAX}")
     return body
 
 
 def checked_pattern(pattern: bytes) -> bytes:
     if len(pattern) > PATTERN_BYTES_MAX:
-        raise CommandError(f"ERR pattern of {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
+        raise LimitError(f"ERR pattern of {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
     return pattern
 
 

@@ -13,6 +13,7 @@ from riverbus.wire.redis.parsing import (
     RESERVED_PREFIX,
     SYNTAX_ERROR,
     CommandError,
+    LimitError,
     checked_channel,
     checked_pattern,
     integer,
@@ -51,7 +52,7 @@ def parse_bus_publish(args: list[bytes]) -> Command:
         raise CommandError(SYNTAX_ERROR)
     key = args[4]
     if not 0 < len(key) <= IDEMPOTENCY_KEY_BYTES_MAX:
-        raise CommandError(f"ERR idempotency key of {len(key)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
+        raise LimitError(f"ERR idempotency key of {len(key)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
     return commands.PublishOnce(channel, PUBLISH, args[2], key)
 
 
@@ -61,18 +62,18 @@ def parse_bus_publishrun(args: list[bytes]) -> Command:
     payloads = tuple(args[4:])
     writable_key(channel)
     if not 0 < len(producer) <= IDEMPOTENCY_KEY_BYTES_MAX:
-        raise CommandError(f"ERR producer of {len(producer)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
+        raise LimitError(f"ERR producer of {len(producer)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
     if len(payloads) > PUBLISH_RUN_MESSAGES_MAX:
-        raise CommandError(f"ERR run of {len(payloads)} messages, the limit is {PUBLISH_RUN_MESSAGES_MAX}")
+        raise LimitError(f"ERR run of {len(payloads)} messages, the limit is {PUBLISH_RUN_MESSAGES_MAX}")
     if (size := sum(map(len, payloads))) > MESSAGE_BYTES_MAX:
         what = "run" if len(payloads) > 1 else "message"
-        raise CommandError(f"ERR {what} of {size} bytes, the limit is {MESSAGE_BYTES_MAX}")
+        raise LimitError(f"ERR {what} of {size} bytes, the limit is {MESSAGE_BYTES_MAX}")
     return commands.PublishRun(channel, producer, integer(sequence, _SEQUENCE_ERROR, 0), payloads)
 
 
 def _writable(channel: bytes, message_bytes: int) -> bytes:
     if message_bytes > MESSAGE_BYTES_MAX:
-        raise CommandError(f"ERR message of {message_bytes} bytes, the limit is {MESSAGE_BYTES_MAX}")
+        raise LimitError(f"ERR message of {message_bytes} bytes, the limit is {MESSAGE_BYTES_MAX}")
     return writable_key(channel)
 
 

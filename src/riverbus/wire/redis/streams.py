@@ -15,6 +15,7 @@ from riverbus.wire.redis.parsing import (
     REFERENCES,
     SYNTAX_ERROR,
     CommandError,
+    LimitError,
     checked_body,
     checked_channel,
     integer,
@@ -102,9 +103,7 @@ class _Options:
             raise CommandError("ERR IDMP requires a non-empty idempotent ID")
         for part in (producer, idempotent_id or b""):
             if len(part) > IDEMPOTENCY_KEY_BYTES_MAX:
-                raise CommandError(
-                    f"ERR idempotency key of {len(part)} bytes, the limit is {IDEMPOTENCY_KEY_BYTES_MAX}"
-                )
+                raise LimitError(f"ERR idempotency key of {len(part)} bytes, the limit is {IDEMPOTENCY_KEY_BYTES_MAX}")
         self.producer, self.idempotent_id = producer, idempotent_id
 
     def check(self) -> None:

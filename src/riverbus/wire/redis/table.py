@@ -16,7 +16,7 @@ from riverbus.wire.redis.connection import CONNECTION
 from riverbus.wire.redis.figures import FIGURES
 from riverbus.wire.redis.groups import GROUPS
 from riverbus.wire.redis.keys import KEYS
-from riverbus.wire.redis.parsing import CommandError, text_of, wrong_arity
+from riverbus.wire.redis.parsing import CommandError, LimitError, text_of, wrong_arity
 from riverbus.wire.redis.pubsub import BUS, PUBSUB
 from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.rules import RULES
@@ -62,7 +62,7 @@ def noun_of(args: list[bytes], *, is_stranger: bool = False) -> Command:
     try:
         return row.parse(args)
     except CommandError as error:
-        return Answered(ErrorReply(str(error)), row.name)
+        return Answered(ErrorReply(str(error)), row.name, isinstance(error, LimitError))
 
 
 def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:

@@ -340,7 +340,7 @@ def _set(space: Keyspace, noun: SetString) -> Reply:
     before = key.value if noun.get and isinstance(key, StringKey) else None
     if (noun.nx and key is not None) or (noun.xx and key is None):
         return before if noun.get else None
-    if not space.store.admits(KEY_COST + len(noun.key) + len(noun.value)):
+    if not space.is_shrunk_by(key, noun.value) and not space.admits(KEY_COST + len(noun.key) + len(noun.value)):
         return replies.OUT_OF_MEMORY
     if isinstance(key, StreamKey):
         kept_ms = key.expire_ms

@@ -50,7 +50,7 @@ from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.levels import AT_HOME
+from riverbus.core.state.levels import ALL_OR_NOTHING, AT_HOME
 from riverbus.core.state.places import PagePlaces
 from riverbus.core.state.roster import Roster
 from riverbus.limits import DATABASES
@@ -91,6 +91,7 @@ class Keyspace:
         self.index = 0
         self.time_ms = 0
         self.events: list[Event] = []
+        self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
         self._expiries = Expiries()
@@ -177,6 +178,14 @@ class Keyspace:
 
     def event(self, kind: str, event: str, name: bytes) -> None:
         self.events.append((kind, event, name))
+
+    def admits(self, memory: int) -> bool:
+        """May a write take so much more memory?"""
+        return self.is_admitted or self.store.admits(memory)
+
+    def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
+        """Does the new value only free memory? Then a full shard takes it, too."""
+        return isinstance(key, StringKey) and len(value) < key.size and self.level >= ALL_OR_NOTHING
 
     def charge(self, memory: int) -> None:
         self.bytes += memory

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from decimal import Context, Decimal
+from itertools import repeat
 
 from riverbus.commands import Append, Increase, IncreaseFloat, MGet, MSet, Pairs, SetString
 from riverbus.core.state import replies
@@ -30,7 +31,8 @@ def mset(space: Keyspace, noun: MSet) -> Reply:
     if noun.command == "msetnx" and any(space.take(name) is not None for name in noun.keys):
         return 0
     memory = sum(map(len, (*noun.keys, *noun.values))) + KEY_COST * len(noun.keys)
-    if not space.store.admits(memory):
+    only_frees = all(map(space.is_shrunk_by, map(space.see, noun.keys, repeat(space.time_ms)), noun.values))
+    if not (only_frees and len(set(noun.keys)) == len(noun.keys)) and not space.admits(memory):
         return replies.OUT_OF_MEMORY
     for name, value in zip(noun.keys, noun.values, strict=False):
         set_(space, SetString(name, value))
@@ -39,7 +41,8 @@ def mset(space: Keyspace, noun: MSet) -> Reply:
 
 def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
     """Sets a string, and leaves its expiry."""
-    if not space.store.admits(len(value) + (KEY_COST + len(name) if key is None else -key.size)):
+    memory = len(value) + (KEY_COST + len(name) if key is None else -key.size)
+    if not space.is_shrunk_by(key, value) and not space.admits(memory):
         return replies.OUT_OF_MEMORY
     if key is None:
         space.new_string(name, value)
@@ -85,7 +88,7 @@ def append(space: Keyspace, noun: Append) -> Reply:
         return replies.TOO_LONG
     if key is None:
         return _change(space, noun.key, None, noun.value, "append") or size
-    if not space.store.admits(len(noun.value)):
+    if not space.admits(len(noun.value)):
         return replies.OUT_OF_MEMORY
     space.changed(key)
     space.charge(len(noun.value))

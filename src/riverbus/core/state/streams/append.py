@@ -32,7 +32,7 @@ def xadd(space: Keyspace, noun: XAdd) -> Reply:
             space.touch(found.key)
             found.key.producers.duplicates += 1
             return first.to_bytes()
-    if not space.store.admits(COST_MAX + len(noun.key) + 4 + len(noun.body)):
+    if not space.admits(COST_MAX + len(noun.key) + 4 + len(noun.body)):
         return replies.OUT_OF_MEMORY
     id_ = _id_of(noun, *_bounds(space, noun.key, found), space.time_ms)
     if isinstance(id_, ErrorReply):

@@ -19,8 +19,9 @@ from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.key import Consumer
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
+from riverbus.core.state.levels import ALL_OR_NOTHING
 from riverbus.core.state.replies import Deferred, Outcome
-from riverbus.core.state.streams.groups import Place, advance, consumer_of, find_group, touched
+from riverbus.core.state.streams.groups import Place, advance, consumer_of, find_group, has_room_for, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
@@ -57,6 +58,9 @@ def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
         if not isinstance(place, Place):
             return place or replies.no_group_to_read(name, group_name)
         places.append(place)
+    is_whole = len(places) > 1 and space.level >= ALL_OR_NOTHING
+    if is_whole and not all(has_room_for(place.group, consumer_name) for place in places):
+        return replies.TOO_MANY_CONSUMERS
     consumers = []
     for place in places:
         space.touch(place.key)

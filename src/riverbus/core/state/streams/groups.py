@@ -61,7 +61,7 @@ def xgroup_create(space: Keyspace, noun: XGroupCreate) -> Reply:
         return replies.BUSY_GROUP
     if found is not None and len(found.key.groups) >= GROUPS_PER_STREAM_MAX:
         return replies.TOO_MANY_GROUPS
-    if not space.store.admits(GROUP_COST + len(noun.group)):
+    if not space.admits(GROUP_COST + len(noun.group)):
         return replies.OUT_OF_MEMORY
     if found is None:
         created = create(space, noun.key)
@@ -118,7 +118,7 @@ def xgroup_createconsumer(space: Keyspace, noun: XGroupCreateConsumer) -> Reply:
         return place
     if noun.consumer in place.group.consumers:
         return 0
-    if not space.store.admits(CONSUMER_COST + len(noun.consumer)):
+    if not space.admits(CONSUMER_COST + len(noun.consumer)):
         return replies.OUT_OF_MEMORY
     consumer = consumer_of(space, touched(space, place), noun.consumer)
     return consumer if isinstance(consumer, ErrorReply) else 1
@@ -141,12 +141,16 @@ def xgroup_delconsumer(space: Keyspace, noun: XGroupDelConsumer) -> Reply:
     return consumer.pending
 
 
+def has_room_for(group: Group, consumer: bytes) -> bool:
+    return consumer in group.consumers or len(group.consumers) < CONSUMERS_PER_GROUP_MAX
+
+
 def consumer_of(space: Keyspace, place: Place, name: bytes) -> Consumer | ErrorReply:
     """The consumer, which is made if it is new. The caller has touched the key."""
     group = place.group
     consumer = group.consumers.get(name)
     if consumer is None:
-        if len(group.consumers) >= CONSUMERS_PER_GROUP_MAX:
+        if not has_room_for(group, name):
             return replies.TOO_MANY_CONSUMERS
         # Pending entries have 32 bits for the number. After so many consumers, free numbers are used again.
         while (number := group.next_number % NOBODY) in group.numbers:

@@ -62,7 +62,7 @@ def create(space: Keyspace, name: bytes) -> Found | ErrorReply:
     """Makes a stream of a name without a key. Messages that were published to the name are its first entries."""
     store = space.store
     channel = store.get(name)
-    if not store.admits(COST_MAX + len(name) + (channel.memory() if channel is not None else 0)):
+    if not space.admits(COST_MAX + len(name) + (channel.memory() if channel is not None else 0)):
         return replies.OUT_OF_MEMORY
     if channel is None:
         channel = store.create(name, space.time_ms)
@@ -113,11 +113,10 @@ def put(
 
 def append_run(space: Keyspace, run: Run, channel: Channel | None) -> MessageId | BusError:
     """Appends a run to a stream, or a run of XADDs to a name that is no stream yet."""
-    store = space.store
     size = COST_MAX + len(run.channel) + 4 * run.count + run.body_bytes
     if channel is not None and not channel.is_explicit:
         size += channel.memory()
-    if not store.admits(size):
+    if not space.admits(size):
         return OutOfMemory(replies.SHARD_IS_FULL)
     if channel is not None and isinstance(key := channel.stream, StreamKey):
         found = Found(key, channel)

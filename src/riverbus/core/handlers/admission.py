@@ -1,0 +1,49 @@
+"""What a node checks before any part of a transaction or script is proposed. The shard checks the rest.
+
+Several shards have no common log in which to decide. So the node asks its own replicas whether each part would be
+admitted (state/admission.py). From then on, a lack of memory must not refuse one part while another is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from riverbus.commands import Answered, Command, MSet, Rename, Transaction, keys_of
+from riverbus.core.handlers.publish import refusal
+from riverbus.core.refusals import CROSS_SHARD
+from riverbus.core.state.levels import ALL_OR_NOTHING
+from riverbus.messages import ErrorReply
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+_CHECKED = frozenset((Answered, MSet, Rename))  # without special rules, no other command is refused here
+
+
+def admits_whole(session: Session) -> bool:
+    """Do all shards admit transactions as a whole?"""
+    return all(machine.level >= ALL_OR_NOTHING for machine in session.backend.machines)
+
+
+def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
+    """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
+    backend = session.backend
+    for command in commands if backend.has_special_rules else (one for one in commands if type(one) in _CHECKED):
+        if isinstance(command, Answered) and command.is_over_limit:
+            assert isinstance(command.reply, ErrorReply)
+            return command.reply
+        needs_one_shard = isinstance(command, Rename) or (isinstance(command, MSet) and command.command == "msetnx")
+        if needs_one_shard and len(set(map(backend.shard_of, keys_of(command)))) > 1:
+            return CROSS_SHARD
+        if (error := refusal(session, command)) is not None:
+            return error
+    return None
+
+
+def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> ErrorReply | None:
+    """Why a shard would refuse its part, by the state of this node's replica."""
+    for shard, noun in parts:
+        if isinstance(error := session.backend.machines[shard].refusal_of(noun), ErrorReply):
+            return error
+    return None
