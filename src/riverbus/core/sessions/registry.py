@@ -310,6 +310,7 @@ class Registry(Delivery):
     def status(self) -> dict[str, object]:
         return {
             "connected": len(self.by_id),
+            "browsers": len(self.pages),
             "opened": self.counters.connections_opened,
             "rejected": self.rejected,
             "blocked_reads": self.blocked.count,
