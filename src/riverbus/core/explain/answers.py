@@ -44,7 +44,7 @@ def described(who: Who) -> str:
     """Describes a client for people."""
     if not who.id:
         return "the node itself, or a request over HTTP,"
-    kind = "page" if who.is_page else "client"
+    kind = "browser" if who.is_page else "client"
     name = f"{kind} {who.name}" if who.name else f"{kind} {who.id}"
     about = ", ".join(part for part in (who.address, f"user {who.user}" if who.user else "") if part)
     return f"{name} ({about})" if about else name
