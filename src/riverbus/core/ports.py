@@ -177,6 +177,10 @@ class Caller(Protocol):
 
     def call(self, command: Command, answer: Callable[[Reply], None]) -> None: ...
 
+    def is_allowed(self, command: Command) -> bool:
+        """May the script's user run this command? It is not run."""
+        ...
+
     def ended(self, reply: Reply) -> None:
         """What the script returned, or its error. What it did before an error counts, as in Redis."""
         ...
