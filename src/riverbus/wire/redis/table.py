@@ -80,6 +80,17 @@ def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:
     return noun
 
 
+def noun_to_check(args: list[bytes]) -> Command | ErrorReply:
+    """The command that `redis.acl_check_cmd` asks about. Its values may be left out, as in `SET key`."""
+    row = introspection.find_for(ROWS, args)
+    if row is None:
+        return ErrorReply("ERR Invalid command passed to redis.acl_check_cmd()")
+    noun = noun_of(args + [b"1"] * (abs(row.arity) - len(args)))
+    if isinstance(noun, Answered) and isinstance(noun.reply, ErrorReply):
+        return noun.reply  # its keys and channels are not known
+    return noun
+
+
 def may_be_shown(args: list[bytes], noun: Command) -> bool:
     """May MONITOR show it? It hides commands that cannot run, those of admins, and those with a password."""
     row = introspection.find_for(ROWS, args)
