@@ -21,6 +21,7 @@ from riverbus.core.access.rules import (
     rules_of,
 )
 from riverbus.messages import ID_MAX, ID_MIN, Kind
+from tests.core.fakes import FakeNode
 
 CATEGORIES = {
     "get": frozenset({"read", "string", "fast"}),
@@ -55,7 +56,7 @@ def user_of(*rules: str) -> User:
 
 
 def rights(*rules: str) -> Rights:
-    found = rights_of(user_of(*rules), CATEGORIES)
+    found = rights_of(user_of(*rules), CATEGORIES, FakeNode().machine)
     assert found is not None
     return found
 
@@ -185,9 +186,9 @@ def test_a_name_of_any_language_is_good() -> None:
 
 
 def test_all_rights_are_none_to_ask() -> None:
-    assert rights_of(user_of("~*", "&*", "+@all"), CATEGORIES) is None
+    assert rights_of(user_of("~*", "&*", "+@all"), CATEGORIES, FakeNode().machine) is None
     for rules in (["~*", "&*", "+@all", "-get"], ["~*", "+@all"], ["&*", "+@all"], ["~*", "&*", "-@all", "+@read"]):
-        assert rights_of(user_of(*rules), CATEGORIES) is not None
+        assert rights_of(user_of(*rules), CATEGORIES, FakeNode().machine) is not None
 
 
 @pytest.mark.parametrize(

@@ -4,18 +4,33 @@ A command is allowed if one selector allows all of it: its name, every key with 
 pattern only if it is granted letter for letter. What it touches is taken from its noun (commands/facts.py), so that a
 command in a transaction, or one that waits, is judged like any other. A user who may do everything has no `Rights` at
 all, so nothing is checked.
+
+A stream shares its messages with the channel of its name. So a write to a channel may change a key, and then needs the
+right to that key too (`_with_streams`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
+from typing import NamedTuple, Protocol
 
-from riverbus.commands import FACTS, PUBLISH_NAMES, READ, WRITE, Command, Publish, Subjects, name_of
+from riverbus.commands import (
+    FACTS,
+    PUBLISH_NAMES,
+    READ,
+    WRITE,
+    Command,
+    Erase,
+    Order,
+    Publish,
+    Subjects,
+    name_of,
+    stored_name,
+)
 from riverbus.core.access.rules import Selector, User
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
-from riverbus.limits import ACL_MEMO_MAX
+from riverbus.limits import ACL_MEMO_MAX, DATABASES
 from riverbus.messages import ErrorReply
 
 ALWAYS = frozenset(("auth", "hello", "quit", "reset", "malformed"))  # Redis' CMD_NO_AUTH, and what is no command
@@ -25,6 +40,17 @@ _RANK = {COMMAND: 0, KEY: 1, CHANNEL: 2}
 Categories = Mapping[
     str, frozenset[str]
 ]  # the categories of each command by its full lower-case name: "client|list" -> {"admin", ...}
+
+
+class Streams(Protocol):
+    """The state of a shard, as far as this node has applied it."""
+
+    def is_stream(self, name: bytes) -> bool: ...
+
+    def is_xadd_stream(self, name: bytes) -> bool: ...
+
+
+StreamsOf = Callable[[bytes], Streams]  # the shard of a name
 
 
 class Denial(NamedTuple):
@@ -100,30 +126,43 @@ class _Grants:
 class Rights:
     """The rights of one user who is restricted in some way. `user` is the user's name."""
 
-    __slots__ = ("_grants", "_publishes", "user")
+    __slots__ = ("_grants", "_publishes", "_streams_of", "user")
 
-    def __init__(self, user: User, categories: Categories) -> None:
+    def __init__(self, user: User, categories: Categories, streams_of: StreamsOf) -> None:
+        self._streams_of = streams_of
         self.user = user.name
         self._grants = [_Grants(each, categories) for each in (user.root, *user.selectors)]
-        self._publishes: dict[tuple[bytes, int, str], Denial | None] = {}  # the hot path's answers, while they hold
+        # The hot path's answers: for a channel, and for a stream of that name.
+        self._publishes: dict[tuple[bytes, int, str], tuple[Denial | None, Denial | None]] = {}
 
     def denial(self, command: Command) -> Denial | None:
         """Why the command is refused. As in Redis, the selector that came nearest to allowing it gives the reason."""
         if type(command) is Publish:
             return self.publish_denial(command)
-        return self._judge(name_of(command), FACTS[type(command)].subjects_of(command))
+        facts = FACTS[type(command)]
+        subjects = facts.subjects_of(command)
+        if subjects.channels and facts.order is Order.WRITE:
+            subjects = _with_streams(subjects, lambda channel: self._changes_key(command, channel))
+        return self._judge(name_of(command), subjects)
+
+    def _changes_key(self, command: Command, channel: bytes) -> bool:
+        streams = self._streams_of(channel)
+        if type(command) is Erase:  # in any database, because a queued SELECT may come first
+            return any(streams.is_stream(stored_name(channel, database)) for database in range(DATABASES))
+        return streams.is_xadd_stream(channel)
 
     def publish_denial(self, command: Publish) -> Denial | None:
         key = (command.channel, command.kind, command.style)
         try:
-            return self._publishes[key]
+            of_channel, of_stream = self._publishes[key]
         except KeyError:
             if len(self._publishes) >= ACL_MEMO_MAX:
                 self._publishes.clear()
-            denial = self._publishes[key] = self._judge(
-                PUBLISH_NAMES[command.kind, command.style], FACTS[type(command)].subjects_of(command)
-            )
-            return denial
+            name, subjects = PUBLISH_NAMES[command.kind, command.style], FACTS[Publish].subjects_of(command)
+            of_channel = self._judge(name, subjects)
+            of_stream = of_channel or self._judge(name, _with_streams(subjects, lambda _: True))
+            self._publishes[key] = of_channel, of_stream
+        return of_stream if of_stream is of_channel or self._changes_key(command, command.channel) else of_channel
 
     def may_hear(self, space: str, name: bytes) -> bool:
         """May a subscription of `space` ("channel", "pattern", "shard", "bus") to `name` go on?"""
@@ -140,12 +179,17 @@ class Rights:
         return nearest
 
 
-def rights_of(user: User, categories: Categories) -> Rights | None:
+def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjects:
+    written = [(channel, WRITE) for channel in subjects.channels if is_key(channel)]
+    return subjects._replace(keys=(*subjects.keys, *written)) if written else subjects
+
+
+def rights_of(user: User, categories: Categories, streams_of: StreamsOf) -> Rights | None:
     """The user's compiled rights. None: the user may do everything."""
     root = user.root
     if root.is_allkeys and root.is_allchannels and root.is_allcommands and not root.commands:
         return None
-    return Rights(user, categories)
+    return Rights(user, categories, streams_of)
 
 
 def allowed_commands(selector: Selector, categories: Categories) -> frozenset[str]:

@@ -57,7 +57,7 @@ class Registry(Delivery):
         self.monitors = Monitors()
         self.pause = Pause(backend, self._on_pause)
         self.admission = Admission(backend)
-        self.users = Users(backend.access(), lambda: backend.machines[USERS_SHARD].users)
+        self.users = Users(backend.access(), lambda: backend.machines[USERS_SHARD].users, backend.machine)
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users)
         self.holdings = Holdings()

@@ -25,6 +25,8 @@ BUNDLED_WRITES = 5  # from this level on, pipelined XADDs with MAXLEN, or BUS.PU
 ALL_OR_NOTHING = 6  # from this level on, a transaction or a script is admitted as a whole, before its first write
 LARGEST_FIRST = 6  # from this level on, a lack of memory cuts the largest channels, and not the oldest messages
 FITTED_BUDGET = 6  # from this level on, nodes say how much they can retain, and the default budget follows that
+STREAM_ORIGINS = 6  # from this level on, a stream remembers whether it began as a channel or with XADD
+KNOWN_GUARDS = 6  # from this level on, backups and data directories say which settings kept strangers out
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -280,6 +280,17 @@ class StateMachine:
         key = self._keyspace.find(name)
         return len(key.groups) if isinstance(key, StreamKey) else 0
 
+    def is_stream(self, name: bytes) -> bool:
+        return isinstance(self._keyspace.see(name, self.time_ms), StreamKey)
+
+    def is_xadd_stream(self, name: bytes) -> bool:
+        """True for a stream, unless it is a channel that a consumer group shares."""
+        key = self._keyspace.see(name, self.time_ms)
+        if not isinstance(key, StreamKey) or (channel := self._store.get(name)) is None:
+            return False
+        oldest = next(history.pieces_from(channel, 0, 0), None)
+        return bool(channel.added and not key.groups) if oldest is None else oldest.kind == XADD
+
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""
         key = self._keyspace.see(name, max(now_ms, self.time_ms))
