@@ -30,6 +30,7 @@ from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import Sleep, client_memory_of
+from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.log import open_log
 from riverbus.runtime.disk.room import room_of
@@ -74,10 +75,11 @@ class Driver:
     # --- start and end ------------------------------------------------------------------------------------------------
 
     def _open_directory(self, data: Path, members: tuple[int, ...]) -> tuple[Identity, Log, SnapshotStore]:
-        """Raises IdentityError, LogError, OSError."""
+        """Raises ConfigError, IdentityError, LogError, OSError."""
         number = self.config.node.id
         identity = open_identity(data, number, self.config.node.shards, members)
         self._opened.callback(identity.close)
+        self.config = completed(self.config, data)
         self._shards = identity.shards
         log = open_log(data, identity, identity.shards)
         self._opened.callback(log.close)

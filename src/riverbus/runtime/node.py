@@ -33,6 +33,7 @@ from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.delivery.topics import Told, joined
 from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
+from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.roster import NodeFacts, Roster
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime.admin import logs
@@ -50,8 +51,10 @@ from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, ConfigError
+from riverbus.runtime.config.restored import completed, guards_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget, shortage
+from riverbus.runtime.disk.legacy import write_guards
 from riverbus.runtime.disk.online_backup import OnlineBackup
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.driver import Driver
@@ -99,6 +102,7 @@ class Node(Driver):
         self._leaving: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
         self._was_full = False
+        self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(self.loop.time, self.unready)
@@ -171,6 +175,7 @@ class Node(Driver):
         is_joining = not identity.is_seated
         self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, place.facts)
         self._add_topics()
+        self._note_guards()
         if not members.peers:
             self.campaign()
         self._opening = self.loop.create_future()
@@ -302,7 +307,7 @@ class Node(Driver):
         if self._reread is None or self.engine is None or self.clients is None:
             raise ConfigError(["this node is still starting" if self._reread else "there is nothing to read it from"])
         try:
-            new = self._reread()
+            new = completed(self._reread(), self.config.node.data)
             config = merged(self.config, new, self._shards)
             self.accounts.configure(config)
         except ConfigError as error:
@@ -336,8 +341,17 @@ class Node(Driver):
         """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
         if self.engine is None or self.links is None or self._snapshots is None:
             raise NotAccepted("this node is starting")
-        backup = OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id)
+        backup = OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id, self._guards())
         return await backup.begin(self._on_backup)
+
+    def _guards(self) -> tuple[str, ...] | None:
+        return guards_of(self.config) if self._ready_engine().members.roster.level >= KNOWN_GUARDS else None
+
+    def _note_guards(self) -> None:
+        if (guards := self._guards()) is not None and guards != self._noted_guards:
+            with suppress(OSError):  # a full disk: the next look tries again
+                write_guards(self.config.node.data, guards)
+                self._noted_guards = guards
 
     def _on_backup(self) -> None:
         self._backup_at = int(time.time())
@@ -357,6 +371,7 @@ class Node(Driver):
             self._retiring = self.loop.create_task(self._retire(engine), name="retiring")
             self._retiring.add_done_callback(partial(report_failure, self.loop))
         self._warnings.look(engine.warnings())
+        self._note_guards()
         self._watch.look(engine)
         self._pulse.look(engine.registry, engine.log.statistics())
         self._machine.look(engine)

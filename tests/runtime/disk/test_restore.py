@@ -55,7 +55,13 @@ def test_a_node_opens_the_new_directory_with_the_same_state_and_another_identity
     assert identity.is_bootstrapped
     assert identity.cluster_id != CLUSTER
     assert not any(path.stat().st_mode & OTHERS for path in data.rglob("*"))
-    assert sorted(path.name for path in data.iterdir()) == ["identity.json", "lock", "log", "snapshots"]
+    assert sorted(path.name for path in data.iterdir()) == [
+        "identity.json",
+        "lock",
+        "log",
+        "restored.json",
+        "snapshots",
+    ]
     log = open_log(data, identity, 2)
     for shard, expected in enumerate(machines):
         descriptor = read_descriptor(log, shard)

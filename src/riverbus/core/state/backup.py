@@ -39,10 +39,18 @@ class Header(msgspec.Struct, frozen=True):
     release: Annotated[str, Meta(pattern=r"^[\w.+-]{1,99}$")]  # the release of the node that wrote the backup
     shards: int
     begun_ms: Annotated[int, Meta(ge=0, lt=2**47)]  # the wall clock of the node
-    roster_version: int = 0  # this and the rest only if it was salvaged (salvage.py)
+    roster_version: int = 0  # this and the next two only if it was salvaged (salvage.py)
     voters: tuple[int, ...] = ()
     salvaged: tuple[int, ...] = ()
     format: int = FORMAT
+    guards: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # see runtime/disk/legacy.py
+
+    @property
+    def known_guards(self) -> tuple[str, ...] | None:
+        return None if self.guards is msgspec.UNSET else self.guards
+
+    def with_guards(self, guards: tuple[str, ...] | None) -> Header:
+        return self if guards is None else msgspec.structs.replace(self, guards=guards)
 
 
 class Section(msgspec.Struct, frozen=True, tag="shard"):

@@ -32,7 +32,15 @@ T = TypeVar("T")
 class OnlineBackup:
     """`take` gives the engine an input, within a turn (runtime/driver.py)."""
 
-    def __init__(self, take: Callable[..., None], engine: Engine, snapshots: SnapshotStore, cluster_id: str) -> None:
+    def __init__(
+        self,
+        take: Callable[..., None],
+        engine: Engine,
+        snapshots: SnapshotStore,
+        cluster_id: str,
+        guards: tuple[str, ...] | None = None,
+    ) -> None:
+        self._guards = guards
         self._take = take
         self._engine = engine
         self._snapshots = snapshots
@@ -58,7 +66,7 @@ class OnlineBackup:
         shards = self._engine.shards
         try:
             header = Header(self._cluster_id, riverbus.__version__, len(shards), time.time_ns() // 1_000_000)
-            yield writer.begin(header)
+            yield writer.begin(header.with_guards(self._guards))
             for shard in shards:
                 async with aclosing(self._shard(shard, writer)) as parts:
                     async for data in parts:

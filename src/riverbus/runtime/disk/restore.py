@@ -20,9 +20,11 @@ from riverbus.core.consensus.shard import begin_group
 from riverbus.core.state.backup import BackupReader, Header, Readable, Section, slices_of, states
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.rules import Rules
 from riverbus.limits import SNAPSHOT_BACKLOG_BYTES_MAX
 from riverbus.messages import ID_MIN
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, make_directory, open_identity, sync_directory
+from riverbus.runtime.disk.legacy import Legacy, write_legacy
 from riverbus.runtime.disk.new_file import naming_full_disk
 from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 from riverbus.runtime.disk.snapshots import SnapshotStore
@@ -72,7 +74,7 @@ def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
 
 async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
     """Make a whole data directory."""
-    rows = []
+    rows, rules = [], Rules()
     with (
         closing(open_identity(work, node, reader.header.shards, (node,))) as identity,
         closing(Log.open(str(work / "log"))) as log,
@@ -80,11 +82,14 @@ async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
     ):
         for section, machine in states(reader):
             rows.append(row_of(section, machine))
+            if (rules.default, rules.channels) == (Rules().default, ()):  # a shard that a salvage lost has no rules
+                rules = machine.rules
             machine.leave_cluster()
             await _write(snapshots, section, machine)
             begin_group(log, section, node)
         log.flush()
         log.sync()
+        write_legacy(work, Legacy(reader.header.known_guards, rules.default, rules.channels))
         identity.bootstrap({node: identity.incarnation}, LEVEL)
     return rows
 

@@ -175,7 +175,9 @@ class Salvage:
         writer, now_ms = BackupWriter(), time.time_ns() // 1_000_000
         first = self._sources[0]
         cluster = first.cluster or _UNKNOWN_CLUSTER, riverbus.__version__, len(first.lasts), now_ms
-        file.write(writer.begin(Header(*cluster, self.roster_version, self.voters, self.salvaged)))
+        known = [source.guards for source in self._sources if source.guards is not None]
+        guards = tuple(sorted({name for names in known for name in names})) if known else None
+        file.write(writer.begin(Header(*cluster, self.roster_version, self.voters, self.salvaged).with_guards(guards)))
         for shard in range(len(first.lasts)):
             machine, source, missing, faults = rebuild(shard, self._sources)
             self._lost += faults

@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol
 
 from riverbus._native import ENTRY_CONF_CHANGE, Log, LogDamaged, Raft
 from riverbus.core.state.backup import BackupReader, BadBackup, state_of
+from riverbus.core.state.levels import LEVEL_MIN
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.roster import Roster
@@ -31,6 +32,7 @@ from riverbus.runtime.disk.identity import (
     cluster_id_of,
     read_identity,
 )
+from riverbus.runtime.disk.legacy import read_guards
 from riverbus.runtime.disk.snapshot_format import name_of, read_snapshot
 
 _MARKER = "marker"  # see native/src/log/marker.rs
@@ -53,6 +55,7 @@ class Source(Protocol):
     roster_version: int
     voters: tuple[int, ...]  # the peers that vote, by this version of the roster
     salvaged: tuple[int, ...]  # the peers whose directories have gone into it
+    guards: tuple[str, ...] | None  # see legacy.py
     lasts: list[Last]  # by shard
     faults: list[str]  # what can't be read
 
@@ -88,10 +91,12 @@ class DirectorySource:
             known = read_identity(path)
         except DamagedIdentity as error:
             self.faults.append(str(error))
+            self.guards = read_guards(path, LEVEL_MIN)
             shards = 1 + max((*self._indexes(), *(group for log in self._logs for group in log.groups())), default=-1)
         else:
             self.cluster, self.salvaged, shards = known.cluster_id, (known.peer,), known.shards
             self.roster_version, self.voters = known.roster.version, known.roster.voters
+            self.guards = read_guards(path, known.roster.level)
         self.lasts = [self._last(shard) for shard in range(shards)]
 
     def identify(self, roster: Roster | None) -> None:
@@ -210,7 +215,7 @@ class BackupSource:
                 raise SalvageError(f"{path}: {error}") from error
             self.cluster = reader.header.cluster
             self.roster_version, self.voters = reader.header.roster_version, reader.header.voters
-            self.salvaged = reader.header.salvaged
+            self.salvaged, self.guards = reader.header.salvaged, reader.header.known_guards
             self.lasts = [Last()] * reader.header.shards
             self._missing = [0] * reader.header.shards
             try:

@@ -1,0 +1,89 @@
+"""Keeps an omission in a restored node's configuration from dropping messages, or from letting strangers in.
+
+What the configuration states always holds. History settings that it omits keep the old cluster's values, if those keep
+more. Configured passwords are in no backup, so a node that lacks them does not start.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import structlog
+
+from riverbus.core.state.rules import ChannelRule
+from riverbus.runtime.config.channel_rules import rules_of
+from riverbus.runtime.config.config import Channel, ChannelHistory, Config, ConfigError
+from riverbus.runtime.disk.legacy import LEGACY_NAME, Legacy, read_legacy
+from riverbus.runtime.reload import changed
+
+log = structlog.get_logger("riverbus.node")
+
+
+def guards_of(config: Config) -> tuple[str, ...]:
+    """The settings that keep strangers out. None do if Redis clients need neither a password nor a certificate."""
+    is_guarded = config.tls.asks_for_certificates or any(not user.is_nopass for user in config.user)
+    return _stated_guards(config) if is_guarded else ()
+
+
+def _stated_guards(config: Config) -> tuple[str, ...]:
+    stated = {
+        "[[user]]": config.user,
+        "tls.ca": config.tls.ca,
+        "admin.token": config.admin.token,
+        "[[app]]": config.app,
+    }
+    return tuple(name for name, value in stated.items() if value)
+
+
+def completed(config: Config, data: Path) -> Config:
+    """The configuration with which a node runs in this directory. Raises ConfigError."""
+    way_out = f"To do without the old cluster's settings, delete {data / LEGACY_NAME}"
+    try:
+        legacy = read_legacy(data)
+    except (OSError, ValueError) as error:
+        raise ConfigError([f"{LEGACY_NAME} can't be read: {error}. {way_out}"]) from None
+    if legacy is None:
+        return config
+    if lacking := ", ".join(name for name in legacy.guards or () if name not in _stated_guards(config)):
+        problem = f"this data was restored from a cluster that had {lacking}, which this configuration lacks"
+        raise ConfigError([f"{problem}: pass the old cluster's file with --config. {way_out}"])
+    if legacy.guards is None and not _stated_guards(config):
+        log.warning("this restored node has no configured users: if the old cluster had any, pass its --config")
+    whole = _with_channels(_with_history(config, legacy), legacy)
+    if inherited := changed(config, whole):
+        log.warning(
+            "omitted settings keep the values of the backup: add them to the configuration",
+            settings=inherited,
+            file=str(data / LEGACY_NAME),
+        )
+    return whole
+
+
+def _limits_of(rule: ChannelRule) -> dict[str, int]:
+    return {"count": rule.count, "age": rule.age_ms, "bytes": rule.bytes}
+
+
+def _with_history(config: Config, legacy: Legacy) -> Config:
+    history = config.history
+    omitted = {key: old for key, old in _limits_of(legacy.history).items() if key not in history.model_fields_set}
+    more = {key: old for key, old in omitted.items() if old > getattr(history, key)}
+    return config.model_copy(update={"history": history.model_copy(update=more)})
+
+
+def _with_channels(config: Config, legacy: Legacy) -> Config:
+    """The first match holds, so an omitted rule goes in front of those that followed it."""
+    channels, old_default = list(config.channel), _limits_of(legacy.history)
+    of_apps = {rule.match for rule in rules_of(config, 1).channels[len(channels) :]}
+    at = len(channels)
+    for rule in reversed(legacy.channels):
+        own = {key: value for key, value in _limits_of(rule).items() if value != old_default[key]}
+        more = {key: value for key, value in own.items() if value > getattr(config.history, key)}
+        matches = [channel.match for channel in channels]
+        if rule.match in matches:
+            index = matches.index(rule.match)
+            history = channels[index].history
+            history = history.model_copy(update=more | history.model_dump(exclude_none=True))
+            channels[index], at = channels[index].model_copy(update={"history": history}), min(at, index)
+        elif rule.match not in of_apps and (more or at < len(channels)):
+            channels.insert(at, Channel(match=rule.match, history=ChannelHistory().model_copy(update=more)))
+    return config.model_copy(update={"channel": tuple(channels)})
