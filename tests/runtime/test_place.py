@@ -162,8 +162,8 @@ async def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_tha
         places = {node: place_of(cluster[node]) for node in (1, 3)}
         has_asked, knock = asyncio.Event(), cluster[3].links.knock
 
-        async def heard_out(address: Address, owner: Owner, founds: bool) -> PeerConnection:
-            connection = await knock(address, owner, founds)
+        async def heard_out(address: Address, owner: Owner, founds: bool, shards: int) -> PeerConnection:
+            connection = await knock(address, owner, founds, shards)
             connection.lost.add_done_callback(lambda _: has_asked.set())
             return connection
 

@@ -68,7 +68,8 @@ class Place:
             roster = knocked.result()
             durable_log.close()  # it has what a founder begins with
             shutil.rmtree(self._identity.path / "log")
-            self._links.join(roster)
+            assert self._knocking is not None
+            self._links.join(roster, self._knocking.shards)
             return open_log(self._identity.path, self._identity, self._identity.shards)
         finally:
             known.cancel()
@@ -87,7 +88,8 @@ class Place:
     async def _knock(self) -> Roster:
         knock = Knock(self.facts.address, self.facts.client_address, self.facts.release)
         founds = not self._identity.is_bootstrapped and not self._config.node.join
-        self._knocking = Knocking(self._links, knock, self._doors, founds)
+        learns_shards = not self._identity.is_bootstrapped and self._config.node.shards is None
+        self._knocking = Knocking(self._links, knock, self._doors, founds, learns_shards)
         return await self._knocking.run()
 
     @property

@@ -15,7 +15,7 @@ from threading import Event
 
 import pytest
 
-from riverbus.core.state.levels import Levels
+from riverbus.core.state.levels import LEVEL, Levels
 from riverbus.core.state.roster import NodeFacts, Roster, founded
 from riverbus.runtime.disk import identity as identity_module
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, IdentityError, cluster_id_of, open_identity
@@ -199,9 +199,9 @@ async def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: 
     before = founded({1: A, 2: B, 3: C}, {}).replace(3)
     fresh = open_identity(tmp_path, 3, 8, (3,))
     with pytest.raises(IdentityError, match="another incarnation of node 3"):
-        fresh.join(before.enter(3, A, NodeFacts("c:1")))
+        fresh.join(before.enter(3, A, NodeFacts("c:1")), fresh.shards)
     roster = before.enter(3, fresh.incarnation, NodeFacts("c:1"))
-    fresh.join(roster)
+    fresh.join(roster, fresh.shards)
     fresh.invariants()
     fresh.close()
     again = open_identity(tmp_path, 3, 8, (1, 2, 3, 4))  # the configuration names them no more
@@ -252,7 +252,7 @@ async def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_insta
     upgraded = founded(identity.incarnations, {}).correct(facts)
     identity.adopt(upgraded)
     await adopt_and_close(identity, upgraded.finalize(facts))
-    with pytest.raises(IdentityError, match=r"level 9 is in force, .* levels up to 5: install Riverbus 0.9.1"):
+    with pytest.raises(IdentityError, match=rf"level 9 is in force, .* levels up to {LEVEL}: install Riverbus 0.9.1"):
         open_fresh(tmp_path)
 
 

@@ -143,12 +143,13 @@ class Identity:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
         self._change(founders=incarnations, roster=founded(incarnations, {}, level))
 
-    def join(self, roster: Roster) -> None:
+    def join(self, roster: Roster, shards: int) -> None:
         """A member has let this node in: write that down. The log must be empty. Raises OSError, IdentityError."""
         assert not self.is_bootstrapped, "a directory belongs to one cluster"
         row = roster.row_of(self.node_id)
         if row is None or row.incarnation != self.incarnation:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
+        self.shards = shards
         self._change(founders=roster.founders, life=life_of(row.peer), roster=roster, is_seated=False)
 
     def adopt(self, roster: Roster) -> None:

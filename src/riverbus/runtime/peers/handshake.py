@@ -221,7 +221,9 @@ def judge(
             Refusal.WRONG_NODE, f"node {called} was called and node {answered} answered: check the addresses"
         )
     if theirs.shards != identity.shards:
-        return Refused(Refusal.SHARDS, f"node {node} has {theirs.shards} shards, node {here} has {identity.shards}")
+        # A new node learns the cluster's number when it knocks, or is refused there.
+        code = Refusal.SHARDS if theirs.is_bootstrapped == identity.is_bootstrapped else Refusal.NOT_READY
+        return Refused(code, f"node {node} has {theirs.shards} shards, node {here} has {identity.shards}")
     if theirs.role == Role.BULK and not (identity.is_bootstrapped and theirs.is_bootstrapped):
         return Refused(Refusal.NOT_READY, "there are no snapshots before the cluster is founded")
     if identity.roster is None:
@@ -243,7 +245,7 @@ def _judge_knocking(identity: Identity, theirs: Hello) -> Refused | None:
     if not identity.is_bootstrapped:
         return Refused(Refusal.NOT_READY, f"node {identity.node_id} does not belong to a cluster yet")
     if theirs.shards != identity.shards:
-        reason = f"the cluster has {identity.shards} shards: set node.shards to that, in an empty directory"
+        reason = f"the cluster has {identity.shards} shards: unset node.shards, or set it to that in an empty directory"
         return Refused(Refusal.SHARDS, reason)
     return _of_another_cluster(theirs) if theirs.cluster_id not in ("", identity.cluster_id) else None
 

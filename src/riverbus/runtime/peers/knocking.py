@@ -94,10 +94,16 @@ class Knocking:
     """`trouble` says why nobody has let the node in yet, for /readyz.
 
     A node that `founds` the cluster unless there is one has no trouble while it meets no member.
+    With `learns_shards`, `shards` becomes the number that a member has. It is stored only when the node is let in.
     """
 
     def __init__(
-        self, links: PeerLinks, knock: Knock, members: Callable[[], Sequence[Address]], founds: bool = False
+        self,
+        links: PeerLinks,
+        knock: Knock,
+        members: Callable[[], Sequence[Address]],
+        founds: bool = False,
+        learns_shards: bool = False,
     ) -> None:
         self._is_member = links.identity.is_bootstrapped
         self._links = links
@@ -105,6 +111,8 @@ class Knocking:
         self._members = members
         self._said: set[str] = set()
         self._founds = founds
+        self._learns_shards = learns_shards
+        self.shards = links.identity.shards
         self.trouble: str | None = None if founds else "no member has answered yet"
 
     async def run(self) -> Roster:
@@ -112,7 +120,7 @@ class Knocking:
         while True:
             troubles = []
             for address in self._members():
-                outcome = await self._visit(address)
+                outcome = await self._visit(address, self._learns_shards)
                 if isinstance(outcome, Roster):
                     return outcome
                 troubles.append(outcome)
@@ -129,10 +137,10 @@ class Knocking:
             self._said.add(worst.text)
             log.warning("this node is not let into the cluster", reason=worst.text)
 
-    async def _visit(self, address: Address) -> Roster | _Trouble:
+    async def _visit(self, address: Address, may_learn: bool) -> Roster | _Trouble:
         visit = _Visit(self._links, address, self._knock)
         try:
-            connection = await self._links.knock(address, visit, self._founds)
+            connection = await self._links.knock(address, visit, self._founds, self.shards)
         except OSError as error:
             return _Trouble(_NOBODY, f"cannot reach {address}: {self._links.reason_of(error)}")
         try:
@@ -151,5 +159,10 @@ class Knocking:
             return _Trouble(_NOBODY, f"{address} did not answer: {connection.reason}")
         if verdict.code in FATAL and verdict.is_proven:
             raise Removed(verdict.reason)
+        if verdict.code == Refusal.SHARDS and verdict.is_proven and may_learn:
+            theirs = connection.handshake.theirs
+            if theirs is not None and 1 <= theirs.shards <= limits.SHARDS_MAX:
+                self.shards = theirs.shards
+                return await self._visit(address, may_learn=False)
         rank = _NO_MEMBER if verdict.code == Refusal.NOT_READY else _REFUSAL
         return _Trouble(rank, f"{address} {'is refused' if verdict.by_us else 'answers'}: {verdict.reason}")

@@ -173,9 +173,9 @@ class PeerLinks:
                 link.connection.close("it belongs to the cluster no more")
         self._dial_all()
 
-    def join(self, roster: Roster) -> None:
+    def join(self, roster: Roster, shards: int) -> None:
         """A member has let this node in. Raises OSError, IdentityError."""
-        self.identity.join(roster)
+        self.identity.join(roster, shards)
         self.addresses.follow_roster()
         log.info("joined the cluster", cluster=self.identity.cluster_id, node=name_of(self.identity.peer))
         self._announce()
@@ -295,11 +295,11 @@ class PeerLinks:
             self.addresses.turn(peer, address)
             raise
 
-    async def knock(self, address: Address, owner: Owner, founds: bool) -> PeerConnection:
+    async def knock(self, address: Address, owner: Owner, founds: bool, shards: int) -> PeerConnection:
         """Dial whoever is there, to be let in. Raises OSError."""
         handshake = self._handshake(Role.KNOCK, 0, True, lambda _: None)
-        if not founds:
-            handshake.mine = handshake.mine._replace(members=(self.identity.node_id,))
+        members = self.identity.members if founds else (self.identity.node_id,)
+        handshake.mine = handshake.mine._replace(members=members, shards=shards)
         return await self._dial(address, PeerConnection(self._loop, handshake, owner, self._connections))
 
     async def _dial(self, address: Address, connection: PeerConnection) -> PeerConnection:
