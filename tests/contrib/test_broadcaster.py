@@ -132,3 +132,32 @@ async def test_other_urls_are_broadcasters_own() -> None:
                 pass
     with pytest.raises(ValueError, match="URL or a bus"):
         RiverbusBackend()
+
+
+async def test_the_backends_history_ends_at_the_newest_event_and_reports_gaps() -> None:
+    async with asyncio.timeout(20), riverbus.embedded(settings={"history": {"count": 2}}) as bus:
+        of_backend, of_call = [], []
+        backend = RiverbusBackend(bus=bus, on_gap=of_backend.append)
+        ids = [await bus.publish("a", f"{i}") for i in range(10)]
+
+        async def read(*arguments):
+            return [(event.message, event.id) async for event in backend.history(*arguments)]
+
+        assert await read("a", ids[8]) == [("9", ids[9])]
+        assert await read("a", ids[9]) == await read("empty", ids[0]) == of_backend == []
+        assert await read("a", ids[0]) == await read("a", ids[1], of_call.append) == [("8", ids[8]), ("9", ids[9])]
+        assert (of_backend, of_call) == ([riverbus.Gap("a", ids[0], ids[7])], [riverbus.Gap("a", ids[1], ids[7])])
+
+
+async def test_closing_a_subscriber_ends_its_wait() -> None:
+    async with (
+        asyncio.timeout(20),
+        riverbus.embedded() as bus,
+        Broadcast(backend=RiverbusBackend(bus=bus, on_gap=None)) as broadcast,
+        broadcast.subscribe("a") as subscriber,
+    ):
+        waiting = asyncio.create_task(subscriber.get())
+        await asyncio.sleep(0)
+        await subscriber.close()
+        with pytest.raises(Unsubscribed):
+            await waiting

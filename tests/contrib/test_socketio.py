@@ -130,3 +130,24 @@ def test_a_manager_made_before_any_loop_serves_one_after_the_other(monkeypatch: 
     asyncio.run(emitter.emit("n", 0))
     asyncio.run(emitter.emit("n", 1))
     assert emitter._buses._opened == {}
+
+
+async def test_on_gap_none_logs_the_gap_and_goes_on(caplog: pytest.LogCaptureFixture) -> None:
+    async with (
+        asyncio.timeout(30),
+        EmbeddedCluster(settings={"history": {"count": 2}}) as cluster,
+        Server(RiverbusManager(bus=cluster.connect(), on_gap=None)) as server,
+    ):
+        await server.client("a")
+        emitter = RiverbusManager(bus=cluster.connect(), write_only=True)
+        async with cluster.slow_consumers():
+            for i in range(9):
+                await emitter.emit("n", i)
+        assert (await server.next())[1] == '["n",7]'
+    assert "messages of socketio" in caplog.text
+
+
+@pytest.mark.parametrize("on_gap", ["log", 1])
+def test_a_bad_on_gap_is_refused_at_once(on_gap) -> None:
+    with pytest.raises(ValueError, match="on_gap"):
+        RiverbusManager("embedded://", on_gap=on_gap)

@@ -247,8 +247,6 @@ class Bus:
         """
         if bool(channels) == (pattern is not None):
             raise ValueError("subscribe to channels, or to a pattern")
-        if on_gap not in ("yield", "raise") and not callable(on_gap):
-            raise ValueError(f"on_gap is a function, 'raise' or 'yield', not {on_gap!r}")
         if pattern is not None and since is not None:
             raise ValueError("a pattern has no positions: it is live only")
         positions = _positions([name_of(channel) for channel in channels], since)

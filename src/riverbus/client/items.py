@@ -12,17 +12,24 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, Generic, Literal, Self, TypeAlias, TypeVar, cast
 
 from riverbus.client.channel import Decode, decoded
-from riverbus.client.nouns import Gap, HistoryLost, Message, OnGap
+from riverbus.client.nouns import Gap, HistoryLost, Message, OnGap, log_gap
 from riverbus.client.observer import Observer, tell
 
 Item = TypeVar("Item", bound="Message[Any] | Gap", covariant=True)
 GapChoice: TypeAlias = OnGap | Literal["raise", "yield"]
 
 
+def gap_choice(on_gap: GapChoice | None) -> GapChoice:
+    """None stands for the default. Raises ValueError."""
+    if on_gap not in (None, "yield", "raise") and not callable(on_gap):
+        raise ValueError(f"on_gap is a function, 'raise' or 'yield', not {on_gap!r}")
+    return log_gap if on_gap is None else on_gap
+
+
 class Items(ABC, Generic[Item]):
     def __init__(self, on_gap: GapChoice, decoders: Mapping[str, Decode], observer: Observer | None) -> None:
         """`decoders` has the channels whose payloads are not just bytes."""
-        self._on_gap = on_gap
+        self._on_gap = gap_choice(on_gap)
         self._decoders = dict(decoders)
         self._observer = observer
 

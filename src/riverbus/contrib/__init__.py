@@ -1,5 +1,5 @@
 """Plugs connect frameworks with Riverbus: Django Channels, broadcaster, python-socketio, pytest; and pusher-js' pages.
 
-Each module needs its framework (`pip install 'riverbus[channels]'` and so on) and uses only the client. No other part
+Each module needs its framework (`pip install '.[channels]'` in a clone) and uses only the client. No other part
 of Riverbus imports a plug. See docs/use/frameworks.md.
 """

@@ -13,6 +13,7 @@ channel's history.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, cast
@@ -22,8 +23,11 @@ from broadcaster import BroadcastBackend
 
 import riverbus
 from riverbus import Gap, MessageId
-from riverbus.client.nouns import log_gap
+from riverbus.client.hub import place_of
+from riverbus.client.nouns import id_from, log_gap
 from riverbus.client.subscription import Subscription
+
+__all__ = ["Broadcast", "Event", "RiverbusBackend", "Subscriber", "log_gap"]
 
 OnGap = Callable[[Gap], None]
 SCHEMES = {"riverbus": "redis", "riverbuss": "rediss"}
@@ -99,6 +103,24 @@ class RiverbusBackend(BroadcastBackend):
         subscription = cast("Subscription[riverbus.Message]", self._subscription)
         return _event(await anext(subscription))
 
+    async def history(
+        self, channel: str, since: MessageId | str, on_gap: OnGap | None = None
+    ) -> AsyncGenerator[Event, None]:
+        """The events after the id `since`, up to the newest one now. `on_gap` replaces the backend's function."""
+        position = id_from(since)
+        newest = await self._bus.history(channel, limit=1, reverse=True)
+        until = cast(MessageId, newest[0].id) if newest else position
+        if until <= position:
+            return
+        async with self._bus.subscribe(channel, since=position, on_gap=on_gap or self.on_gap) as subscription:
+            while position < until:  # a gap may reach the end, so gaps are taken as items
+                item = await subscription.take()
+                position = place_of(item) or until
+                if not isinstance(item, Gap):
+                    yield _event(item)
+                elif inspect.isawaitable(reported := subscription.report(item)):
+                    await reported
+
 
 class Subscriber(broadcaster._base.Subscriber):
     """Returns what was missed first, then the new events, each once."""
@@ -117,6 +139,10 @@ class Subscriber(broadcaster._base.Subscriber):
             return _event(await anext(self._reader))
         except StopAsyncIteration:
             raise broadcaster._base.Unsubscribed from None
+
+    async def close(self) -> None:
+        """End the iteration, also for a task that waits. Idempotent."""
+        await self._reader.close()
 
 
 class Broadcast(broadcaster.Broadcast):

@@ -49,12 +49,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
         expiry: float = 60,
         capacity: int = 100,
         channel_capacity: Mapping[Any, int] | None = None,
-        on_gap: OnGap | str = log_gap,
+        on_gap: OnGap | str | None = log_gap,
     ) -> None:
         """Raises ValueError for a bad URL, and ImportError if `on_gap` can't be imported."""
         super().__init__(expiry=expiry, capacity=capacity, channel_capacity=channel_capacity)
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
-        hook: OnGap = import_string(on_gap) if isinstance(on_gap, str) else on_gap
+        hook: OnGap = import_string(on_gap) if isinstance(on_gap, str) else on_gap or log_gap
         self._settings = Settings(prefix, expiry, self.get_capacity, hook)
         self._buses = Buses(URL_DEFAULT if url is None and bus is None else url, bus, self._on_bus_closed)
         self._processes: dict[riverbus.Bus, Process] = {}

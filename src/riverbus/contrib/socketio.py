@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, cast
 
 from socketio.async_pubsub_manager import AsyncPubSubManager
 
 import riverbus
-from riverbus.client.nouns import OnGap, log_gap, logger
+from riverbus.client.items import gap_choice
+from riverbus.client.nouns import OnGap, logger
 from riverbus.contrib.buses import Buses
 
 TRY_AGAIN_S = 1.0
@@ -37,12 +38,13 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
         json: Any = None,
         *,
         bus: riverbus.Bus | None = None,
-        on_gap: OnGap = log_gap,
+        on_gap: OnGap | None = None,
     ) -> None:
-        """Raises ValueError for a bad URL."""
+        """Raises ValueError for a bad URL or `on_gap`. Without `on_gap`, gaps are logged."""
         super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
         self._buses = Buses(url, bus)
-        self._on_gap = on_gap
+        # Checked now: python-socketio would restart a failing listener for ever.
+        self._on_gap = cast(OnGap, gap_choice(on_gap))
         self._is_listening = asyncio.Event()
 
     async def listening(self) -> None:

@@ -247,11 +247,12 @@ _REDIS_CONFIG = {
     "save": "",
     "timeout": "0",
 }  # clients and tools ask any Redis for these; the node's own settings are added and override them
+_INFO_ONLY = ("process-os", "process-run-id")
 
 
 def settings_of(registry: Registry) -> dict[str, str]:
     """All that CONFIG GET shows."""
-    own = {name: value for name, value in registry.backend.access().config().items() if not name.startswith("process-")}
+    own = {name: value for name, value in registry.backend.access().config().items() if name not in _INFO_ONLY}
     return {**_REDIS_CONFIG, **own, **registry.settings.shown}
 
 
