@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import math
 import re
 import signal
 import sys
@@ -21,6 +20,7 @@ import pytest
 
 import riverbus
 from benchmarks.harness import processor_time, steal_since
+from riverbus.core.state.levels import LEVEL
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
@@ -33,6 +33,7 @@ CONFIG = f'{KEEP_EVERYTHING}\n[limits]\nsnapshot_log = "1MiB"\n'  # so that each
 RATE = 5_000  # messages a second, over all channels
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01
+GAP_S_MAX = 0.25
 # A longer burst is two commands, and the first may be sent again behind the second.
 RUN_MESSAGES = PUBLISH_RUN_BYTES_MAX // 100
 
@@ -82,8 +83,7 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_fini
     load = {"count": 8, "burst": 10} if is_long else {"count": 2, "burst": 2}
     if is_long:
         need(Path(BEFORE.python))
-        # In the first second after the end the directory may not know it yet, but the log does.
-        old, new, refusal = BEFORE, THIS, "identity.json has format 2; this version|command of code 94"
+        old, new, refusal = BEFORE, THIS, f"level {LEVEL} is in force, and this release knows levels up to {LEVEL - 1}"
 
     history = History(["c0", "c1", "c2"])
     cluster = make_cluster(tmp_path, 3, shards, CONFIG)
@@ -145,15 +145,14 @@ async def at_rate(bus: riverbus.Bus) -> AsyncIterator[list[float]]:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("old", "new", "gap_s_max"),
+    ("old", "new"),
     [
-        pytest.param(THIS, NEXT, 0.25, id="to_next"),
-        # That release does not hand over its shards when it stops. Each stop of it costs an election.
-        pytest.param(BEFORE, THIS, math.inf, id="from_before", marks=pytest.mark.needs(Path(BEFORE.python))),
+        pytest.param(THIS, NEXT, id="to_next"),
+        pytest.param(BEFORE, THIS, id="from_before", marks=pytest.mark.needs(Path(BEFORE.python))),
     ],
 )
 async def test_all_nodes_go_up_back_and_up_at_a_set_rate_and_lose_nothing(
-    old: Release, new: Release, gap_s_max: float, tmp_path: Path
+    old: Release, new: Release, tmp_path: Path
 ) -> None:
     cluster = make_cluster(tmp_path, 3, 8, KEEP_EVERYTHING)
     for node in cluster.nodes:
@@ -165,4 +164,4 @@ async def test_all_nodes_go_up_back_and_up_at_a_set_rate_and_lose_nothing(
                     await install(release, node)
             assert "no upgrade is under way" in await operate(cluster.nodes[0], "upgrade", "finalize")
         await cluster.wait_converged()  # the hashes are equal
-    assert max(gaps_s) < gap_s_max
+    assert max(gaps_s) < GAP_S_MAX

@@ -1,0 +1,96 @@
+"""The command line, settings, Redis commands, HTTP routes and metrics.
+
+Definitions are found by their names, because releases keep them in different modules.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from functools import cache
+from http import HTTPMethod
+from importlib import import_module
+from inspect import Parameter
+from pathlib import Path
+from typing import Any, Literal, get_args, get_origin
+
+from pydantic import BaseModel
+from typer.main import get_command
+
+import riverbus
+from riverbus.cli.main import app
+from tools.surface.signatures import SEPARATOR, text_of
+
+_PACKAGE = Path(riverbus.__file__).parent
+
+
+def lines() -> Iterator[str]:
+    yield from _command_line("cli riverbus", get_command(app))
+    yield from _settings((), _defined("runtime", "Config"))
+    for row in _defined("wire", "noun_of").__globals__["ROWS"].values():
+        yield from (f"command {each.name}" for each in (row, *row.subcommands.values()))
+    for path, source in (_sources("runtime") | _sources("console")).items():
+        if "from starlette" in source:
+            yield from _routes("browsers" if "edge" in path.parts else "admin", source)
+        if re.search(r"\bMetrics[(:]", source):
+            yield from (f"metric {name}" for name in re.findall(r'"(riverbus_\w+)"', source))
+
+
+@cache
+def _sources(folder: str) -> dict[Path, str]:
+    return {path.relative_to(_PACKAGE.parent): path.read_text() for path in (_PACKAGE / folder).rglob("*.py")}
+
+
+def _defined(folder: str, name: str) -> Any:
+    [path] = [path for path, source in _sources(folder).items() if re.search(rf"^(class|def) {name}\(", source, re.M)]
+    return getattr(import_module(".".join(path.with_suffix("").parts)), name)
+
+
+def _command_line(path: str, command: Any) -> Iterator[str]:
+    """A command's signature has its arguments and required options. Each flag has a line of its own."""
+    parameters = []
+    for each in command.params:
+        if each.param_type_name == "option":
+            flags = (*each.opts, *each.secondary_opts)
+            yield from (f"{path} {flag}{'' if each.is_flag else ' VALUE'}" for flag in flags)
+            if each.required:
+                parameters.append(Parameter(each.name, Parameter.KEYWORD_ONLY))
+        elif each.nargs < 0:
+            parameters.append(Parameter(each.name, Parameter.VAR_POSITIONAL))
+        else:
+            default = Parameter.empty if each.required else ...
+            parameters.append(Parameter(each.name, Parameter.POSITIONAL_ONLY, default=default))
+        variables = [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
+        yield from (f"{path} ${variable}" for variable in variables)
+    yield path + SEPARATOR + text_of(sorted(parameters, key=lambda each: each.kind))
+    for word, subcommand in getattr(command, "commands", {}).items():
+        yield from _command_line(f"{path} {word}", subcommand)
+
+
+def _settings(path: tuple[str, ...], annotation: Any) -> Iterator[str]:
+    if get_origin(annotation) is Literal:
+        yield from (f"setting {'.'.join(path)} = {choice}" for choice in get_args(annotation))
+    elif isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        for name, field in annotation.model_fields.items():
+            key = (*path, field.alias or name)
+            yield f"setting {'.'.join(key)}"
+            yield from _settings(key, field.annotation)
+    else:
+        for inner in get_args(annotation):
+            yield from _settings(path, inner)
+
+
+def _routes(port: str, source: str) -> Iterator[str]:
+    """A route is declared as a call or a tuple: perhaps a method, then a path, then its handler."""
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Call(func=ast.Name(), args=items) | ast.Tuple(elts=items):
+                words = [each.value if isinstance(each, ast.Constant) else None for each in items]
+            case _:
+                continue
+        match words:
+            case [str(method), str(path), _, *_] if method in HTTPMethod.__members__ and path.startswith("/"):
+                yield f"route {port} {method} {path}"
+            case [str(path), None, *_] if path.startswith("/"):
+                yield f"route {port} {path}"
