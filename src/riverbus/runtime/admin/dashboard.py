@@ -105,6 +105,8 @@ def panel_of(row: Row | Labelled) -> Panel:
     labels = "{{instance}}" + (f" {{{{{row.label}}}}}" if isinstance(row, Labelled) else "")
     if row in metrics.SHARDS:
         labels += " {{shard}}"
+    elif row in metrics.APPS:
+        labels += " {{app_id}}"
     elif row is metrics.PEERS:
         labels += " to {{peer}}"
     if name in _HISTOGRAMS:
