@@ -21,7 +21,7 @@ from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSett
 
 from riverbus import limits
 from riverbus.core.state.rules import DURABILITIES, QUORUM
-from riverbus.runtime.config.apps import AppSection
+from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.checks import contradictions, exposures
 from riverbus.runtime.config.units import Address, parse_address, parse_bytes, parse_cluster, parse_duration
 from riverbus.runtime.config.users import ClientTls, Section, Tls, User
@@ -344,10 +344,13 @@ def load(
         "environment": _from_environment(os.environ if environ is None else environ),
         "file": {} if path is None else _from_file(path),
     }
+    app_variables = _add_app(layers)
     try:
         config = Config(**layers)
     except ValidationError as error:
-        raise ConfigError([_problem(item, layers, path) for item in error.errors(include_url=False)]) from None
+        raise ConfigError(
+            [_problem(item, layers, path, app_variables) for item in error.errors(include_url=False)]
+        ) from None
     if problems := [*contradictions(config), *exposures(config)]:
         raise ConfigError(problems)
     return config
@@ -378,6 +381,21 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     return tree
 
 
+def _add_app(layers: dict[str, Any]) -> dict[tuple[str | int, ...], str]:
+    """Merges RIVERBUS_APP_* into the file's apps. Returns the variables' names by location, for errors.
+
+    An empty variable counts as unset, since that is what Compose makes of a missing one.
+    """
+    environment, tables = layers["environment"], layers["file"].get("app", [])
+    given = {name.removeprefix("app_"): environment.pop(name) for name in list(environment) if name.startswith("app_")}
+    given = {key: value for key, value in given.items() if value}
+    if not given or not isinstance(tables, list):
+        return {}
+    layers["file"]["app"], at = with_variables(tables, given)
+    keys = [*given, *(AppSection.model_fields if at == len(tables) else ())]
+    return {("app", at, key): f"{ENVIRONMENT_PREFIX}APP_{key.upper()}" for key in keys}
+
+
 def _section_of(model: type[BaseModel], name: str) -> type[BaseModel] | None:
     field = model.model_fields.get(name)
     annotation = None if field is None else field.annotation
@@ -387,10 +405,12 @@ def _section_of(model: type[BaseModel], name: str) -> type[BaseModel] | None:
 # --- what is wrong ----------------------------------------------------------------------------------------------------
 
 
-def _problem(item: Any, layers: Mapping[str, Any], path: Path | None) -> str:
+def _problem(item: Any, layers: Mapping[str, Any], path: Path | None, variables: Mapping[Any, str]) -> str:
     location: tuple[str | int, ...] = item["loc"]
     layer = _layer_of(location, layers)
-    if layer == "environment":
+    if location[:3] in variables:
+        name = variables[location[:3]]
+    elif layer == "environment":
         name = ENVIRONMENT_PREFIX + "_".join(map(str, location)).upper()
     else:
         prefix = {"flags": "", "file": f"{path}: "}.get(layer, "" if path is None else f"{path}: ")
