@@ -43,23 +43,24 @@ _TAIL = """\
 # enabled = true
 
 # Apps for browsers, the same on all nodes. Without one there is a built-in app for this machine: its key is
-# "app-key", its secret "app-secret".
+# "app-key", its secret "app-secret". RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on also define an app.
 # [[app]]
-# id = "1"               # a number: some libraries take nothing else
-# key = "..."            # public: pages connect by it
+# id = "1"               # a number or a word; Pusher's Python library takes only numbers
+# key = "..."            # public: clients connect by it
 # secret = "..."         # for the backend only
 # old_secret = "..."     # still taken while you change the secret
 # prefix = "1:"          # the app's channel `news` is `1:news` for Redis clients
-# origins = ["https://*.example.com"]  # none: pages from anywhere may connect
-# client_events = true   # pages may send events to each other
-# client_events_per_second = 10  # of each page
+# origins = ["https://*.example.com"]  # none: browsers may connect from anywhere
+# native_clients = false # with origins, also admit clients that are not browsers
+# client_events = true   # clients may send events to each other
+# client_events_per_second = 10  # of each client
 # events_per_second = 0  # that backends may publish, at each node; 0: no limit
-# connections = 0        # pages at each node; 0: no limit
+# connections = 0        # at each node; 0: no limit
 # connections_per_second = 0  # new ones from one address, at each node; 0: no limit
 # data = "10KiB"         # the largest event
 # members = 1000         # users in a presence channel
-# grace = "3s"           # a user whose last page is gone stays so long: it may reload
-# subscription_count = false  # pages are told how many subscribers a channel has
+# grace = "3s"           # a user whose last connection is gone stays so long: it may reload
+# subscription_count = false  # clients are told how many subscribers a channel has
 # enabled = true
 # [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"
