@@ -9,7 +9,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe, XRange
 from riverbus.messages import ID_MAX, ID_MIN
-from tests.core.fakes import FakeClient, FakeNode, ask, publish
+from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 
 
 def channels(client: FakeClient, order: str = "name", limit: int = 100, pattern: bytes | None = None) -> list[Any]:
@@ -27,6 +27,13 @@ def busy(node: FakeNode) -> FakeNode:
     node.advance(10)
     node.connect().do(Subscribe("channel", (b"few", b"silent")))
     return node
+
+
+def test_a_list_that_would_be_cut_below_its_limit_is_refused(busy: FakeNode, monkeypatch) -> None:
+    monkeypatch.setattr("riverbus.core.handlers.channels.CHANNELS_LISTED_MAX", 3)
+    client = busy.connect(3)
+    assert "at most 3 channels" in error_text(ask(client, "BUS.CHANNELS LIMIT 99999"))
+    assert len(ask(client, "BUS.CHANNELS LIMIT 3")) == len(ask(client, "BUS.CHANNELS MATCH *e* LIMIT 99999")) == 3
 
 
 def test_channels_with_their_figures(busy: FakeNode) -> None:

@@ -15,8 +15,8 @@ from riverbus.core.handlers.keys import write_to
 from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.state.channels.store import PARTITIONS
 from riverbus.core.steps import NOTHING, Steps, in_steps
-from riverbus.limits import CHANNELS_PER_STEP
-from riverbus.messages import BusError, Reply
+from riverbus.limits import CHANNELS_LISTED_MAX, CHANNELS_PER_STEP
+from riverbus.messages import BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -76,6 +76,8 @@ def _listed(session: Session, command: BusChannels, others: list[census.NameCoun
     for at, row in enumerate(_rows(session, command, subscribers)):
         if row is not None:
             rows.append(row)
+            if min(len(rows), command.limit) > CHANNELS_LISTED_MAX:
+                return ErrorReply(f"ERR a reply lists at most {CHANNELS_LISTED_MAX} channels: lower LIMIT or use MATCH")
         if at % CHANNELS_PER_STEP == CHANNELS_PER_STEP - 1:
             rows = nsmallest(command.limit, rows)
             yield

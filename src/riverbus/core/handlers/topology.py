@@ -21,8 +21,6 @@ from riverbus.messages import ErrorReply, Reply, Status, Verbatim
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-_LIST_MAX = 1024  # keys of one CLUSTER GETKEYSINSLOT
-
 
 class Leading(NamedTuple):
     """A node that leads shards, and nodes that lead none, which stand beside it as its replicas."""
@@ -156,7 +154,7 @@ def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
         names = yield from machine.query_in_steps(Keys(b"*"), session.backend.time_ms(shard))
         assert isinstance(names, list)
         found: list[Reply] = [name for name in names if isinstance(name, bytes) and slot_of(name) == command.slot]
-        return len(found) if command.limit is None else found[: min(command.limit, _LIST_MAX)]
+        return len(found) if command.limit is None else found[: command.limit]
 
     return read_shards(session, (shard,), in_steps(steps))
 

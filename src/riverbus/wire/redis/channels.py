@@ -33,7 +33,7 @@ def parse_channels(args: list[bytes]) -> Command:
             noun = noun._replace(order=order)
         elif option == b"LIMIT":
             limit = integer(value, f"ERR LIMIT must be from 1 to {CHANNELS_LISTED_MAX}", at_least=1)
-            noun = noun._replace(limit=min(limit, CHANNELS_LISTED_MAX))
+            noun = noun._replace(limit=limit)
         else:
             raise CommandError(SYNTAX_ERROR)
     return noun
