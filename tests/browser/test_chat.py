@@ -16,6 +16,7 @@ import pytest
 import riverbus
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.kit.processes import dev
+from tests.runtime.edge.edges import serving
 
 PUSHER_JS = Path(__file__).parents[2] / ".venv-clients/node/node_modules/pusher-js/dist/web/pusher.js"
 PICTURE = os.environ.get("RIVERBUS_PICTURE")
@@ -96,3 +97,45 @@ async def test_two_users_talk_on_while_their_node_is_killed_and_other_listeners_
             if PICTURE is not None:
                 picture = await ann.picture()
                 await asyncio.to_thread(Path(PICTURE).write_bytes, picture)
+
+
+SPLIT_WORDS = r"""[...document.querySelectorAll('li, li b, code, code span')].flatMap((each) => [...each.childNodes])
+  .flatMap((text) => [...(text.data ?? '').matchAll(/\S+/g)].filter((word) => {
+    const range = new Range()
+    range.setStart(text, word.index)
+    range.setEnd(text, word.index + word[0].length)
+    return range.getClientRects().length > 1
+  }).map(String))"""
+TOO_WIDE = """[...document.querySelectorAll('html, ol, ul, form, footer')]
+  .filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.tagName)"""
+
+
+async def test_the_chat_fits_a_phone_and_splits_only_words_longer_than_a_line(tmp_path: Path) -> None:
+    async with serving() as front, chromium(tmp_path / "profile") as browser:
+        for width in (375, 320):
+            async with browser.tab(f"http://{front.address}/?name=Mississippi{width}", width, 600) as tab:
+                await tab.until(IS_CONNECTED)
+                for text in ("Internationalization notwithstanding, everything arrives.", "x" * 80, str(width)):
+                    await say(tab, text)
+                await tab.until(f"{LINES}.at(-1).endsWith('{width}✓')")
+                (tmp_path / f"{width}.png").write_bytes(await tab.picture())
+                assert await tab.run(TOO_WIDE) == []
+                assert set(await tab.run(SPLIT_WORDS)) == {"x" * 80}
+
+
+async def test_a_browser_on_another_origin_connects_with_credentials_headers_and_a_subprotocol(tmp_path: Path) -> None:
+    async with (
+        serving() as site,
+        serving() as bus,
+        chromium(tmp_path / "profile") as browser,
+        browser.tab(f"http://{site.address}/") as tab,
+    ):
+        await tab.until(IS_CONNECTED)
+        stream = f"'http://{bus.address}/ws/sse/app-key/news'"
+        for source in (
+            f"new EventSource({stream}, {{ withCredentials: true }})",
+            f"new WebSocket('ws://{bus.address}/app/app-key', 'pusher-channels-protocol-7')",
+        ):
+            opening = f"new Promise((done) => Object.assign({source}, {{ onopen: done, onerror: done }}))"
+            assert await tab.run(f"{opening}.then((event) => event.type)") == "open"
+        assert await tab.run(f"fetch({stream}, {{ headers: {{ 'Last-Event-ID': '0-0' }} }}).then((got) => got.ok)")

@@ -40,7 +40,7 @@ _PONG_S = 30.0
 _USERS = 4
 _LOOK_S = 5.0
 _CONFIGURE_S = 0.5
-_CLOSE, _TEXT = 0x88, 0x81
+_CLOSE, _TEXT, _PING, _PONG = 0x88, 0x81, 0x89, 0x8A
 
 
 class PageSocket(SimSocket):
@@ -90,6 +90,8 @@ class PageSocket(SimSocket):
             kind, body, self._frames = self._frames[0], self._frames[at : at + size], self._frames[at + size :]
             if kind == _CLOSE:
                 self._on_code(int.from_bytes(body[:2]))
+            elif kind == _PING:
+                self.send(bytes([_PONG, 0x80 | size]) + bytes(4) + body)
             else:
                 self._on_message(msgspec.json.decode(body))
 

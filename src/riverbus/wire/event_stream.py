@@ -16,10 +16,6 @@ from riverbus.edge_messages import Failure, Told
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
 from riverbus.wire.pusher.encoder import read_event, text_of
 
-HEAD = (
-    b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ncache-control: no-store\r\nx-accel-buffering: no\r\n"
-    b"access-control-allow-origin: *\r\nconnection: close\r\n\r\n"
-)
 _COMMENT = b":\n\n"
 _LINE_END = re.compile("\r\n|\r|\n")
 
@@ -35,6 +31,9 @@ class EventStreamEncoder:
     def tell(self, told: Told) -> bytes:
         """It knows no events of the protocol: it gets the id where its subscription begins, or a sign of life."""
         return _COMMENT if told.id is None else b"id: %b\n\n" % told.id.to_bytes()
+
+    def keepalive(self) -> bytes:
+        return _COMMENT
 
     def fail(self, failure: Failure) -> bytes:
         return _comment(failure.message)

@@ -31,6 +31,7 @@ class Browser:
         self.last: dict[str, str] = {}  # by channel: the id of its newest event
         self.sockets: tuple[str, ...] = ()
         self.heard: list[tuple[str, Any]] = []
+        self.ping_frames = 0
         self.connect(edge)
 
     def connect(self, edge: Edge) -> None:
@@ -59,6 +60,9 @@ class Browser:
             body, data, kind = data[at : at + size], data[at + size :], data[0]
             if kind == 0x88:
                 messages.append({"close": int.from_bytes(body[:2])})
+                continue
+            if kind == 0x89:
+                self.ping_frames += 1
                 continue
             assert kind == 0x81
             message = msgspec.json.decode(body)

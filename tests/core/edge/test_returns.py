@@ -293,3 +293,20 @@ def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with
     page.subscribe("news")
     let(node, page)
     assert heard(page) == ["missed"]
+
+
+@pytest.mark.parametrize("name", ["", "x7k2"])
+def test_a_client_that_answers_only_ping_frames_stays_on_a_busy_channel(make_node, name) -> None:
+    node = make_node()
+    client = Named(edge_of(node), "news", name=name)
+    let(node, client)
+    for number in range(300):
+        say(node, "news", number)
+        node.advance(1.0)
+        client.ping_frames = 0
+        Browser.read(client)
+        if client.ping_frames:
+            client.say()  # a pong frame has no message
+    assert not client.output.is_closed
+    assert len(client.heard) == 300
+    assert not name or len(client.session.asked) <= 4

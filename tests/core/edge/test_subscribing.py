@@ -238,3 +238,15 @@ def test_a_page_cannot_make_its_node_keep_ever_more_socket_ids(make_node) -> Non
         page.subscribe(f"news-{at}", was=(f"1.{at}", f"{at}." + "1" * 60_000))
     assert len(page.session.sockets) <= 3 * limits.PAGE_SOCKETS_MAX
     assert max(map(len, page.session.sockets)) < 100
+
+
+@pytest.mark.parametrize(("kept", "since", "gaps"), [(1001, 2000, 1), (1001, 1000, 0), (1000, 2000, 0), (0, 10**19, 0)])
+def test_history_that_is_cut_at_the_limit_begins_with_a_gap(make_node, kept, since, gaps) -> None:
+    node = make_node()
+    client = Browser(edge_of(node))
+    if kept:
+        say(node, "news", *range(kept))
+    node.settle()
+    client.subscribe("news", since=since)
+    node.settle()
+    assert told(client) == [SUCCEEDED] + ["pusher:gap"] * gaps + ["said"] * min(kept, 1000)

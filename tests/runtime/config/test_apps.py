@@ -8,7 +8,9 @@ import pytest
 
 from riverbus.runtime.config.apps import BUILT_IN, apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
+from riverbus.runtime.config.checks import warnings
 from riverbus.runtime.config.config import Config, ConfigError, load
+from riverbus.runtime.reload import merged
 
 ONE = {"id": "1", "key": "one", "secret": "a secret of one long enough"}
 TWO = {"id": "2", "key": "two", "secret": "a secret of two long enough"}
@@ -31,7 +33,7 @@ def test_an_app_s_channels_begin_with_its_id() -> None:
         ([ONE, {**TWO, "id": "1"}], "ids and keys of their own"),
         ([ONE, {**TWO, "key": "one"}], "ids and keys of their own"),
         ([ONE, {**TWO, "prefix": "1:news"}], "begin alike"),
-        ([{**ONE, "id": "one"}], "app.0.id"),
+        ([{**ONE, "id": "a/b"}], "app.0.id"),
         ([{**ONE, "key": "a/b"}], "app.0.key"),
         ([{**ONE, "secret": ""}], "app.0.secret"),
         ([{**ONE, "prefix": "__riverbus__:"}], "choose another prefix"),
@@ -46,7 +48,6 @@ def test_apps_that_would_be_taken_for_each_other_are_refused(apps: list[dict[str
 @pytest.mark.parametrize(
     ("apps", "problem"),
     [
-        ([], r"add an \[\[app\]\]"),
         ([{**ONE, "secret": "app-secret"}], "shorter than 16"),
         ([{**ONE, "old_secret": "short"}], "shorter than 16"),
         ([{**ONE, "prefix": ""}], "could hear all Redis channels"),
@@ -89,3 +90,52 @@ def test_nodes_compare_their_apps_without_showing_the_secrets() -> None:
     assert text(ONE) != text({**ONE, "secret": TWO["secret"]})
     assert text(ONE) != text({**ONE, "client_events": False})
     assert ONE["secret"] not in text(ONE)
+
+
+def variables(**keys: str) -> dict[str, str]:
+    return {f"RIVERBUS_APP_{key.upper()}": value for key, value in keys.items()}
+
+
+@pytest.mark.parametrize("id_", ["app-id", "My_app.2", 123456])
+def test_an_id_is_a_word_or_a_number(id_) -> None:
+    assert configured({**ONE, "id": id_}).app[0].id == str(id_)
+
+
+@pytest.mark.parametrize("hooks", ["https://a.example/hook", '[{"url": "https://a.example/hook", "batch": 2}]'])
+def test_an_app_comes_from_the_environment_alone(hooks) -> None:
+    given = variables(**ONE, origins="https://a.example, https://b.example", native_clients="true", webhooks=hooks)
+    (app,) = apps_of(load(environ=given).app)
+    assert (app.id, app.key, app.secret) == tuple(ONE.values())
+    assert app.origins == ("https://a.example", "https://b.example")
+    assert app.has_native_clients
+    assert [hook.url for hook in app.webhooks] == ["https://a.example/hook"]
+
+
+@pytest.mark.parametrize(
+    ("given", "secrets"),
+    [
+        ({"secret": "new"}, ["new"]),
+        ({"id": "1", "secret": "new"}, ["new"]),
+        (TWO, ["old", TWO["secret"]]),
+        ({"id": "", "key": "", "secret": ""}, ["old"]),
+    ],
+)
+def test_the_environment_overrides_an_app_of_the_file_or_adds_one(tmp_path, given, secrets) -> None:
+    (path := tmp_path / "riverbus.toml").write_text('[[app]]\nid = 1\nkey = "one"\nsecret = "old"')
+    assert [app.secret for app in apps_of(load(path, environ=variables(**given)).app)] == secrets
+
+
+def test_a_mistake_in_the_environment_names_its_variable() -> None:
+    with pytest.raises(ConfigError) as refused:
+        load(environ=variables(id="1", key="a/b", secrt="hidden", webhooks="[{"))
+    named = {problem.partition(":")[0] for problem in refused.value.problems}
+    assert named == {f"RIVERBUS_APP_{key}" for key in ("KEY", "SECRET", "SECRT", "WEBHOOKS")}
+    assert "hidden" not in str(refused.value)
+
+
+def test_a_network_port_needs_no_app_but_a_reload_does_not_take_the_last_one() -> None:
+    http = {"listen": "0.0.0.0:6001"}
+    without = configured(http=http)
+    assert any("[[app]]" in warning for warning in warnings(without))
+    with pytest.raises(ConfigError, match="without apps"):
+        merged(configured(ONE, http=http), without, 1)

@@ -22,7 +22,7 @@ SAID = {"page": "p", "number": 1, "name": "Ann", "text": "hi"}
 async def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
     async with asyncio.timeout(30):
         async with serving(OWN) as front:
-            assert (await front.client.get("/")).status_code == 404
+            assert (await front.client.get("/")).text == "OK"
             script = await front.client.get("/resume.js")
             assert "export function resumable" in script.text
             assert script.headers["content-type"].startswith("text/javascript")
@@ -31,7 +31,7 @@ async def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
             assert "<title>Riverbus chat" in (await front.client.get("/")).text
             form = {"socket_id": "1.1", "channel_name": "private-a"}
             for headers in ({"host": "evil.example.org"}, {"origin": "https://evil.example.org"}):
-                assert (await front.client.get("/", headers=headers)).status_code == 404
+                assert (await front.client.get("/", headers=headers)).text == "OK"
                 assert (await front.client.post("/chat", json=SAID, headers=headers)).status_code == 404
                 assert (await front.client.post("/pusher/auth", data=form, headers=headers)).status_code == 404
             answer = await front.client.post("/pusher/auth", data=form, headers={"origin": "http://localhost:8000"})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_network
 
 import pytest
+from msgspec.structs import replace
 
 from riverbus.edge_messages import App
 from riverbus.runtime.config.apps import BUILT_IN
@@ -68,3 +69,25 @@ def test_only_proxies_are_believed_from_where_a_page_comes(peer: str, forwarded:
     found = address_of(Address(peer, 1), headers, [ip_network("10.0.0.0/8")])
     assert found.host == client
     assert address_of(Address(peer, 1), headers, ()) == Address(peer, 1)
+
+
+@pytest.mark.parametrize(
+    ("headers", "is_native"),
+    [
+        ({}, True),
+        ({b"origin": b"https://bus.example:443"}, True),
+        ({b"origin": b"wss://bus.example"}, True),
+        ({b"origin": b"https://bus.example:8443"}, False),
+        ({b"origin": b"https://evil.example"}, False),
+        ({b"origin": b"null"}, False),
+        ({b"sec-fetch-site": b"cross-site"}, False),
+    ],
+)
+def test_a_setting_admits_native_clients_but_no_other_origin(headers, is_native) -> None:
+    headers = {b"host": b"bus.example", **headers}
+    assert ("native_clients" in refusal(SHOP, headers).message) == is_native
+    assert (refusal(replace(SHOP, has_native_clients=True), headers) is None) == is_native
+
+
+def test_an_origin_may_be_an_ipv6_address() -> None:
+    assert refusal(replace(SHOP, origins=("http://[::1]:3000",)), {b"origin": b"http://[::1]:3000"}) is None

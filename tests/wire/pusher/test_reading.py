@@ -29,7 +29,8 @@ def said(event: str, data: object = None, **more: object) -> Said:
         ({"channel": "chat", "since": "5-1", "was": ["1.2"]}, Join("chat", since=MessageId(5, 1), was=("1.2",))),
         ({"channel": "chat", "since": "now"}, Join("chat", since=0)),
         ({"channel": "chat", "since": "-50"}, Join("chat", since=50)),
-        ({"channel": "chat", "since": "-99999999999"}, Join("chat", since=1000)),
+        ({"channel": "chat", "since": "-99999999999"}, Join("chat", since=99999999999)),
+        ({"channel": "chat", "since": "-000050"}, Join("chat", since=50)),
     ],
 )  # fmt: skip
 def test_a_subscription_may_be_an_object_or_its_text(data: object, noun: Join) -> None:

@@ -25,30 +25,33 @@ _NOTHING_DONE = r"\{\}"
 PROMISES: dict[str, dict[str, tuple[str, str]]] = {
     "pages": {
         "connect": (
-            "The first message names the page's socket id, and after how many silent seconds it should ping.",
+            "The first message names the client's socket id, and after how many silent seconds it should ping.",
             "pusher:connection_established str int",
         ),
         "an unknown key": (
-            "A page with an unknown key is told so, and disconnected.",
+            "A client with an unknown key is told so, and disconnected.",
             "error 4001, closed .*",
         ),
-        "ping": ("The server answers a page's ping.", "pong"),
+        "ping": ("The server answers a client's ping.", "pong"),
         "an event that nobody knows": ("An unknown message does not end the connection.", r"nothing|error \d+"),
         "a message that is no JSON": ("A message that is no JSON does not end it, either.", r"nothing|error \d+"),
     },
     "channels": {
-        "subscribe": ("Every page may subscribe to a public channel.", _JOINED),
+        "subscribe": ("Every client may subscribe to a public channel.", _JOINED),
         "subscribe twice": ("A second subscription to the same channel does no harm.", rf"{_JOINED}(, .*)?"),
-        "unsubscribe": ("A page may leave a channel in which it isn't.", "nothing"),
+        "unsubscribe": ("A client may leave a channel in which it isn't.", "nothing"),
         "subscribe to `a b`": ("A name with a space is refused.", _REFUSED),
         "subscribe to a name of 201 characters": ("A name of 201 characters is refused.", _REFUSED),
-        "subscribe to a private channel": ("With the backend's signature a page gets into a private channel.", _JOINED),
+        "subscribe to a private channel": (
+            "With the backend's signature a client gets into a private channel.",
+            _JOINED,
+        ),
         "subscribe to a private channel without `auth`": (
-            "No page gets into a private channel without a signature.",
+            "No client gets into a private channel without a signature.",
             _REFUSED,
         ),
         "subscribe to a private channel with another one's `auth`": ("A signature is for one channel only.", _REFUSED),
-        "subscribe to an encrypted channel": ("An encrypted channel takes pages as a private one does.", _JOINED),
+        "subscribe to an encrypted channel": ("An encrypted channel takes clients as a private one does.", _JOINED),
         "subscribe to a cache channel without events": (
             "Who subscribes to a cache channel is told that there is no event yet.",
             f"{_JOINED}, cache_miss",
@@ -68,8 +71,8 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
             _REFUSED,
         ),
         "a user comes to a presence channel": ("Members are told who is new.", r'member_added \{"user_id": "bob".*'),
-        "he comes with a second page": ("A second page of the same user is no new member.", "nothing"),
-        "he closes one of them": ("While one of his pages is there, so is the member.", "nothing"),
+        "he comes with a second page": ("A second connection of the same user is no new member.", "nothing"),
+        "he closes one of them": ("While one of his connections is there, so is the member.", "nothing"),
         "he leaves the channel": ("Members are told when one has gone.", r'member_removed \{"user_id": "bob"\}'),
     },
     "client events": {
@@ -78,32 +81,35 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
             "client-a .* user_id 'bob'",
         ),
         "a client event in a public channel": (
-            "A public channel takes no client events, and the page is told.",
+            "A public channel takes no client events, and the client is told.",
             r"error 4301",
         ),
         "a client event in a channel without a subscription": (
-            "A page sends nothing to channels in which it isn't.",
+            "A client sends nothing to channels in which it isn't.",
             "error 4301",
         ),
         "a client event of 30 KB": ("A client event has 10 KiB at most.", f"{_JOINED}, error 4301"),
-        "12 client events at once": ("A page may send 10 events a second, and is told of those above.", "error 4301.*"),
+        "12 client events at once": (
+            "A client may send 10 events a second, and is told of those above.",
+            "error 4301.*",
+        ),
     },
     "users": {
-        "sign in": ("A page signs in as a user with the backend's signature.", "signin_success .*"),
+        "sign in": ("A client signs in as a user with the backend's signature.", "signin_success .*"),
         "sign in with a wrong signature": ("A wrong signature is refused.", "error 4009.*"),
         "sign in without an id": ("A user has an id.", "error 4009.*"),
         "subscribe to somebody's user channel": ("Only the user himself hears what is for him.", _REFUSED),
-        "an event for a signed-in user": ("A backend reaches a user on whichever page he is.", 'news "?x"?'),
+        "an event for a signed-in user": ("A backend reaches a user on each of his connections.", 'news "?x"?'),
         "`terminate_connections` of this user": ("A backend can end a user's connections.", "error 4009, closed 4009"),
     },
     "events of a backend": {
         "POST `events`": ("An event to a channel is taken, though nobody is there.", _NOTHING_DONE),
         "a batch of 5 events": (
-            "Pages get a batch in its order.",
+            "Clients get a batch in its order.",
             ", ".join(f'{n} "?x"?' for n in "abcde"),
         ),
         "an event with the `socket_id` of one of two pages": (
-            "An event leaves out the page whose `socket_id` it names.",
+            "An event leaves out the client whose `socket_id` it names.",
             'nothing and news "?x"?',
         ),
         "an event of an encrypted channel": (
@@ -117,7 +123,7 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
         "POST `batch_events`": ("A batch of events is one request.", r'\{("batch": \[\{\}, \{\}\])?\}'),
         "POST `events` without data": ("An event without data is refused.", "4.."),
         "POST `events` whose data is an object": ("Data that is no text is refused.", "4.."),
-        "POST `events` to `a b`": ("A name that no page can subscribe to is refused.", "4.."),
+        "POST `events` to `a b`": ("A name that no client can subscribe to is refused.", "4.."),
         "POST `events` to 101 channels": ("One event goes to 100 channels at most.", "4.."),
         "POST `events` with a name of 201 characters": ("An event's name has 200 characters at most.", "4.."),
         "POST `events` named `pusher:error`": ("An event can't be named as the server's own.", "4.."),
@@ -125,9 +131,9 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
         "POST `batch_events` with 11 events": ("A batch has 10 events at most.", "4.."),
     },
     "questions of a backend": {
-        "GET `channels/NAME`": ("A channel with a page is occupied.", r'\{.*"occupied": true\}'),
+        "GET `channels/NAME`": ("A channel with a client is occupied.", r'\{.*"occupied": true\}'),
         "GET `channels/NAME` of nobody's channel": (
-            "A channel without pages is not occupied.",
+            "A channel without clients is not occupied.",
             r'\{.*"occupied": false\}',
         ),
         "GET `channels`": (
@@ -181,7 +187,7 @@ async def _ask(site: Site) -> dict[str, str]:
     try:
         async with page_at(site) as page:
             if not page.socket_id:
-                raise Unreachable(f"{site.address} does not let a page in: {in_words(page.first)}")
+                raise Unreachable(f"{site.address} does not let a client in: {in_words(page.first)}")
         async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=10) as client:
             answer = await Backend(client, site.app).get("/channels")
     except (OSError, TimeoutError, ValueError, LookupError, httpx.HTTPError, WebSocketException) as error:

@@ -19,11 +19,11 @@ from riverbus.conformance.pusher.site import Backend, Message, Page, Site, in_wo
 
 STORY_S = 30.0
 ANN, BOB = '{"user_id":1,"user_info":{"name":"Ann"}}', '{"user_id":"bob"}'
-SEALED = '{"nonce":"bm9uY2U=","ciphertext":"c2VjcmV0"}'  # nobody but a page's own backend can read such data
+SEALED = '{"nonce":"bm9uY2U=","ciphertext":"c2VjcmV0"}'  # nobody but the app's own backend can read such data
 Answers = dict[str, str]
 
 
-# What one page says; and what it hears.
+# What one client says; and what it hears.
 ON_A_PAGE: dict[str, Callable[[Page], list[Message | str]]] = {
     "subscribe": lambda page: [page.subscribe("a-news")],
     "subscribe twice": lambda page: [page.subscribe("b-news"), page.subscribe("b-news")],
@@ -119,7 +119,7 @@ async def connecting(site: Site) -> Answers:
 
 
 async def members_come_and_go(site: Site) -> Answers:
-    """What Ann hears of Bob, who has two pages."""
+    """What Ann hears of Bob, who has two connections."""
     found = {}
     async with page_at(site) as ann:
         await ann.join("presence-e", ANN)

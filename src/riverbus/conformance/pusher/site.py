@@ -1,4 +1,4 @@
-"""Where the server is, its app, and what a page and a backend say to it. The words go over the wire as they stand here,
+"""Where the server is, its app, and what clients and backends send to it. The words go over the wire as written here,
 so that no client library hides what the server does.
 
 Channels and users have names that no other run has: a live server's own are left alone.

@@ -53,7 +53,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
 
     if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), tell):
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
-        _refuse(session, said, "pages of this node send more client events than webhooks can take")
+        _refuse(session, said, "clients of this node send more client events than webhooks can take")
 
 
 def _refuse(session: EdgeSession, said: ClientEvent, reason: str) -> None:
@@ -67,7 +67,7 @@ def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
     if not name.startswith(("private-", "presence-")) or name.startswith("private-encrypted-"):
         return "client events are for private and presence channels, and not for encrypted ones"
     if session.app.prefix + name.encode() not in session.subscribed["bus"]:
-        return f"this page is not subscribed to {name}"
+        return f"this client is not subscribed to {name}"
     if len(said.event) > limits.PAGE_EVENT_LENGTH_MAX:
         return f"an event's name has at most {limits.PAGE_EVENT_LENGTH_MAX} characters"
     app = session.app
@@ -76,6 +76,6 @@ def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
         return f"an event's data has at most {app.data_max} bytes"
     if (second := spend(session.second, app.client_events_per_second, session.backend.time())) is None:
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
-        return f"a page may send {app.client_events_per_second} client events a second"
+        return f"a client may send {app.client_events_per_second} client events a second"
     session.second = second
     return None

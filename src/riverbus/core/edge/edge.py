@@ -6,10 +6,12 @@ fan-out, the turns and the memory budget of the node's Redis clients (core/sessi
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, cast
+
+from msgspec.structs import asdict
 
 from riverbus import limits
 from riverbus.commands import Attend, Command, Dismiss, PagesLost
@@ -24,6 +26,7 @@ from riverbus.core.edge.reach import Reach
 from riverbus.core.edge.returns import NamedSession, Returns
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.sightings import Sightings
+from riverbus.core.edge.traffic import Traffic
 from riverbus.core.edge.users import SignedIn
 from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.edge_messages import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
@@ -51,6 +54,7 @@ class Edge:
         self.returns = Returns(registry, origin)
         registry.applied.pages = self
         self.apps: dict[str, App] = {}  # by key
+        self.traffic = defaultdict[str, Traffic](Traffic)  # by app id
         self.sessions: dict[str, EdgeSession] = {}  # by socket id
         registry.pages = self.sessions
         self.handlers: Handlers = {
@@ -64,7 +68,6 @@ class Edge:
         }
         self._origin = origin
         self._opened = 0
-        self._pages = Counter[str]()  # by the app's key
         self._arrivals = Rates()  # by key and address
         self._line: deque[EdgeSession] = deque()  # the pages in the order in which they are looked at
         self._is_looking = False
@@ -100,6 +103,10 @@ class Edge:
             if has_hooks:
                 self.presence.occupy(session, channel)
 
+    def status(self) -> dict[str, dict[str, int]]:
+        """The traffic of each configured app, by id."""
+        return {app.id: asdict(self.traffic[app.id]) for app in self.apps.values()}
+
     def refusal(self, key: str) -> Failure | None:
         """Why nobody can connect by this key, or None."""
         if (app := self.apps.get(key)) is None:
@@ -111,12 +118,12 @@ class Edge:
     def crowd(self, app: App, address: str, pages_max: int) -> Failure | None:
         """Why there is no place for one more page now, or None. pusher-js comes back, perhaps to another node."""
         if len(self.sessions) >= pages_max:
-            return self._no_place(PAGES_FULL, address, "this node has as many pages as it may")
-        if app.pages_max and self._pages[app.key] >= app.pages_max:
-            return self._no_place(PAGES_FULL, address, "this app has as many pages at this node as it may")
+            return self._no_place(PAGES_FULL, address, "this node is at its connection limit")
+        if app.pages_max and self.traffic[app.id].connected >= app.pages_max:
+            return self._no_place(PAGES_FULL, address, "this app is at its connection limit on this node")
         who = f"{app.key} {host_of(address)}"
         if self._arrivals.is_over(who, app.pages_per_second, self.registry.backend.time()):
-            return self._no_place(PAGES_FAST, address, "too many pages of this address come at once")
+            return self._no_place(PAGES_FAST, address, "too many new connections from this address")
         return None
 
     def _no_place(self, reason: str, address: str, text: str) -> Failure:
@@ -139,7 +146,8 @@ class Edge:
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
         session = NamedSession(self.returns, app.prefix + page.encode(), *known) if page else EdgeSession(*known)
         self.sessions[socket_id] = session
-        self._pages[app.key] += 1
+        session.traffic.connected += 1
+        session.traffic.opened += 1
         self._line.append(session)
         if not self._is_looking:
             self._look()
@@ -148,7 +156,7 @@ class Edge:
     def forget(self, session: EdgeSession) -> None:
         """EdgeSession.on_end calls this."""
         del self.sessions[session.socket_id]
-        self._pages[session.app.key] -= 1
+        session.traffic.connected -= 1
         self.presence.on_end(session)
         self.users.on_end(session)
         self.registry.release_later(session)

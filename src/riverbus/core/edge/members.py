@@ -106,7 +106,7 @@ class Presence:
             self._refuse_full(session, wanted, channel)
             return
         if len(session.member_of) >= limits.PAGE_CHANNELS_MAX:
-            subscribing.refuse(session, wanted.channel, "this page is in too many channels", 413)
+            subscribing.refuse(session, wanted.channel, "this client is in too many channels", 413)
             return
         wait = _Wait(wanted, self._backend.time(), info)
         self.hold(session, channel, member, wait, hooks_wanted(session.app) & ~COUNTS)

@@ -5,9 +5,11 @@ This file also says what a session needs from the edge that it belongs to.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from riverbus.core.edge.traffic import Traffic
 from riverbus.core.ports import ReplyEncoder
 from riverbus.edge_messages import Failure, Said, Told
 
@@ -22,6 +24,10 @@ class EdgeEncoder(ReplyEncoder, Protocol):
     """wire/pusher/encoder.py has the one for WebSocket."""
 
     def tell(self, told: Told) -> bytes: ...
+
+    def keepalive(self) -> bytes:
+        """The transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
+        ...
 
     def fail(self, failure: Failure) -> bytes:
         """The error, and the end of the connection if the code asks for it."""
@@ -41,6 +47,7 @@ class EdgeSessions(Protocol):
 
     registry: Registry
     handlers: Handlers
+    traffic: defaultdict[str, Traffic]
 
     def forget(self, session: EdgeSession) -> None: ...
 

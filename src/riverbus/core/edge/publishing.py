@@ -45,7 +45,7 @@ class NewEvent(msgspec.Struct):
 
     def targets(self) -> list[str]:
         """Raises BadRequest."""
-        names = self.channels if self.channel is None else [self.channel]
+        names = self.channels if self.channel is None else [self.channel, *self.channels]
         if not 0 < len(names) <= limits.EVENT_CHANNELS_MAX:
             raise BadRequest(400, f"an event goes to 1 to {limits.EVENT_CHANNELS_MAX} channels")
         for name in names:

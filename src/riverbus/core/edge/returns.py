@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from riverbus.messages import BusError
 
 _RETRY_S = 0.2
+_OPEN_PINGS_MAX = 4  # a client may stay for ever by answering ping frames alone
 _AWAY_S = limits.PAGE_AWAY_MS / 1000
 
 
@@ -98,6 +99,9 @@ class NamedSession(EdgeSession):
         return MessageId(max(self.mark[self.backend.shard_of(channel)] - 1, 0), SEQ_MAX)
 
     def ping(self) -> None:
+        if len(self.asked) >= _OPEN_PINGS_MAX:
+            self.send(self.encoder.keepalive())
+            return
         is_late = self.is_blocked or (self.catch_up is not None and not self.catch_up.is_empty)
         self.asked.append(None if is_late or self.is_returning else (self.returns.mark, self.backend.time()))
         is_empty = not self.outbox.unsent
@@ -200,7 +204,7 @@ class Returns:
         if now - session.began_at < limits.PAGE_JOIN_S:
             self._backend.schedule(now + _RETRY_S, partial(self._open, session, greet))
         else:
-            session.fail(Failure(4100, "the log can't say now how far this page had come"))
+            session.fail(Failure(4100, "this client's resume position is unavailable now"))
 
     def _on_opened(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
         if not session.page:

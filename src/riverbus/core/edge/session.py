@@ -40,6 +40,7 @@ class EdgeSession(Subscriber):
         "signed_in",
         "socket_id",
         "sockets",
+        "traffic",
         "watched",
     )
 
@@ -60,6 +61,7 @@ class EdgeSession(Subscriber):
         self.encoders = encoders
         self.encoder = encoders[0]
         self.app = app
+        self.traffic = edge.traffic[app.id]
         self.socket_id = socket_id
         self.sockets = {socket_id}  # also the page's earlier sockets: an event may be for all but one socket
         self.heard_at = self.backend.time()
@@ -95,7 +97,8 @@ class EdgeSession(Subscriber):
         self.tell("pusher:connection_established", {**about, **more})
 
     def handle(self, messages: Sequence[Said]) -> None:
-        """Carry out what the page says, in order."""
+        """Handles the client's messages in order. A control frame has none, but shows that the client is alive."""
+        self.traffic.received_messages += len(messages)
         self.heard_at = self.backend.time()
         self.is_pinged = False
         for message in messages:
@@ -115,13 +118,13 @@ class EdgeSession(Subscriber):
         if self.is_mute:
             if silent_s >= limits.PAGE_LOOK_S:
                 self.heard_at = now
-                self.ping()
+                self.send(self.encoder.keepalive())
         elif silent_s >= limits.PAGE_SILENT_S and not self.is_pinged:
             self.is_pinged = True
             self.ping()
         elif silent_s >= limits.PAGE_SILENT_S + limits.PAGE_ANSWER_S:
             self.count_drop(PAGE_SILENT)
-            self.fail(Failure(4201, "there was no answer to pusher:ping"))
+            self.fail(Failure(4201, "there was no answer to a ping"))
 
     # --- for pages that resume by a name (returns.py) -----------------------------------------------------------------
 
@@ -138,6 +141,9 @@ class EdgeSession(Subscriber):
         self.send(self.encoder.tell(Told(event, data, channel, id_)))
 
     def ping(self) -> None:
+        """A silent client also gets a ping frame: some libraries, such as Pusher's for iOS, answer nothing else."""
+        if self.is_pinged:
+            self.send(self.encoder.keepalive())
         self.tell("pusher:ping", {})
 
     def fail(self, failure: Failure) -> None:
@@ -155,7 +161,9 @@ class EdgeSession(Subscriber):
         for at, data in enumerate(unsent):
             if type(data) is SparingFrames:
                 unsent[at] = data.without(self.sockets)
-        return super().take_output()
+        output = super().take_output()
+        self.traffic.sent_bytes += len(output)
+        return output
 
     def on_writable(self) -> None:
         super().on_writable()

@@ -32,10 +32,14 @@ def is_authorized(app: App, auth: str, text: str) -> bool:
     return key == app.key and is_signed(app, signature, text)
 
 
-def request_refusal(app: App, method: str, path: str, query: Mapping[str, str], now_s: float) -> str | None:
+def request_refusal(
+    app: App, method: str, path: str, query: Mapping[str, str], now_s: float, prefix: str = ""
+) -> str | None:
     """Why a request of a backend is not believed, or None. `query` has names in lower case, and unescaped values.
 
     The body's digest is one of the signed values. So a stranger is refused before his body is read.
+
+    `path` may begin with a proxy's `prefix`. Some libraries sign it, and Pusher's for PHP does not.
     """
     if query.get("auth_key") != app.key:
         return "auth_key is not this app's key"
@@ -43,10 +47,11 @@ def request_refusal(app: App, method: str, path: str, query: Mapping[str, str], 
     if not timestamp.isdecimal() or abs(int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
         return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock"
     signed = "&".join([f"{name}={query[name]}" for name in sorted(query) if name != "auth_signature"])
-    text = f"{method}\n{path}\n{signed}"
-    if not is_signed(app, query.get("auth_signature", ""), text):
-        return f"auth_signature is not that of {text!r}"
-    return None
+    signature = query.get("auth_signature", "")
+    text = f"{method}\n{path.removeprefix(prefix)}\n{signed}"
+    if is_signed(app, signature, text) or (prefix and is_signed(app, signature, f"{method}\n{path}\n{signed}")):
+        return None
+    return f"auth_signature is not that of {text!r}"
 
 
 def is_signed_body(query: Mapping[str, str], body: bytes | bytearray) -> bool:

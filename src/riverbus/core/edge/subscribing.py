@@ -1,7 +1,7 @@
 """Which channels a page may subscribe to, and how a subscription begins.
 
 The first frames come in this order: `subscription_succeeded`; in a cache channel its newest event, or `cache_miss`;
-what a page that resumes has missed; then what is live.
+a gap if the client asks for more history than it may get; what it has missed; then live events.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher:cache_miss",
 )
 NO_NAME = f"a channel's name has 1 to {limits.PAGE_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
+HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _PRESENCE = "presence-"
 _PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
@@ -97,6 +98,8 @@ def begin(session: EdgeSession, wanted: Join, channel: bytes, answer: Answer | N
             start = min(start, missed)
     # If the connection ends before what was missed has arrived, the page comes back with this id.
     (answer or Answer({})).give(session, name, start)
+    if isinstance(since, int) and since > HISTORY_EVENTS_MAX and machine.range(channel, ID_MIN, start, 1):
+        session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     session.subscribe("bus", channel)
     session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
@@ -120,14 +123,14 @@ def _refusal(session: EdgeSession, wanted: Join, channel: bytes) -> tuple[str, i
     name, app = wanted.channel, session.app
     if name.startswith(USER_CHANNEL):
         is_own = session.signed_in is not None and name == USER_CHANNEL + session.signed_in[0].decode()
-        return None if is_own else (f"only pages that are signed in as this user may subscribe to {name}", 401)
+        return None if is_own else (f"only clients that are signed in as this user may subscribe to {name}", 401)
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
     signed = f"{session.socket_id}:{name}" + ("" if wanted.channel_data is None else f":{wanted.channel_data}")
     if name.startswith(_PRIVATE) and not is_authorized(app, wanted.auth, signed):
         return f"auth is not the signature of {signed} by this app's secret", 401
     if len(session.subscribed["bus"]) >= limits.PAGE_CHANNELS_MAX and channel not in session.subscribed["bus"]:
-        return f"a page may subscribe to {limits.PAGE_CHANNELS_MAX} channels", 413
+        return f"a client may subscribe to {limits.PAGE_CHANNELS_MAX} channels", 413
     return None
 
 
@@ -151,7 +154,7 @@ def _start(machine: StateMachine, channel: bytes, since: MessageId | int) -> Mes
     """
     if isinstance(since, MessageId):
         return since
-    newest = machine.range(channel, ID_MIN, ID_MAX, since, reverse=True)
+    newest = machine.range(channel, ID_MIN, ID_MAX, min(since, HISTORY_EVENTS_MAX), reverse=True)
     return newest[-1].id.previous() if newest else machine.last_id(channel)
 
 

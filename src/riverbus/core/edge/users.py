@@ -68,7 +68,7 @@ class SignedIn:
             return
         user = member[0].decode()
         if session.signed_in is not None and session.signed_in[0] != member[0]:
-            session.fail(Failure(_REFUSED, "this page is signed in as another user", stays=True))
+            session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True))
             return
         session.tell("pusher:signin_success", {"user_data": said.user_data})
         if session.signed_in is None:

@@ -31,6 +31,7 @@ from riverbus.core.edge import publishing, users
 from riverbus.core.edge.publishing import BadRequest, NewEvent
 from riverbus.core.edge.rates import Rates
 from riverbus.core.edge.signatures import is_signed_body, request_refusal
+from riverbus.core.edge.traffic import Traffic
 from riverbus.core.engine import Engine
 from riverbus.edge_messages import CHANNEL_NAME, App, decode_json
 from riverbus.messages import BusError, MessageId, OutcomeUnknown
@@ -83,6 +84,7 @@ class Api:
         rows: tuple[tuple[str, str, Callable[[Asked], Awaitable[Answer]]], ...] = (
             ("POST", "/apps/{app}/events", self._event),
             ("POST", "/apps/{app}/batch_events", self._batch),
+            ("GET", "/apps/{app}/connections", self._connections),  # Reverb's
             ("GET", "/apps/{app}/channels", self._channels),
             ("GET", "/apps/{app}/channels/{channel}", self._channel),
             ("GET", "/apps/{app}/channels/{channel}/users", self._users),
@@ -109,6 +111,7 @@ class Api:
         body = bytearray()
         try:
             app, query = self._believed(request.scope, request.path_params.get("app"))
+            self._engine.edge.traffic[app.id].api_requests += 1
             await self._read(request, body)
             _check_digest(query, body)
             given = (request.headers.get(name, "") for name in ("idempotency-key", "traceparent"))
@@ -134,7 +137,7 @@ class Api:
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
         now_s = self._engine.wall_ms() / 1000
-        if refusal := request_refusal(app, scope["method"], scope["path"], query, now_s):
+        if refusal := request_refusal(app, scope["method"], scope["path"], query, now_s, scope["root_path"]):
             raise BadRequest(401, refusal)
         return app, query
 
@@ -157,14 +160,22 @@ class Api:
     def take_event(self, scope: Scope, body: bytes, answer: Callable[[Answer], None]) -> bool:
         """Does what the route for POST /apps/ID/events does. False if the request wants more than to publish."""
 
+        traffic = Traffic()  # a request without a valid signature counts for no app
+
         def tell(outcome: Sequence[MessageId] | Exception) -> None:
-            said = _refusal(outcome) if isinstance(outcome, Exception) else _json({}, outcome)
+            traffic.api_requests += 1
+            if isinstance(outcome, Exception):
+                said = _refusal(outcome)
+            else:
+                said = _json({}, outcome)
+                traffic.published_events += len(outcome)
             self._count(scope, said)
             answer(said)
 
         told: Callable[[Any], None] = tell
         try:
-            app, query = self._believed(scope, scope["path"].split("/")[2])
+            app, query = self._believed(scope, scope["path"].split("/")[-2])
+            traffic = self._engine.edge.traffic[app.id]
             _check_digest(query, body)
             event = _decode(body, _events)
             if event.info:
@@ -207,6 +218,7 @@ class Api:
             looks = [self._info.look_at(app, *each) for each in wanted]
             looking = asyncio.gather(*looks, return_exceptions=True)  # they don't undo what is published
         ids = await self._turn.told(publishing.publish, self._engine.registry, app, events)
+        self._engine.edge.traffic[app.id].published_events += len(ids)
         found = [] if looking is None else await looking
         return ids, [{} if isinstance(each, BaseException) else each for each in found]
 
@@ -218,6 +230,9 @@ class Api:
                 raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
 
     # --- channels and users -------------------------------------------------------------------------------------------
+
+    async def _connections(self, asked: Asked) -> Answer:
+        return _json(await self._info.connections(asked.app))
 
     async def _channels(self, asked: Asked) -> Answer:
         prefix, attributes = asked.query.get("filter_by_prefix", ""), _attributes(asked.query.get("info", ""))

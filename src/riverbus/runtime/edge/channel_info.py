@@ -1,4 +1,4 @@
-"""The answers of the HTTP API about an app's channels. Subscribers are counted on all nodes.
+"""The answers of the HTTP API about an app's channels and connections. They are counted on all nodes.
 
 Redis clients that are subscribed to a channel of the app count as well as pages. Long answers are made in parts, so
 that they hold up nobody.
@@ -8,12 +8,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Generator, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
+import msgspec
+
 from riverbus.core.delivery import census
+from riverbus.core.delivery.topics import Told
 from riverbus.core.edge.members import members_of
+from riverbus.core.edge.traffic import Traffic
 from riverbus.core.engine import Engine
 from riverbus.core.glob import literal
+from riverbus.core.state.roster import name_of
 from riverbus.edge_messages import CHANNEL_NAME, App
 from riverbus.limits import ANSWER_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Kind
@@ -24,12 +30,28 @@ PRESENCE = "presence-"
 TTL_S_MAX = 2**31 - 1  # the TTL of an event that is kept for ever
 Attributes = dict[str, object]
 Made = TypeVar("Made")
+_TOPIC = "apps"
+_traffic = msgspec.json.Decoder(dict[str, Traffic])
 
 
 class ChannelInfo:
     def __init__(self, engine: Engine, turn: Turn) -> None:
         self._engine = engine
         self._turn = turn
+        engine.registry.topics.add(_TOPIC, lambda _: engine.edge.status())
+
+    async def connections(self, app: App) -> Attributes:
+        """The app's connections in the cluster. `uncounted_nodes` names the nodes that gave no count, if any."""
+        engine = self._engine
+        told: list[Told] = await self._turn.told(engine.registry.ask_all, _TOPIC, {})
+        counts = {}
+        for each in told:
+            with suppress(msgspec.DecodeError):  # a refusal has no JSON
+                counts[each.node] = _traffic.decode(each.json).get(app.id, Traffic()).connected
+        found: Attributes = {"connections": sum(counts.values())}
+        if uncounted := [name_of(peer) for peer in engine.members.peers if peer not in counts]:
+            found["uncounted_nodes"] = uncounted
+        return found
 
     async def occupied(self, app: App, prefix: str, attributes: Collection[str]) -> dict[str, Attributes] | None:
         """The channels with a subscriber whose names begin so. None if they are too many for an answer."""

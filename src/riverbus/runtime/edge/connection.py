@@ -6,6 +6,7 @@ What arrives becomes messages for its session, whose output is written to the so
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,9 @@ from riverbus.wire.pusher.websocket import WebSocket
 
 if TYPE_CHECKING:
     from riverbus.runtime.edge.server import EdgeServer
+
+_RESUME_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
+_NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has up to 64 letters, digits, - and _")
 
 
 class PageConnection(ClientSocket):
@@ -41,11 +45,14 @@ class PageConnection(ClientSocket):
             page_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.PAGE_HIGH_BYTES)
 
     def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, page: str) -> None:
-        """`page` is the name by which it resumes, or empty."""
+        """`page` is the name by which the client wants to resume, or empty."""
         self._websocket = WebSocket()
         self._server.turn.enter()
-        self.session = self._server.edge.open(self, encoders, app, address, page=page)
+        name = page if _RESUME_NAME.fullmatch(page) else ""
+        self.session = self._server.edge.open(self, encoders, app, address, page=name)
         self.session.greet(self._server.about if app.is_local else {})
+        if name != page:
+            self.session.fail(_NO_RESUME)
 
     def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join) -> None:
         self._server.turn.enter()
@@ -70,6 +77,7 @@ class PageConnection(ClientSocket):
             return
         self._server.turn.enter()
         self._server.edge.registry.counters.bytes_read += len(data)
+        session.traffic.received_bytes += len(data)
         messages = websocket.receive(data, session.message_bytes_max)
         if websocket.held_bytes >= limits.HOLDINGS_SMALL_BYTES:
             self._server.edge.registry.holdings.weigh(session)

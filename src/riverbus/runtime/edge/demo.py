@@ -11,11 +11,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import Annotated
 from urllib.parse import parse_qsl
 
 import msgspec
-from starlette.middleware import Middleware
-from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
@@ -26,34 +25,38 @@ from riverbus.core.edge.signatures import sign
 from riverbus.core.engine import Engine
 from riverbus.edge_messages import App, Event
 from riverbus.messages import BusError, ErrorReply, Kind, Reply
-from riverbus.runtime.edge import doors
+from riverbus.runtime.edge import doors, health
 from riverbus.runtime.turn import Turn
 
 CHANNEL = "presence-chat"
 _STATIC = Path(__file__).with_name("static")
-_FROM_HERE = Middleware(  # doors.py has refused all others
-    CORSMiddleware, allow_origin_regex=".*", allow_methods=["POST"], allow_headers=["*"]
-)
 Answer = Callable[[App, bytes], Awaitable[Response]]
 
 
 class _Line(msgspec.Struct):
     """A line of the chat. `page` and `number` tell a repeated request from a new one."""
 
-    page: str
+    page: Annotated[str, msgspec.Meta(max_length=64)]
     number: int
     name: str
     text: str
 
 
 def routes(engine: Engine, turn: Turn) -> list[Route]:
-    def local(path: str, answer: Answer, method: str = "POST") -> Route:
-        """A route for the built-in app, if there is one."""
+    def built_in(request: Request) -> App | None:
+        """The built-in app, if there is one and this request may use it."""
+        app = next((app for app in engine.edge.apps.values() if app.is_local), None)
+        return None if app is None or doors.is_foreign(app, dict(request.headers.raw)) else app
 
+    async def home(request: Request) -> Response:
+        if built_in(request) is None:
+            return health.ok()
+        return Response((_STATIC / "chat.html").read_bytes(), media_type="text/html")
+
+    def local(path: str, answer: Answer) -> Route:
         async def endpoint(request: Request) -> Response:
-            app = next((app for app in engine.edge.apps.values() if app.is_local), None)
-            if app is None or doors.refusal(app, dict(request.headers.raw)) is not None:
-                return PlainTextResponse("this is only for the built-in app, and for pages of this machine\n", 404)
+            if (app := built_in(request)) is None:
+                return PlainTextResponse("this is only for the built-in app, and for clients on this machine\n", 404)
             body = b""
             async for part in request.stream():
                 body += part
@@ -61,11 +64,10 @@ def routes(engine: Engine, turn: Turn) -> list[Route]:
                     return PlainTextResponse("this is too long\n", 413)
             return await answer(app, body)
 
-        methods = [method, "OPTIONS"] if method == "POST" else [method]
-        return Route(path, endpoint, methods=methods, middleware=[_FROM_HERE])
+        return Route(path, endpoint, methods=["POST", "OPTIONS"])
 
     return [
-        local("/", _page, "GET"),
+        Route("/", home, methods=health.METHODS),
         local("/chat", partial(_say, engine, turn)),
         local("/pusher/auth", _sign_channel),
         local("/broadcasting/auth", _sign_channel),
@@ -73,10 +75,6 @@ def routes(engine: Engine, turn: Turn) -> list[Route]:
         Route("/resume.js", partial(_file, "resume.js", "text/javascript")),
         Route("/resume.d.ts", partial(_file, "resume.d.ts", "text/plain")),
     ]
-
-
-async def _page(app: App, body: bytes) -> Response:
-    return Response((_STATIC / "chat.html").read_bytes(), media_type="text/html")
 
 
 async def _file(name: str, media_type: str, request: Request) -> Response:
@@ -108,7 +106,7 @@ async def _say(engine: Engine, turn: Turn, app: App, body: bytes) -> Response:
         line = msgspec.json.decode(body, type=_Line)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         return PlainTextResponse(f"{error}\n", 400)
-    channel, key, waiter = app.prefix + CHANNEL.encode(), f"{line.page[:64]}-{line.number}", _Waiter()
+    channel, key, waiter = app.prefix + CHANNEL.encode(), f"{line.page}-{line.number}", _Waiter()
     payload = msgspec.json.encode(Event("say", msgspec.Raw(msgspec.json.encode(line))))
     turn.enter()
     engine.write(channel, PublishOnce(channel, Kind.PUBLISH, payload, key.encode()), waiter)

@@ -1,4 +1,4 @@
-"""Decides whether a page may use an app, by the origin that its browser reports."""
+"""Decides whether a client may use an app, by the origin that it reports."""
 
 from __future__ import annotations
 
@@ -14,18 +14,33 @@ _LOCAL = ("localhost", "127.0.0.1", "::1")
 
 
 def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
-    """Why a page is refused, or None. `headers` have names in lower case.
-
-    Programs that are not browsers send no Origin, and could send any.
-    """
+    """Why a client is refused, or None. `headers` have names in lower case."""
     if is_foreign(app, headers):
         return Failure(4009, "the built-in app is for this machine: add an [[app]] to the configuration")
     origin = headers.get(b"origin", b"").decode("latin-1")
     if headers.get(b"sec-fetch-site") == b"same-origin":  # browsers send no Origin then
         return None
-    if app.origins and not any(fnmatchcase(origin.lower(), allowed.lower()) for allowed in app.origins):
-        return Failure(4009, f"this app has no pages at {origin or 'a client without an Origin'}")
-    return None
+    if not app.origins or any(_matches(origin.lower(), allowed.lower()) for allowed in app.origins):
+        return None
+    if not _is_native(headers):
+        return Failure(4009, f"this app does not allow the origin {origin or '(none)'}")
+    return None if app.has_native_clients else Failure(4009, "this app allows only its origins: see native_clients")
+
+
+def _matches(origin: str, pattern: str) -> bool:
+    return origin == pattern or fnmatchcase(origin, pattern)  # an IPv6 address has brackets, like a character class
+
+
+def _is_native(headers: Mapping[bytes, bytes]) -> bool:
+    """Native clients send no Origin, or make one of the server's own address, as Python's websocket-client does."""
+    if b"sec-fetch-site" in headers:
+        return False
+    origin = headers.get(b"origin")
+    return not origin or _authority(origin) == _authority(headers.get(b"host", b""))
+
+
+def _authority(url: bytes) -> bytes:
+    return url.lower().rpartition(b"://")[2].removesuffix(b"/").removesuffix(b":443").removesuffix(b":80")
 
 
 def is_foreign(app: App, headers: Mapping[bytes, bytes]) -> bool:

@@ -2,7 +2,7 @@
 
 uvicorn parses requests. When one asks for a WebSocket or an event stream, its connection gets a protocol of ours, so
 that an event is written to thousands of pages without a task or a copy for each. All other requests are for the HTTP
-API (api.py) and the built-in app's page (demo.py).
+API (api.py), health checks (health.py) and the built-in app's chat (demo.py).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import asyncio
 import os
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import randrange
 from typing import TYPE_CHECKING, Any, cast
@@ -19,8 +19,9 @@ from urllib.parse import parse_qsl, unquote
 
 import uvicorn
 from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.middleware.cors import CORSMiddleware
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, RequestResponseCycle
-from websockets.utils import accept_key
 
 from riverbus import limits
 from riverbus.core.counters import API_CROWDED, PAGE_REFUSED, PAGES_FULL
@@ -31,10 +32,12 @@ from riverbus.core.state.roster import name_of
 from riverbus.edge_messages import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
-from riverbus.runtime.edge import demo, doors
+from riverbus.runtime.edge import demo, doors, handshake, health
 from riverbus.runtime.edge.api import Answer, Api
 from riverbus.runtime.edge.connection import PageConnection
+from riverbus.runtime.edge.handshake import Opening
 from riverbus.runtime.edge.pace import Pace
+from riverbus.runtime.edge.paths import split_prefix
 from riverbus.runtime.http_server import HttpServer, Impatient
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.tls import Certificates, Gate
@@ -48,20 +51,24 @@ from riverbus.wire.redis.parsing import CommandError
 if TYPE_CHECKING:
     from riverbus.runtime.edge.webhooks import HttpPoster
 
-_SWITCHED = (
-    b"HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\nsec-websocket-accept: %b\r\n\r\n"
-)
-_NO_WEBSOCKET = b"HTTP/1.1 %b\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
-_NO_STREAM = (
-    b"HTTP/1.1 %d Refused\r\ncontent-type: text/plain; charset=utf-8\r\naccess-control-allow-origin: *\r\n"
-    b"connection: close\r\ncontent-length: %d\r\n\r\n%b"
+# Any origin may ask. Cookies grant nothing here: each route checks a signature or the app's origins, or is public.
+_CORS = Middleware(
+    CORSMiddleware,
+    allow_origin_regex=".*",
+    allow_methods=["GET", "HEAD", "POST"],
+    allow_headers=["*"],
+    allow_credentials=True,
+    allow_private_network=True,
+    expose_headers=["retry-after", "riverbus-ids"],
 )
 _H2C = re.compile(rb"\r\nupgrade: *h2c(?=\r\n)", re.IGNORECASE)
-_PAGE_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
-_STREAM = b"/sse/"
+_SCHEME_AND_HOST = re.compile(rb"\A[A-Za-z]+://[^/?]*(?=/)")  # the absolute form of RFC 9112, section 3.2.2
+_STREAM = re.compile("/sse/[^/]+/[^/]+")
+_WEBSOCKET = re.compile(r"/app/[^/]+\Z")
 _EVENTS = re.compile("/apps/[^/]+/events")
 # The retry time of an event stream: each client gets its own, so they don't all return at once.
 _RETRY_MS = (1000, 3000)
+Take = Callable[[asyncio.Transport, Opening], bytes]
 _STOPS = Failure(4200, "this node stops")
 _SLICE_S = 0.1  # pages leave a node that stops in slices
 _IDLE_S = 1.0  # then a kept connection ends; before that, behind an answer, when no request is on its way
@@ -85,8 +92,11 @@ class EdgeServer:
         self._poster: HttpPoster | None = None
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
         self.api = Api(engine, turn)
+        routes = [*self.api.routes, *health.routes(engine, lambda: self.is_leaving), *demo.routes(engine, turn)]
+        # These may follow a proxy's prefix. With "/", every path that ends in a slash would be found.
+        self.patterns = [*(route.path_regex for route in routes if route.path != "/"), _STREAM]
         config = uvicorn.Config(
-            Starlette(routes=[*self.api.routes, *demo.routes(engine, turn)]),
+            Starlette(routes=routes, middleware=[_CORS]),
             http=partial(_EdgeProtocol, self, Newcomers(), limits.EDGE_REQUESTS_MAX),  # type: ignore[arg-type]
             ws="none",
             lifespan="off",
@@ -143,60 +153,60 @@ class EdgeServer:
 
     # --- new pages ----------------------------------------------------------------------------------------------------
 
-    # Both return the answer that refuses the request. It is empty if the connection has become a page's.
+    # Both return the last response of the connection. It is empty if the connection has become a session.
 
-    def upgrade(self, transport: asyncio.Transport, url: str, headers: Mapping[bytes, bytes], address: str) -> bytes:
-        """A request for a WebSocket, at `/app/KEY` after any path. After `/page/NAME` the page resumes by this name."""
-        key = headers.get(b"sec-websocket-key")
-        if key is None or headers.get(b"sec-websocket-version") != b"13":
-            return _NO_WEBSOCKET % b"426 Upgrade Required\r\nsec-websocket-version: 13"
-        transport.write(_SWITCHED % accept_key(key.decode("latin-1")).encode())
+    def upgrade(self, transport: asyncio.Transport, request: Opening) -> bytes:
+        """Opens a WebSocket, at `/app/KEY` after any path. After `/page/NAME` the client resumes by this name."""
+        if refusal := handshake.websocket_refusal(request):
+            return refusal
+        transport.write(handshake.websocket_head(request))
         connection = PageConnection(self, transport)
-        *path, folder, app_key = ["", "", *map(unquote, url.partition("?")[0].rstrip("/").split("/"))]
-        app = self._admit(app_key if folder == "app" else "", headers, address)
+        *path, folder, app_key = ["", "", *map(unquote, request.url.partition("?")[0].rstrip("/").split("/"))]
+        app = self._admit(app_key if folder == "app" else "", request)
         if isinstance(app, Failure):
             connection.refuse(app)
         else:
-            page = path[-1] if path[-2:-1] == ["page"] and _PAGE_NAME.fullmatch(path[-1]) else ""
-            connection.open(app, self._encoders[app_key], address, page)
+            connection.open(app, self._encoders[app_key], request.address, path[-1] if path[-2:-1] == ["page"] else "")
         return b""
 
-    def stream(self, transport: asyncio.Transport, url: str, headers: Mapping[bytes, bytes], address: str) -> bytes:
-        """A request for an event stream, at `/sse/KEY/CHANNEL`. A browser comes back only if the answer was 200."""
-        path, _, search = url.partition("?")
-        app_key, _, channel = unquote(path).removeprefix(_STREAM.decode()).partition("/")
-        query = dict(parse_qsl(search))
-        app = self._admit(app_key, headers, address)
+    def stream(self, route: str, transport: asyncio.Transport, request: Opening) -> bytes:
+        """Opens an event stream. `route` is `/sse/KEY/CHANNEL`. A browser reconnects only after a status of 200."""
+        app_key, _, channel = route.removeprefix("/sse/").partition("/")
+        query = dict(parse_qsl(request.url.partition("?")[2]))
+        head = handshake.stream_head(request)
+        if request.method == "GET":
+            head += event_stream.retry(randrange(*_RETRY_MS))
+        app = self._admit(app_key, request)
         if isinstance(app, Failure):
-            if app.code < 4100:
-                return _refusal(403, app.message)
-            return event_stream.HEAD + event_stream.retry(randrange(*_RETRY_MS))
-        since = headers.get(b"last-event-id", b"").decode("latin-1") or query.get("since")
+            return handshake.refusal(request, 403, app.message) if app.code < 4100 else head
+        since = request.headers.get(b"last-event-id", b"").decode("latin-1") or query.get("since")
         try:
             start = None if since is None else place(since)
         except CommandError:
-            return _refusal(400, f"{since!r} is no id, `now` or number of events such as -50")
+            return handshake.refusal(request, 400, f"{since!r} is no id, `now` or number of events such as -50")
         if refusal := subscribing.stream_refusal(app, channel, query, time.time()):
-            return _refusal(401, refusal)
-        transport.write(event_stream.HEAD + event_stream.retry(randrange(*_RETRY_MS)))
-        PageConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+            return handshake.refusal(request, 401, refusal)
+        if request.method == "HEAD":
+            return head
+        transport.write(head)
+        wanted = Join(channel, since=start)
+        PageConnection(self, transport).listen(app, EventStreamEncoder(app.id), request.address, wanted)
         return b""
 
-    def _admit(self, app_key: str, headers: Mapping[bytes, bytes], address: str) -> App | Failure:
+    def _admit(self, app_key: str, request: Opening) -> App | Failure:
         self.turn.enter()
-        refusal = self.edge.refusal(app_key) or doors.refusal(self.edge.apps[app_key], headers)
+        refusal = self.edge.refusal(app_key) or doors.refusal(self.edge.apps[app_key], request.headers)
         if refusal is not None:
-            self.edge.registry.counters.drop(PAGE_REFUSED, address)
+            self.edge.registry.counters.drop(PAGE_REFUSED, request.address)
             return refusal
         if self.is_leaving:
             return _STOPS
         app = self.edge.apps[app_key]
-        return self.edge.crowd(app, address, self.pages_max) or app
+        return self.edge.crowd(app, request.address, self.pages_max) or app
 
 
-def _refusal(status: int, reason: str) -> bytes:
-    text = reason.encode(errors="replace") + b"\n"
-    return _NO_STREAM % (status, len(text), text)
+def _not_upgraded(transport: asyncio.Transport, request: Opening) -> bytes:
+    return handshake.upgrade_required(request, "this path is for WebSockets: proxies must pass Upgrade and Connection")
 
 
 def _nothing() -> None: ...
@@ -209,7 +219,7 @@ class _EdgeProtocol(Impatient):
         super().__init__(*known, **more)
         self._edge_server = edge_server
         self._api = edge_server.api
-        self._is_stream = False
+        self._take: Take | None = None  # takes the connection over once the request is complete
         self._event: RequestResponseCycle | None = None  # a request to publish an event, whose body is arriving
 
     def on_crowded(self) -> None:
@@ -220,7 +230,8 @@ class _EdgeProtocol(Impatient):
 
     def _get_upgrade(self) -> bytes | None:
         """The parser has seen that `Connection` asks for it. uvicorn would look again, at its last line only."""
-        return dict(self.headers).get(b"upgrade", b"").lower()
+        offered = handshake.tokens(handshake.headers_of(self.headers).get(b"upgrade", b"").lower())
+        return b"websocket" if b"websocket" in offered else None
 
     def handle_websocket_upgrade(self) -> None:
         if self.cycle is None or self.cycle.response_complete:
@@ -229,14 +240,27 @@ class _EdgeProtocol(Impatient):
             self.transport.abort()
 
     def on_headers_complete(self) -> None:
-        is_idle = self.cycle is None or self.cycle.response_complete
-        self._is_stream = is_idle and self.parser.get_method() == b"GET" and self.url.startswith(_STREAM)
-        if not self._is_stream:
+        self.url = _SCHEME_AND_HOST.sub(b"", self.url)
+        path = unquote(self.url.partition(b"?")[0].decode("latin-1"))
+        self.scope["root_path"], route = split_prefix(path, self._edge_server.patterns)
+        self._take = self._taker(route)
+        if self._take is None:
             super().on_headers_complete()
 
+    def _taker(self, route: str) -> Take | None:
+        """None for the requests that uvicorn dispatches: ordinary ones, and WebSocket handshakes."""
+        if self.parser.get_method() not in (b"GET", b"HEAD") or (self.cycle and not self.cycle.response_complete):
+            return None
+        if self.parser.should_upgrade() and self._should_upgrade():
+            return None
+        if route.startswith("/sse/"):
+            return partial(self._edge_server.stream, route)
+        is_routed = any(pattern.fullmatch(route) for pattern in self._edge_server.patterns)
+        return _not_upgraded if not is_routed and _WEBSOCKET.search(route) else None
+
     def on_message_complete(self) -> None:
-        if self._is_stream:
-            self._hand_over(self._edge_server.stream)
+        if self._take is not None:
+            self._hand_over(self._take)
         else:
             super().on_message_complete()
 
@@ -245,7 +269,8 @@ class _EdgeProtocol(Impatient):
     def _start_asgi_task(self, cycle: RequestResponseCycle, app: Any) -> None:
         scope = cycle.scope
         cycle.keep_alive = cycle.keep_alive and not self._edge_server.is_leaving
-        if scope["method"] != "POST" or not _EVENTS.fullmatch(scope["path"]):
+        is_event = scope["method"] == "POST" and _EVENTS.fullmatch(scope["path"], len(scope["root_path"]))
+        if not is_event or b"origin" in dict(scope["headers"]):  # a browser needs the CORS headers
             super()._start_asgi_task(cycle, app)
         elif cycle.more_body:
             self._event = cycle
@@ -292,18 +317,18 @@ class _EdgeProtocol(Impatient):
             self.transport.close()
         on_response()
 
-    def _hand_over(self, take: Callable[[asyncio.Transport, str, Mapping[bytes, bytes], str], bytes]) -> None:
+    def _hand_over(self, take: Take) -> None:
         """The connection is a page's from now on. A refused one stays in line: it may never read its answer."""
         if are_short():  # no answer: over TLS, that would keep it open
             self._edge_server.edge.registry.counters.drop(PAGES_FULL, self.client[0] if self.client else "?")
             self.transport.abort()
             return
         self.connections.discard(self)
-        headers = dict(self.headers)
-        headers[b"x-forwarded-for"] = b",".join([value for name, value in self.headers if name == b"x-forwarded-for"])
+        headers = handshake.headers_of(self.headers)
         address = doors.address_of(Address(*(self.client or ("?", 0))), headers, self._edge_server.proxies)
+        request = Opening(self.parser.get_method().decode(), self.url.decode("latin-1"), headers, str(address))
         self.parser = None  # type: ignore[assignment]
-        if refusal := take(self.transport, self.url.decode("latin-1"), headers, str(address)):
+        if refusal := take(self.transport, request):
             self.transport.write(refusal)
             self.transport.close()
         else:

@@ -14,7 +14,7 @@ import msgspec
 
 from riverbus.edge_messages import RESERVED_EVENTS, Event, Failure, SparingFrames, Told, decode_json
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
-from riverbus.wire.pusher.websocket import close_frame, text_frame
+from riverbus.wire.pusher.websocket import PING_FRAME, close_frame, text_frame
 
 OVER_CAPACITY = 4100
 GAP = "pusher:gap"
@@ -40,6 +40,9 @@ class PusherEncoder:
         if told.id is not None and self._has_ids:
             message["id"] = str(told.id)
         return text_frame(_encode(message))
+
+    def keepalive(self) -> bytes:
+        return PING_FRAME
 
     def fail(self, failure: Failure) -> bytes:
         """The error, and the frame that closes the connection, unless the code lets it go on."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -11,7 +12,7 @@ from riverbus.edge_messages import ClientEvent, Join, Malformed, Ping, Pong, Qui
 from riverbus.messages import MessageId
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
-HISTORY_EVENTS_MAX = 1000  # a subscription may begin with so many of the newest events
+_COUNT = re.compile(r"-\d{1,20}")
 _ANY = msgspec.Raw(b"{}")
 Noun = TypeVar("Noun")
 
@@ -57,8 +58,8 @@ def place(since: str) -> MessageId | int:
     """`now`, `-50` for the newest 50 events, or an id. Raises CommandError."""
     if since == "now":
         return 0
-    if since.startswith("-") and since[1:].isdecimal():
-        return min(int(since[1:5]), HISTORY_EVENTS_MAX)
+    if _COUNT.fullmatch(since):
+        return -int(since)
     return stream_id(since.encode())
 
 
@@ -83,4 +84,4 @@ def read(text: bytes) -> Said:
             return ClientEvent(message.event, message.channel, message.data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CommandError) as error:
         return Malformed(str(error))
-    return Malformed(f"there is no event {message.event[:50]!r} for a page to send")
+    return Malformed(f"there is no event {message.event[:50]!r} for a client to send")

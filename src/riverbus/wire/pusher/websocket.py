@@ -17,6 +17,7 @@ from riverbus.limits import PAGE_MESSAGE_BYTES_MAX
 
 _LOGGER = logging.getLogger("websockets.server")
 _TEXT_FRAME = 0x81  # the whole message
+PING_FRAME = b"\x89\x00"
 
 
 class WebSocket:
