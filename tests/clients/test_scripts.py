@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -110,6 +111,29 @@ return cjson.decode('[true, false, 12]')
 return cjson.decode(ARGV[1])
 return {pcall(cjson.decode, '{')}
 return #cjson.decode('[]')
+return cjson.decode('"a\tb\nc\1\127"')
+return {pcall(cjson.decode, ('['):rep(1001))}
+return {pcall(cjson.encode, {[true] = 1})}
+local t = {} t[1] = t return {pcall(cjson.encode, t)}
+return {cjson._NAME, cjson.encode_max_depth(), cjson.encode_keep_buffer(), cjson.encode_sparse_array()}
+local js = cjson.new() js.encode_sparse_array(true) return {js.encode({[50] = 1}), pcall(cjson.encode, {[50] = 1})}
+local json = cjson.new() json.encode_number_precision(3) return json.encode(math.pi)
+local json = cjson.new() json.encode_invalid_numbers('on') return json.encode({1/0, -1/0, 0/0})
+local json = cjson.new() json.encode_invalid_numbers('null') return json.encode({1/0})
+local json = cjson.new() json.decode_max_depth(1) return {pcall(json.decode, '[[]]')}
+return (pcall(cjson.encode_number_precision, 15))
+math.randomseed(0) return {math.random(1e9), tostring(math.random()), math.random(-5, 50), math.random('7')}
+math.randomseed(-7.9) return math.random(1e9)
+math.randomseed(1797701885933) return math.random(1e9)
+math.random(0)
+math.random(3, 2)
+math.random(1, 2, 3)
+math.random('x')
+return {redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL, type(gcinfo())}
+return redis.acl_check_cmd('set', KEYS[1], 1) and redis.call('get', KEYS[1])
+return redis.acl_check_cmd()
+return redis.acl_check_cmd({})
+return redis.acl_check_cmd('nosuch')
 return {bit.band(0xFF, 0x3C, 7), bit.bor(1, 2, 2^31), bit.bxor(-1, 5), bit.bnot(0), bit.tobit(2^32 + 5)}
 return {bit.lshift(1, 31), bit.lshift(3, 33), bit.rshift(-1, 28), bit.arshift(-256, 4), bit.rol(0x12345678, 12)}
 return {bit.ror(0x12345678, 12), bit.bswap(0x12345678), bit.tohex(-1), bit.tohex(0xABCDEF, 4), bit.tohex(255, -4)}
@@ -149,7 +173,6 @@ SHEBANGS = [
 OTHER_WORDS = {
     "return redis.call('nosuch', 'a')",
     "return redis.pcall('nosuch', 'a')",
-    "return {pcall(cjson.decode, '{')}",
     "return bit.band('x', 1)",
     "return struct.unpack('i', 'ab')",
     "return struct.pack('i', 'x')",
@@ -189,6 +212,63 @@ def wire(cluster: Cluster) -> Iterator[Wire]:
     wire.ask(b"DEL", b"harm")
     yield wire
     wire.close()
+
+
+@pytest.fixture
+def both(wire, redis_url):
+    """Sends a command to a node and to redis-server, and returns the reply, which must be the same."""
+    with closing(Wire(int(redis_url.rpartition(":")[2]))) as theirs:
+
+        def ask(*command):
+            reply = wire.ask(*command)
+            assert reply == theirs.ask(*command), command
+            return reply
+
+        yield ask
+
+
+@pytest.mark.needs("redis-server")
+def test_cjson_takes_and_refuses_the_same_texts_as_on_redis(both):
+    script = b"""local json = cjson.new()
+        json.encode_invalid_numbers(true) json.decode_invalid_numbers(ARGV[2])
+        local is_taken, value = pcall(json.decode, ARGV[1])
+        return is_taken and json.encode(value) or value"""
+    pieces = (
+        rb'{ } [ ] , : " "a" \ \n \u00e9 \u0000 \u12 \ud83d \ude00 0 1 23 - + . e E p 0x F inf Infinity NaN'.split()
+    )
+    pieces += [b"true", b"false", b"null", b" ", b"\t", b"\n", b"\0", b"\x7f", b"\xff"]
+    chance = random.Random(1)
+    for _ in range(3000):
+        inner = b"".join(chance.choices(pieces, k=chance.randrange(5)))
+        text = chance.choice([b"%b", b'"%b"', b"[%b]", b"[1%b]", b'{"a":%b}', b"{%b:1}"]) % inner
+        both(b"EVAL", script, b"0", text, chance.choice([b"on", b"off"]))
+
+
+@pytest.mark.needs("redis-server")
+def test_acl_check_cmd_answers_as_on_redis(both):
+    both(*b"ACL SETUSER checker on >secret ~mine* %R~read* &news +@all -del -client|list".split())
+    both(b"AUTH", b"checker", b"secret")
+    allowed = b"set mine 1,SET mine,get read,publish news x,multi,client id,subscribe news,echo a"
+    denied = b"set read 1,set other,mget mine other,del mine,publish other x,client list,xadd other * f v"
+    for commands, answer in ((allowed, b"true"), (denied, b"false")):
+        for command in commands.split(b","):
+            script = b"return tostring(redis.acl_check_cmd(unpack(ARGV)))"
+            assert both(b"EVAL_RO", script, b"0", *command.split()) == ("$", answer)
+    both(b"AUTH", b"default", b"any")
+    both(b"ACL", b"DELUSER", b"checker")
+
+
+@pytest.mark.full
+def test_a_script_inherits_no_seed_and_no_settings(cluster):
+    script = b"""local found = cjson.encode({math.random(), math.random()})
+        math.randomseed(1) cjson.encode_max_depth(1) cjson.encode_number_precision(1)
+        return found"""
+    found = set()
+    for node in cluster.nodes:
+        with closing(Wire(node.resp_port)) as wire:
+            found.update(wire.ask(b"EVAL", script, b"0") for _ in range(3))
+            assert wire.ask(b"EVAL", b"return cjson.encode({{1.25}})", b"0") == ("$", b"[[1.25]]")
+    assert len(found) == 3 * len(cluster.nodes)
 
 
 ENDLESS = {

@@ -20,7 +20,7 @@ from riverbus.core.ports import Caller
 from riverbus.limits import SCRIPT_CPU_S, SCRIPT_MEMORY_BYTES, SCRIPT_SILENT_S
 from riverbus.messages import Encoded, ErrorReply, Reply
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
-from riverbus.wire.redis.table import noun_in_script
+from riverbus.wire.redis.table import noun_in_script, noun_to_check
 
 _SIZE = Struct(">I")  # as in sandbox.py
 _PROGRAM = "riverbus.runtime.scripts.sandbox"
@@ -172,6 +172,10 @@ class ScriptProcess(asyncio.SubprocessProtocol):
     def _call(self, job: _Job, kind: bytes, text: bytes) -> None:
         reader = hiredis.Reader()
         reader.feed(text)
+        if kind == b"a":
+            asked = noun_to_check(reader.gets())
+            self._send(self._encode(asked if isinstance(asked, ErrorReply) else int(job.caller.is_allowed(asked))))
+            return
         encoder = self._encoders[kind]
         command: Command = noun_in_script(reader.gets(), job.is_read_only)
 

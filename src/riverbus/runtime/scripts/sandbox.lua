@@ -1,17 +1,18 @@
--- What a script sees. It gets `exchange`, which gives the node a text and returns the node's next one, `sha1hex`, and the
--- libraries of libraries.lua.
--- Nothing else leads out of here, and a script reaches neither: it has copies of harmless functions, made anew each time.
+-- What a script sees. It gets `exchange`, which gives the node a text and returns the node's next one, `sha1hex`,
+-- `rand48`, and the libraries of cjson.lua and libraries.lua.
+-- Nothing else leads out of here, and a script reaches none of them: it has copies of harmless functions, made anew.
 --
--- Texts are in RESP. To the node: "c" and a command (RESP2), "C" and a command (RESP3), or "d" and what a script returned.
+-- Texts are in RESP. To the node: "c" and a command (RESP2), "C" and a command (RESP3), "a" and a command whose
+-- permission is asked, or "d" and what a script returned.
 -- From it: the reply of the command, or the next script as an array: what to do, digest, script, protocol, number of
 -- keys, keys and arguments.
 
-local exchange, sha1hex, bit, struct, cmsgpack = ...
+local exchange, sha1hex, rand48, new_cjson, bit, struct, cmsgpack = ...
 local assert, error, ipairs, next, pairs, pcall, select = assert, error, ipairs, next, pairs, pcall, select
 local setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall = setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall
-local byte, char, find, format, gsub, match, sub = string.byte, string.char, string.find, string.format, string.gsub, string.match, string.sub
-local concat, floor, ceil, huge, random_seed = table.concat, math.floor, math.ceil, math.huge, math.randomseed
-local compile, collect, frame, new_userdata = loadstring, collectgarbage, debug.getinfo, newproxy
+local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
+local concat, floor, ceil, modf = table.concat, math.floor, math.ceil, math.modf
+local compile, collect, frame = loadstring, collectgarbage, debug.getinfo
 
 -- --- RESP ------------------------------------------------------------------------------------------------------------
 
@@ -163,10 +164,10 @@ end
 
 -- --- redis -----------------------------------------------------------------------------------------------------------
 
-local function ask(...)
+local function ask(kind, ...)
   local count = select("#", ...)
   if count == 0 then return { err = "ERR Please specify at least one argument for this redis lib call" } end
-  local arguments, parts = { ... }, { protocol == 3 and "C*" or "c*", count, "\r\n" }
+  local arguments, parts = { ... }, { kind .. "*", count, "\r\n" }
   for index = 1, count do
     local argument = arguments[index]
     if type(argument) == "number" then
@@ -180,15 +181,17 @@ local function ask(...)
 end
 
 local redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
-redis.REPL_NONE, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_AOF, redis.REPL_ALL = 0, 1, 1, 2, 3
+redis.REPL_NONE, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_AOF, redis.REPL_ALL = 0, 2, 2, 1, 3
 redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.2.0", 0x00070200
-redis.pcall = ask
 
-function redis.call(...)
-  local reply = ask(...)
+local function raised(reply)
   if type(reply) == "table" and reply.err then error(reply, 0) end
   return reply
 end
+
+function redis.pcall(...) return ask(protocol == 3 and "C" or "c", ...) end
+function redis.call(...) return raised(redis.pcall(...)) end
+function redis.acl_check_cmd(...) return raised(ask("a", ...)) == 1 end
 
 function redis.sha1hex(...)
   local text = select("#", ...) == 1 and tostring((...))
@@ -219,174 +222,32 @@ function redis.log() end
 function redis.breakpoint() return false end
 function redis.debug() end
 
--- --- cjson -----------------------------------------------------------------------------------------------------------
+-- --- math.random -----------------------------------------------------------------------------------------------------
 
-local cjson = { null = new_userdata() }
-local escapes = { ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t" }
-local characters = { ['"'] = '"', ["\\"] = "\\", ["/"] = "/", b = "\b", f = "\f", n = "\n", r = "\r", t = "\t" }
-local DEPTH_MAX = 1000
+-- Redis' generator, so a seed gives the same numbers. Each script begins without a state, which means a random one.
+local random_state
+local INT_MAX = 2 ^ 31 - 1
 
-local function escaped(character)
-  return escapes[character] or format("\\u%04x", byte(character))
+-- An argument as C's int.
+local function integer(name, index, value)
+  local number = tonumber(value)
+  if not number then error("bad argument #" .. index .. " to '" .. name .. "' (number expected, got " .. type(value) .. ")", 3) end
+  number = (modf(number) + 2 ^ 31) % 2 ^ 32 - 2 ^ 31
+  return number == number and number or 0
 end
 
--- The length of an array; nil for an object, as which an empty table counts.
-local function length_of(items)
-  local count, last = 0, 0
-  for key in next, items do
-    if type(key) ~= "number" or key < 1 or key ~= floor(key) then return nil end
-    count, last = count + 1, key > last and key or last
-  end
-  if last > 10 and last > 2 * count then error("Cannot serialise table: excessively sparse array", 0) end
-  return count > 0 and last or nil
+function math.randomseed(seed)
+  random_state = integer("randomseed", 1, seed) % 2 ^ 32 * 2 ^ 16 + 0x330E
 end
 
-local function encode(value, parts, depth)
-  local kind = type(value)
-  if kind == "string" then
-    parts[#parts + 1] = '"' .. gsub(value, '[%c"\\/]', escaped) .. '"'
-  elseif kind == "number" then
-    if value ~= value or value == huge or value == -huge then
-      error("Cannot serialise number: must not be NaN or Inf", 0)
-    end
-    parts[#parts + 1] = format("%.14g", value)
-  elseif kind == "boolean" then
-    parts[#parts + 1] = tostring(value)
-  elseif value == nil or value == cjson.null then
-    parts[#parts + 1] = "null"
-  elseif kind ~= "table" then
-    error("Cannot serialise " .. kind .. ": type not supported", 0)
-  elseif depth > DEPTH_MAX then
-    error("Cannot serialise, excessive depth", 0)
-  else
-    local length = length_of(value)
-    parts[#parts + 1] = length and "[" or "{"
-    if length then
-      for index = 1, length do
-        if index > 1 then parts[#parts + 1] = "," end
-        encode(value[index], parts, depth + 1)
-      end
-    else
-      local is_first = true
-      for key, item in next, value do
-        if type(key) ~= "string" and type(key) ~= "number" then
-          error("Cannot serialise table: table key must be a number or string", 0)
-        end
-        if not is_first then parts[#parts + 1] = "," end
-        is_first = false
-        encode(type(key) == "number" and format("%.14g", key) or key, parts, depth + 1)
-        parts[#parts + 1] = ":"
-        encode(item, parts, depth + 1)
-      end
-    end
-    parts[#parts + 1] = length and "]" or "}"
-  end
-end
-
-function cjson.encode(...)
-  if select("#", ...) ~= 1 then error("bad argument #1 to 'encode' (expected 1 argument)", 2) end
-  local parts = {}
-  encode((...), parts, 1)
-  return concat(parts)
-end
-
-local function unexpected(text, at, wanted)
-  local found = at > #text and "T_END" or "invalid token"
-  error("Expected " .. wanted .. " but found " .. found .. " at character " .. at, 0)
-end
-
-local function utf8(code)
-  if code < 0x80 then return char(code) end
-  if code < 0x800 then return char(0xC0 + floor(code / 0x40), 0x80 + code % 0x40) end
-  if code < 0x10000 then
-    return char(0xE0 + floor(code / 0x1000), 0x80 + floor(code / 0x40) % 0x40, 0x80 + code % 0x40)
-  end
-  return char(0xF0 + floor(code / 0x40000), 0x80 + floor(code / 0x1000) % 0x40, 0x80 + floor(code / 0x40) % 0x40, 0x80 + code % 0x40)
-end
-
-local function decode_text(text, at)
-  local parts, from = {}, at + 1
-  while true do
-    local stop = find(text, '["\\%c]', from)
-    local mark = stop and sub(text, stop, stop)
-    if mark ~= '"' and mark ~= "\\" then unexpected(text, stop or #text + 1, "string") end
-    parts[#parts + 1] = sub(text, from, stop - 1)
-    if mark == '"' then return concat(parts), stop + 1 end
-    local escape = sub(text, stop + 1, stop + 1)
-    from = stop + 2
-    if characters[escape] then
-      parts[#parts + 1] = characters[escape]
-    else
-      local digits = escape == "u" and match(text, "^%x%x%x%x", from)
-      if not digits then unexpected(text, stop, "value") end
-      local code = tonumber(digits, 16)
-      from = from + 4
-      local low = code >= 0xD800 and code < 0xDC00 and match(text, "^\\u([dD][c-fC-F]%x%x)", from)
-      if low then
-        code = 0x10000 + (code - 0xD800) * 0x400 + tonumber(low, 16) - 0xDC00
-        from = from + 6
-      end
-      parts[#parts + 1] = utf8(code)
-    end
-  end
-end
-
-local function after_space(text, at)
-  return find(text, "[^ \t\r\n]", at) or #text + 1
-end
-
-local decode
-
-local function decode_items(text, at, depth, close, take)
-  if depth > DEPTH_MAX then error("Found too many nested data structures (" .. depth .. ")", 0) end
-  at = after_space(text, at + 1)
-  if sub(text, at, at) == close then return at + 1 end
-  while true do
-    at = after_space(text, take(at))
-    local mark = sub(text, at, at)
-    if mark == close then return at + 1 end
-    if mark ~= "," then unexpected(text, at, close == "]" and "comma or array end" or "comma or object end") end
-    at = after_space(text, at + 1)
-  end
-end
-
-function decode(text, at, depth)
-  local mark = sub(text, at, at)
-  if mark == '"' then return decode_text(text, at) end
-  local items, count = {}, 0
-  if mark == "[" then
-    return items, decode_items(text, at, depth, "]", function(from)
-      count = count + 1
-      items[count], from = decode(text, from, depth + 1)
-      return from
-    end)
-  end
-  if mark == "{" then
-    return items, decode_items(text, at, depth, "}", function(from)
-      if sub(text, from, from) ~= '"' then unexpected(text, from, "object key string") end
-      local key
-      key, from = decode_text(text, from)
-      from = after_space(text, from)
-      if sub(text, from, from) ~= ":" then unexpected(text, from, "colon") end
-      items[key], from = decode(text, after_space(text, from + 1), depth + 1)
-      return from
-    end)
-  end
-  local word = match(text, "^%a+", at)
-  if word == "null" then return cjson.null, at + 4 end
-  if word == "true" or word == "false" then return word == "true", at + #word end
-  local number = match(text, "^%-?%d[%d.eE+-]*", at)
-  if not number or not tonumber(number) then unexpected(text, at, "value") end
-  return tonumber(number), at + #number
-end
-
-function cjson.decode(text)
-  if type(text) == "number" then text = tostring(text) end
-  if type(text) ~= "string" then error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2) end
-  local value, at = decode(text, after_space(text, 1), 1)
-  at = after_space(text, at)
-  if at <= #text then unexpected(text, at, "the end") end
-  return value
+function math.random(...)
+  random_state = rand48(random_state)
+  local count, share = select("#", ...), floor(random_state / 2 ^ 17) % INT_MAX / INT_MAX
+  if count == 0 then return share end
+  if count > 2 then error("wrong number of arguments", 2) end
+  local low, high = count == 2 and integer("random", 1, ...) or 1, integer("random", count, select(count, ...))
+  if low > high then error("bad argument #" .. count .. " to 'random' (interval is empty)", 2) end
+  return floor(share * (high - low + 1)) + low
 end
 
 -- --- a script --------------------------------------------------------------------------------------------------------
@@ -394,7 +255,7 @@ end
 string.dump = nil
 getmetatable("").__metatable = "a script can't change this"
 
-local libraries = { string = string, table = table, math = math, redis = redis, cjson = cjson, coroutine = coroutine }
+local libraries = { string = string, table = table, math = math, redis = redis, coroutine = coroutine }
 libraries.bit, libraries.struct, libraries.cmsgpack = bit, struct, cmsgpack
 
 -- As in Redis, the error of a command is text to who catches it with pcall, and a table to who calls redis.pcall.
@@ -407,12 +268,12 @@ local functions = {
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
   pcall = function(...) return caught(pcall(...)) end,
   rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable, tonumber = tonumber,
-  tostring = tostring, type = type, unpack = unpack, xpcall = xpcall, _VERSION = _VERSION,
+  tostring = tostring, type = type, unpack = unpack, xpcall = xpcall, gcinfo = gcinfo, _VERSION = _VERSION,
   collectgarbage = function() return collect("count") end,
 }
 
 local function environment(keys, arguments)
-  local names = { KEYS = keys, ARGV = arguments }
+  local names = { KEYS = keys, ARGV = arguments, cjson = new_cjson() }
   for name, value in pairs(functions) do names[name] = value end
   for name, library in pairs(libraries) do
     names[name] = {}
@@ -468,7 +329,7 @@ local function run(request)
   for index = 6, #request do
     if index <= count + 5 then keys[index - 5] = request[index] else arguments[index - 5 - count] = request[index] end
   end
-  random_seed(0)
+  random_state = nil
   setfenv(chunk, environment(keys, arguments))
   local is_done, value = xpcall(chunk, explained)
   if not is_done then

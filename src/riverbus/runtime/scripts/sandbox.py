@@ -1,11 +1,12 @@
 """The process in which a node's scripts run: a Lua that can do nothing but ask its node, by standard input and output.
 
 The kernel ends it when a script takes too long, whatever it is doing: then the node starts another one. It imports
-nothing of Riverbus, so that it starts quickly. sandbox.lua says what a script sees, and libraries.lua has a part of it.
+nothing of Riverbus, so that it starts quickly. sandbox.lua says what a script sees, with cjson.lua and libraries.lua.
 """
 
 from __future__ import annotations
 
+import os
 import resource
 import signal
 import sys
@@ -60,6 +61,11 @@ def bitwise(name: bytes, left: float, right: float) -> float:
 # --- the process ------------------------------------------------------------------------------------------------------
 
 
+def rand48(state: float | None) -> float:
+    """The next state of POSIX's drand48, whose product is too large for Lua's numbers. After None, a random one."""
+    return float(int.from_bytes(os.urandom(6)) if state is None else (int(state) * 0x5DEECE66D + 0xB) % (1 << 48))
+
+
 def main(cpu_s: float, memory_bytes: int) -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -91,7 +97,8 @@ def main(cpu_s: float, memory_bytes: int) -> None:
     lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
     here = Path(__file__)
     libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(to_bytes, of_bytes, bitwise)
-    lua.compile(here.with_suffix(".lua").read_bytes())(exchange, sha1hex, *libraries)
+    new_cjson = lua.compile(here.with_name("cjson.lua").read_bytes())()
+    lua.compile(here.with_suffix(".lua").read_bytes())(exchange, sha1hex, rand48, new_cjson, *libraries)
 
 
 if __name__ == "__main__":
