@@ -24,6 +24,7 @@ from rich.table import Table
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster, decoded, reasons_of, requested
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
+from riverbus.quoting import shell_word
 from riverbus.runtime.disk.snapshot_format import uncache
 
 if TYPE_CHECKING:
@@ -130,6 +131,10 @@ def restore(
     data: Annotated[Path, typer.Option(help="Directory for the new node: empty, or not there yet.")],
     node_id: Annotated[int, typer.Option(min=1, max=2**32 - 1, help="The new node's number.")] = 1,
     json: Json = False,
+    config: Annotated[
+        Path | None,
+        typer.Option(envvar="RIVERBUS_CONFIG", help="The old cluster's TOML file, for the printed command."),
+    ] = None,
 ) -> None:
     """Make a new cluster from a backup: the data directory of its first node, which you start afterwards."""
     from riverbus._native import LogError
@@ -145,8 +150,22 @@ def restore(
         output.fail(str(error))
     _tell_of(file, header, [row._asdict() for row in rows], json)
     if not json:
-        print("Now start the node, with the configuration of the old cluster, whose history rules say what is kept:")
-        print(f"riverbus serve --data {data} --node-id {node_id} --shards {header.shards}")
+        _tell_start(header, data, node_id, config)
+
+
+def _tell_start(header: Header, data: Path, node_id: int, config: Path | None) -> None:
+    words: list[object] = ["riverbus", "serve", "--data", data, "--node-id", node_id, "--shards", header.shards]
+    if config is not None:
+        output.say("Now start the node:")
+        words += ["--config", config]
+    elif header.known_guards == ():
+        output.say("Now start the node. Add --config if the old cluster had a configuration file:")
+    else:
+        guards = header.known_guards
+        had = "may have had configured users" if guards is None else f"had {', '.join(guards)}"
+        output.say(f"The old cluster {had}, which no backup holds. Start the node with its file in place of OLD.toml:")
+        words += ["--config", "OLD.toml"]
+    output.say(" ".join(map(shell_word, words)))
 
 
 def salvage(
@@ -182,7 +201,7 @@ def salvage(
                 _check(salvaged, typer.prompt(question, type=int, err=True))
     except (SalvageError, IdentityError, LogError) as error:
         output.fail(str(error))
-    print(f"{out}: done. `riverbus restore {out} --data DIR` makes a new cluster of it.")
+    output.say(f"{out}: done. `riverbus restore {shell_word(out)} --data DIR` makes a new cluster of it.")
 
 
 def _tell_missing(salvaged: Salvage) -> None:
@@ -246,7 +265,7 @@ def _tell(json: bool, line: str, rows: Sequence[Mapping[str, object]], **facts: 
     if json:
         output.print_json({**facts, "shards": rows})
         return
-    print(line)
+    output.say(line)
     table = Table(box=None, pad_edge=False)
     for column in rows[0]:
         table.add_column(column, justify="right")

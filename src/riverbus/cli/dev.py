@@ -15,7 +15,6 @@ import asyncio
 import ctypes
 import os
 import secrets
-import shlex
 import signal
 import ssl
 import sys
@@ -30,6 +29,7 @@ from riverbus import certificates, limits
 from riverbus.cli import dev_page, output
 from riverbus.cli.admin_client import TOKEN_VARIABLE, ask
 from riverbus.cli.options import as_seconds
+from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import Address
 from riverbus.text_files import read_text
 
@@ -212,7 +212,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
             readying.cancel()
             return 0
         if problems := readying.result():
-            print("riverbus: " + "\n  ".join(problems), file=sys.stderr)
+            output.complain(*problems)
             return output.FAILED
         console = _console(members, token)
         login = f"#token={token}" if config.admin.operator_token is None else ""  # else whoever set it knows it
@@ -340,7 +340,7 @@ async def _keep(node: Node, revive_s: float) -> None:
                 output.errors.print(
                     f"node {node.id} ended with code {code} once more; start it again with:", style="red"
                 )
-                output.errors.print(f"  {shlex.join(node.command)}")
+                output.errors.print(f"  {' '.join(map(shell_word, node.command))}")
                 return
         how = f"was killed by signal {-code}" if code < 0 else f"ended with code {code}"
         output.errors.print(f"node {node.id} {how}: it comes back in {revive_s:g} s", style="yellow")

@@ -6,7 +6,6 @@ A reader can copy each suggested command into any terminal as it is.
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import sys
 from pathlib import Path
@@ -18,6 +17,7 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
+from riverbus.quoting import shell_word
 
 
 class Row(NamedTuple):
@@ -37,7 +37,7 @@ def program() -> str:
     found = shutil.which("riverbus")
     if found is not None and here.exists() and Path(found) != here and os.path.samefile(found, here):
         return "riverbus"  # the PATH has a link to it
-    return shlex.quote(str(here)) if here.exists() else f"{shlex.quote(sys.executable)} -m riverbus.cli"
+    return shell_word(str(here)) if here.exists() else f"{shell_word(sys.executable)} -m riverbus.cli"
 
 
 def suggestions(rows: list[Row], admin: str) -> list[tuple[str, str]]:
@@ -49,7 +49,7 @@ def suggestions(rows: list[Row], admin: str) -> list[tuple[str, str]]:
         ("publish to it; the answer is the message's id", f"{name} pub chat hello --url {everywhere}"),
         ("read its history", f"{name} log chat --url {first}"),
         ("see who leads what", f"{name} status --admin {admin}"),
-        ("see what flows, and what is slow", f"{name} top --data {shlex.quote(str(rows[0].log.parent.absolute()))}"),
+        ("see what flows, and what is slow", f"{name} top --data {shell_word(str(rows[0].log.parent.absolute()))}"),
     ]
     if shutil.which("redis-cli"):
         port = rows[-1].redis.rpartition(":")[2]
@@ -65,16 +65,16 @@ def show(rows: list[Row], admin: str, revive_s: float, chat: str, console_url: s
     commands = suggestions(rows, admin)
     if not output.is_terminal():
         for row in rows:
-            print(
+            output.say(
                 f"node {row.id}: {row.redis}  {row.metrics}  process {row.process}  "
                 f"leads shards {row.shards}  log {row.log}"
             )
         if chat:
-            print(f"chat  {chat}  open it twice")
-        print(f"console  {console_url}  see the cluster, its channels and messages; kill nodes by a click")
+            output.say(f"chat  {chat}  open it twice")
+        output.say(f"console  {console_url}  see the cluster, its channels and messages; kill nodes by a click")
         for shown, command in commands:
-            print(f"try: {command}  # {shown}")
-        print("ready", flush=True)
+            output.say(f"try: {command}  # {shown}")
+        output.say("ready")
         return
     table = Table(box=None, pad_edge=False, header_style="dim")
     for heading in ("node", "for Redis clients", "leads shards", "process"):
@@ -85,8 +85,8 @@ def show(rows: list[Row], admin: str, revive_s: float, chat: str, console_url: s
     title = f"Riverbus: {len(rows)} nodes on this machine, one bus" if len(rows) > 1 else "Riverbus: one node"
     console.print(Panel(Group(table), title=title, title_align="left", border_style="cyan", expand=False))
     if chat:
-        console.print(f"\n[bold]chat[/]  [bold green]{chat}[/]  open it twice", markup=True)
-    console.print(f"[bold]console[/]  [bold green]{console_url}[/]", markup=True, soft_wrap=True)
+        console.print(Text.assemble(("\nchat", "bold"), "  ", (chat, "bold green"), "  open it twice"))
+    console.print(Text.assemble(("console", "bold"), "  ", (console_url, "bold green")), soft_wrap=True)
     console.print("  see the cluster, its channels and messages; kill nodes by a click")
     console.print("\nIn another terminal:\n")
     for shown, command in commands:

@@ -57,7 +57,7 @@ app.add_typer(backup_commands, name="backup", rich_help_panel="Change a cluster"
 
 def _print_version(wanted: bool) -> None:
     if wanted:
-        print(f"riverbus {riverbus.__version__}")
+        output.say(f"riverbus {riverbus.__version__}")
         raise typer.Exit
 
 
@@ -81,5 +81,5 @@ def main() -> None:
 
 
 def _end(problem: str) -> None:
-    print(f"riverbus: {problem}", file=sys.stderr)
+    output.complain(problem)
     sys.exit(output.FAILED)

@@ -24,6 +24,7 @@ from riverbus.messages import (
     OutOfMemory,
     Overloaded,
 )
+from riverbus.quoting import escape_record
 
 if TYPE_CHECKING:  # type checkers know this module without its being installed
     from typing_extensions import TypeVar
@@ -76,6 +77,7 @@ class Gap(NamedTuple):
 OnGap: TypeAlias = Callable[[Gap], Awaitable[None] | None]
 
 logger = logging.getLogger("riverbus")
+logger.addFilter(escape_record)
 
 
 def log_gap(gap: Gap) -> None:

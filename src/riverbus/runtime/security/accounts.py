@@ -16,6 +16,7 @@ from resource import RUSAGE_SELF, getrusage
 
 from riverbus import certificates, limits
 from riverbus.core.access.rules import RuleError, User, check_names, checked_name, hashed, merged, read_user, text_of
+from riverbus.quoting import shell_word
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.passwords import Passwords
@@ -140,7 +141,7 @@ def read_secret(path: Path | None) -> bytes:
     except OSError as error:
         raise ConfigError([f"node.secret_file: {path}: {error.strerror}"]) from None
     if stat.S_ISREG(mode) and mode & (stat.S_IRWXG | stat.S_IRWXO) & ~stat.S_IRGRP:
-        raise ConfigError([f"node.secret_file: {path} is open to other users: chmod 600 {path}"])
+        raise ConfigError([f"node.secret_file: {path} is open to other users: chmod 600 {shell_word(path)}"])
     if len(secret) < SECRET_BYTES_MIN:
         raise ConfigError([f"node.secret_file: {path} must hold at least {SECRET_BYTES_MIN} bytes"])
     return secret
