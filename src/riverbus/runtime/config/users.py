@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal, Self
+from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, SecretStr, model_validator
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, SecretStr, model_validator
 
 from riverbus.runtime.config.passwords import Slow, canonical, read_slow
+from riverbus.units import parse_choice
 
 
 class Section(BaseModel):
@@ -27,7 +28,7 @@ class Tls(Section):
 
 
 class ClientTls(Tls):
-    client_certificates: Literal["required", "optional"] = Field(
+    client_certificates: Annotated[Literal["required", "optional"], BeforeValidator(parse_choice)] = Field(
         default="required", description='with ca: "required", or "optional" to let in clients without a certificate too'
     )
 
