@@ -22,6 +22,7 @@ from tests.sim.group_mutants import GROUP_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
 from tests.sim.mutants import MUTANTS
+from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
 
 COMMAND = ".venv/bin/python -m tests.sim.mutant_seeds"
@@ -36,6 +37,7 @@ ALL = {
     **GROUP_MUTANTS,
     **MEMORY_MUTANTS,
     **MEMBER_MUTANTS,
+    **TRANSACTION_MUTANTS,
     **UPGRADE_MUTANTS,
 }
 

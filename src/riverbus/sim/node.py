@@ -27,6 +27,7 @@ from riverbus.sim.clients import SimSocket
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.disk import Disk, SimSnapshots
 from riverbus.sim.identity import founders
+from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
@@ -166,6 +167,7 @@ class SimNode:
             batch = self.disk.durable_batch
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
+        engine.registry.script_line.interpreter = SimInterpreter()
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)

@@ -110,6 +110,7 @@ class Swarm:
     has_operator: bool = False  # an operator changes the cluster's members
     has_upgrade: bool = False  # its nodes begin with an old release
     browsers: int = 0  # pages in a presence channel, and as many that listen to events
+    transactors: int = 0  # clients of transactions and scripts
     behind_ms: int = 0  # all wall clocks are so much behind the world's
     is_memory: bool = False  # channels are of durability memory; only where it is asked for
 
@@ -174,6 +175,7 @@ def draw(random: Random) -> Swarm:
     browsers = random.choice((0, 0, 3, 6))
     backups = (BACKUP,) if random.random() < 0.2 else ()
     has_twin = random.random() < 0.3
+    transactors = 2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0]
     return replace(
         swarm,
         fault_kinds=kinds + orderly + backups,
@@ -182,6 +184,7 @@ def draw(random: Random) -> Swarm:
         has_upgrade=has_upgrade,
         browsers=browsers,
         has_twin=has_twin,
+        transactors=transactors,
     )
 
 

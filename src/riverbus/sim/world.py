@@ -34,6 +34,8 @@ from riverbus.sim.observer import Observer
 from riverbus.sim.operator import Operator
 from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw, for_restored
 from riverbus.sim.time_checker import TimeChecker
+from riverbus.sim.transaction_checker import Audit, check_transactions
+from riverbus.sim.transaction_workload import Transactor
 from riverbus.sim.upgrader import Upgrader
 from riverbus.sim.workload import Client, Follower, Listener, Publisher, Reader, parse_id
 
@@ -120,6 +122,7 @@ class World:
         self.trace = self.observer.trace
         self.history: list[Event] = []
         self.group_history: list[GroupEvent] = []
+        self.audits: list[Audit] = []
         self.handed_out = self.group_acked = 0
         self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
@@ -263,7 +266,7 @@ class World:
         self._make_peace()
         history, excused = without_excused(self.history, self.memory_losses)
         history, lost = without_lost(history, self.observer.uncommitted.values(), self.memory_losses)
-        self.violations += [*lost, *self.observed(), *check(history)]
+        self.violations += [*lost, *self.observed(), *check(history), *check_transactions(self.audits)]
         self.violations += check_groups(
             self.group_history, history, is_drained=True, is_trimmed=not self.swarm.window.is_unlimited
         )
@@ -365,6 +368,7 @@ class World:
         for at, number in enumerate(numbers):
             channel, twin = self.channels[number % len(self.channels)], at if numbers.count(number) == 2 else None
             self.clients.append(DurableSubscriber(self, f"d{number}", channel, number % 2 == 1, twin))
+        self.clients += [Transactor(self, f"t{number}") for number in range(swarm.transactors)]
         self.pages.begin()
         self.listeners.begin()
 

@@ -107,7 +107,8 @@ def test_in_a_transaction_it_is_delivered_and_not_kept(node: FakeNode, client: F
     assert client.do(Exec()) == [1, 1]
     key = b"live.a"  # of the same shard: one operation of the log
     client.do(Multi(), SetString(key, b"v"), publish(key, b"3"), PublishOnce(key, 0, b"x", b"k"))
-    assert [str(each) for each in client.do(Exec())] == ["b'OK'", "1", NO_KEYS.text]
+    assert error_text(client.do(Exec())).endswith(NO_KEYS.text)
+    assert client.do(Multi(), SetString(key, b"v"), publish(key, b"3"), Exec())[-1] == [b"OK", 1]
     assert [message[2] for message in listener.read()] == [b"1", b"2", b"3"]
     assert client.do(XLen(b"live.b")) == 0
 

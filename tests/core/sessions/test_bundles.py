@@ -103,7 +103,8 @@ def compare(*lines: str, cluster: str = SETUP[0], least: int = 1) -> list[object
     ):
         assert outcome_of(lines, cluster) == expected
     sizes = [len(call.args[1]) for call in bundled.mock_calls]
-    sizes += [len(call.args[2][0]) for call in written.mock_calls if type(call.args[2]) in (PublishRuns, XAddCapped)]
+    nouns = [noun for call in written.mock_calls for noun in getattr(call.args[2], "commands", [call.args[2]])]
+    sizes += [len(noun[0]) for noun in nouns if type(noun) in (PublishRuns, XAddCapped)]
     assert sum(sizes) >= least
     assert max(sizes) <= BUNDLE_MESSAGES_MAX
     for call in bundled.mock_calls:

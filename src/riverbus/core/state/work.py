@@ -73,7 +73,7 @@ WEIGHED = _MAY_COPY | _MAY_GROW | _MAY_REGROUP | _MAY_SEARCH | {Transaction}  # 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
 _OF_DROPPING = 256  # BUS.ACK without ids: chunks that it may drop
-_OF_REHEARSAL = 32  # to make its empty state
+_OF_REHEARSAL = 64  # to make its empty state
 _OF_ASKING = 8  # so many times a group is asked about an id in the time of one write
 _OF_SEARCH = 256  # so many pending entries are searched for those of a consumer in the time of one write
 

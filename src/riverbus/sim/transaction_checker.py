@@ -1,0 +1,23 @@
+"""C23: a transaction or a script takes effect as a whole or not at all, and its reply says which."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from riverbus.sim.checkers import Result, Violation
+
+
+class Audit(NamedTuple):
+    """An operation with `writes` writes has ended. One atomic read after that has found `found` of them done."""
+
+    name: str
+    result: Result
+    writes: int
+    found: int
+
+
+def check_transactions(audits: Iterable[Audit]) -> Iterator[Violation]:
+    for name, result, writes, found in audits:
+        if found not in {"ok": (writes,), "fail": (0,), "info": (0, writes)}[result]:
+            yield Violation("C23", name, f"its result was {result}, and {found} of its {writes} writes are done")

@@ -1,0 +1,113 @@
+"""A simulated client of transactions, scripts and MSET. transaction_checker.py judges what it finds.
+
+Each operation makes three new keys of one shard, and then the client counts them. The second one is large, so where
+memory is short, that is where it runs out. The third is mostly a stream, to whose name a rival publishes meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import hiredis
+
+from riverbus.core.state.levels import ALL_OR_NOTHING
+from riverbus.sim.checkers import Result
+from riverbus.sim.clients import command
+from riverbus.sim.transaction_checker import Audit
+from riverbus.sim.workload import PATIENCE_S, Client
+
+if TYPE_CHECKING:
+    from riverbus.sim.world import World
+
+_PAUSE_S = 0.2
+_LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
+_KEPT_MAX = 100  # operations whose keys are not deleted yet
+
+
+class Rival(Client):
+    """Publishes when it is told to, and ignores the replies."""
+
+    def on_connected(self) -> None: ...
+
+    def on_reply(self, reply: object) -> None: ...
+
+    def publish(self, channel: bytes) -> None:
+        if self.connection is not None:
+            self.connection.send(command(b"PUBLISH", channel, b"rival"))
+
+
+class Transactor(Client):
+    def __init__(self, world: World, name: str) -> None:
+        super().__init__(world, name)
+        self._rival = Rival(world, f"{name}-rival")
+        self._count = 0
+        self._keys: list[bytes] = []  # of the operation that is not audited yet
+        self._result: Result = "info"
+        self._kept: deque[list[bytes]] = deque()
+        self._needs_room = False
+        self._awaited: deque[Callable[[object], None] | None] = deque()  # who gets each reply
+        self._asked_at = 0.0
+        self._act()
+
+    def on_connected(self) -> None:
+        self._awaited.clear()
+
+    def on_reply(self, reply: object) -> None:
+        if (then := self._awaited.popleft()) is not None:
+            then(reply)
+
+    def _ask(self, then: Callable[[object], None] | None, *commands: tuple[bytes, ...]) -> None:
+        """`then` gets the reply of the last command."""
+        assert self.connection is not None
+        self._awaited += [None] * (len(commands) - 1) + [then]
+        self._asked_at = self.world.clock.now
+        self.connection.send(b"".join(command(*words) for words in commands))
+
+    def _act(self) -> None:
+        if self.is_stopped:
+            return
+        self.world.clock.after(self.random.uniform(0.0, _PAUSE_S), self._act)
+        if self.connection is None or (engine := self.connection.node.engine) is None:
+            return
+        if self._awaited:
+            if self.world.clock.now - self._asked_at > PATIENCE_S:
+                self.leave()
+        elif self._keys:
+            self._ask(self._on_counted, (b"EXISTS", *self._keys))
+        elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
+            self._needs_room = False
+            self._ask(None, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
+        elif all(machine.level >= ALL_OR_NOTHING for machine in engine.machines):
+            self._write()
+
+    def _write(self) -> None:
+        self._count += 1
+        self._result = "info"
+        self._keys = first, second, third = [f"{{{self.name}:{self._count}}}{at}".encode() for at in range(3)]
+        value = b"v" * self.random.randint(1, _LARGE_BYTES if self.world.swarm.window.is_memory_short else 100)
+        writes = [(b"INCR", first), (b"SET", second, value), (b"XADD", third, b"*", b"f", b"1")]
+        script = (b"EVAL", b"\n".join(map(b" ".join, writes)), b"3", *self._keys)
+        forms: list[list[tuple[bytes, ...]]] = [
+            [(b"MULTI",), *writes, (b"EXEC",)],
+            [script],
+            [(b"MULTI",), script, (b"EXEC",)],
+            [(b"MSET", first, b"1", second, value, third, b"1")],
+        ]
+        self._ask(self._on_written, *self.random.choice(forms))
+        self.world.clock.after(self.random.uniform(0.0, 0.005), partial(self._rival.publish, third))
+
+    def _on_written(self, reply: object) -> None:
+        if not isinstance(reply, hiredis.ReplyError):
+            self._result = "ok"
+        elif not str(reply).startswith("UNKNOWN"):
+            self._result, self._needs_room = "fail", "OOM" in str(reply)
+
+    def _on_counted(self, reply: object) -> None:
+        if isinstance(reply, int):
+            self.world.audits.append(Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply))
+            if reply:
+                self._kept.append(self._keys)
+            self._keys = []

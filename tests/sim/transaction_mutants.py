@@ -1,0 +1,25 @@
+"""Seeded bugs that leave a transaction or a script half done."""
+
+from unittest.mock import patch
+
+from riverbus.core.state.execute import execute
+from riverbus.sim.swarm import Window
+from tests.sim.mutants import Mutant
+
+ROOMY = {"transactors": 2, "shards": 1, "has_upgrade": False, "members": 0, "window": Window()}
+SHORT = ROOMY | {"window": Window(is_memory_short=True)}
+
+
+def admitted_write_by_write():
+    return patch("riverbus.core.state.machine.execute_whole", execute)
+
+
+def only_versions_are_checked():
+    """A publish to a channel without a key changes no version, but takes the id that the script was told."""
+    return patch("riverbus.core.handlers.script_writes.admits_whole", return_value=False)
+
+
+TRANSACTION_MUTANTS = {
+    "admitted write by write": Mutant(admitted_write_by_write, ("C23",), SHORT),
+    "a script checks only versions": Mutant(only_versions_are_checked, ("C23",), ROOMY),
+}
