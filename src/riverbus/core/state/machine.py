@@ -288,6 +288,8 @@ class StateMachine:
         key = self._keyspace.see(name, self.time_ms)
         if not isinstance(key, StreamKey) or (channel := self._store.get(name)) is None:
             return False
+        if key.is_channel is not None:
+            return not key.is_channel
         oldest = next(history.pieces_from(channel, 0, 0), None)
         return bool(channel.added and not key.groups) if oldest is None else oldest.kind == XADD
 

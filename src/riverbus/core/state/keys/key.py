@@ -143,6 +143,7 @@ class StreamKey(msgspec.Struct, gc=False):
     max_deleted: MessageId = ID_MIN  # the highest id that XDEL deleted
     node_base: int = 0  # XTRIM ~ counts nodes as Redis does, after so many added entries
     floor: MessageId = ID_MIN  # the bus makes only ids above this, as the name had the others before
+    is_channel: bool | None = None  # it began with published messages, not with XADD; None: not known yet
 
     def frozen(self) -> StreamKey:
         copied = copy(self)

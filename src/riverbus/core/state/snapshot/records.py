@@ -79,6 +79,7 @@ class _Stream(NamedTuple):
     groups: int
     producers: int
     memory: int
+    is_channel: bool | None = None  # left out if None, as lower levels lack it
 
 
 class _Group(NamedTuple):
@@ -195,12 +196,10 @@ def records_of(key: Key) -> Iterator[Record]:
     producers = key.producers
     idmp = (producers.duration_s, producers.size, producers.added, producers.duplicates)
     counts = len(key.groups), len(producers.by_name), key.memory
-    yield (
-        STREAM,
-        _encode(
-            _Stream(key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts)
-        ),
+    stream = _Stream(
+        key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts, key.is_channel
     )
+    yield STREAM, _encode(stream[:-1] if key.is_channel is None else stream)
     for group in key.groups.values():
         counts = group.next_number, len(group.numbers), group.pending.length
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
@@ -322,6 +321,7 @@ class KeyspaceRestore:
             max_deleted=record.max_deleted,
             floor=record.floor,
             node_base=record.node_base,
+            is_channel=record.is_channel,
         )
         self._groups_left, self._producers_left = record.groups, record.producers
 

@@ -64,7 +64,7 @@ def xgroup_create(space: Keyspace, noun: XGroupCreate) -> Reply:
     if not space.admits(GROUP_COST + len(noun.group)):
         return replies.OUT_OF_MEMORY
     if found is None:
-        created = create(space, noun.key)
+        created = create(space, noun.key, is_for_group=True)
         if isinstance(created, ErrorReply):
             return created
         found = created

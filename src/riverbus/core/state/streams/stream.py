@@ -18,6 +18,7 @@ from riverbus.core.state.channels.history import read_range_down
 from riverbus.core.state.entries import Run
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.levels import STREAM_ORIGINS
 from riverbus.messages import (
     ID_MIN,
     OK,
@@ -58,7 +59,7 @@ def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
     return Found(key, channel)
 
 
-def create(space: Keyspace, name: bytes) -> Found | ErrorReply:
+def create(space: Keyspace, name: bytes, is_for_group: bool = False) -> Found | ErrorReply:
     """Makes a stream of a name without a key. Messages that were published to the name are its first entries."""
     store = space.store
     channel = store.get(name)
@@ -69,7 +70,10 @@ def create(space: Keyspace, name: bytes) -> Found | ErrorReply:
     store.preserve(channel)
     if channel.rule.is_retired:
         store.renew(channel)
-    return Found(space.new_stream(channel), channel)
+    key = space.new_stream(channel)
+    if channel.length and store.level >= STREAM_ORIGINS:
+        key.is_channel = is_for_group
+    return Found(key, channel)
 
 
 # --- appending --------------------------------------------------------------------------------------------------------
@@ -102,6 +106,8 @@ def put(
     key.version = space.index
     if not channel.length:
         key.node_base = channel.added
+        if key.is_channel is None and store.level >= STREAM_ORIGINS:
+            key.is_channel = kind != XADD
         if key.floor > channel.dropped_id and first > key.floor:
             channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
     taken = channel.append(first, kind, count, body_bytes, packed)
