@@ -19,6 +19,7 @@ from riverbus.commands import Command, Publish, PublishRuns, RosterSet, XAddCapp
 from riverbus.core.access.users import Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
+from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
@@ -273,10 +274,10 @@ class Engine:
         self.upkeep.on_peer_down(peer)
         self.questions.on_peer_down(peer)
 
-    def configure(self, rules: Rules, stated: Mapping[str, str]) -> None:
+    def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
         """This node's configuration has changed. Other rules are in force once most nodes ask for them."""
         self.settings = replace(self.settings, rules=rules, stated=stated)
-        self.upkeep.agreement.restate(self.settings)
+        self.upkeep.agreement.restate(self.settings, capacity)
         self.upkeep.on_agreement()
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
@@ -526,8 +527,8 @@ class Engine:
 
     def unready(self) -> list[str]:
         """Why this node cannot serve writes now; empty when it can."""
-        rules = self.upkeep.agreement.expected_rules
-        reasons = unready_reasons(self.settings, self.shards, self.links, rules)
+        rules, is_fitted = self.upkeep.agreement.expected_rules, self.upkeep.agreement.is_budget_fitted
+        reasons = unready_reasons(self.settings, self.shards, self.links, rules, is_fitted)
         return [*self.leaving.unready(), *self.regrouping.unready(), *self.disk.unready(), *reasons]
 
     def warnings(self) -> dict[str, str]:

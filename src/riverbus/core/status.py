@@ -101,7 +101,9 @@ def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
     return {"snapshots": f"snapshots can't be written, so the log grows: {reason}"}
 
 
-def unready_reasons(settings: Settings, shards: Sequence[Shard], links: Links, rules: Rules | None) -> list[str]:
+def unready_reasons(
+    settings: Settings, shards: Sequence[Shard], links: Links, rules: Rules | None, is_budget_fitted: bool = False
+) -> list[str]:
     """Why this node cannot serve writes now; empty when it can. `rules`: those that shards should have, if any."""
     reasons: list[str] = []
     if missing := missing_majority([s.replica for s in shards], settings.members, links):
@@ -121,8 +123,10 @@ def unready_reasons(settings: Settings, shards: Sequence[Shard], links: Links, r
     )
     if unlinked:
         reasons.append(f"no link to leading nodes {_names(unlinked)}")
-    leading = [shard for shard in shards if shard.replica.is_leader]
-    ruleless = [s.number for s in leading if rules is not None and not s.replica.machine.rules.is_configured_as(rules)]
+    leading = {shard.number: shard.replica.machine.rules for shard in shards if shard.replica.is_leader}
+    if rules is not None and is_budget_fitted:  # it may move at any time
+        leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
+    ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
     if ruleless:
         reasons.append(f"the channel rules of shards {ruleless} are not agreed yet")
     installing = [s.number for s in shards if s.install.is_under_way]

@@ -137,11 +137,16 @@ class Upkeep:
                 self._maybe_propose_rules(shard)
 
     def _maybe_propose_rules(self, shard: Shard) -> None:
-        replica, rules = shard.replica, self.agreement.rules
+        replica, rules = shard.replica, self.retention.rules_for(shard)
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
             builder = BatchBuilder(self._settings.origin)
             builder.add_rules(rules_to_bytes(rules))
             self._propose(shard, builder)
+
+    def _follow_budget(self) -> None:
+        for shard in self._shards:
+            if shard.replica.is_leader and shard.replica.has_committed_in_term:
+                self._maybe_propose_rules(shard)
 
     def _maybe_raise_level(self, shard: Shard) -> None:
         if shard.replica.machine.level < (level := self._settings.members.roster.level):
@@ -183,6 +188,8 @@ class Upkeep:
                 if has_departed and shard.replica.has_committed_in_term and not shard.replica.has_submitted:
                     self._departed.go_on(shard)
         self.retention.on_tick()
+        if self.agreement.is_budget_fitted:
+            self._follow_budget()
         self.cleaning.on_tick(now)
         if self._health.stage == Stage.STARTS and not self._unready():
             self._say(self._health._replace(stage=Stage.SERVES))

@@ -29,7 +29,7 @@ from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import Sleep, client_memory_of
+from riverbus.runtime.config.machine import Sleep, capacity_of, client_memory_of
 from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.log import open_log
@@ -131,6 +131,7 @@ class Driver:
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
         self._begin_turn()  # the engine has to know the time before its first input
+        engine.configure(settings.rules, settings.stated, capacity_of(config))
         for peer in filter(links.is_up, engine.members.peers):
             engine.on_peer_up(peer)
         self._look_around(engine)

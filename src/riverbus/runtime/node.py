@@ -51,6 +51,7 @@ from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, ConfigError
+from riverbus.runtime.config.machine import capacity_of, memory_warnings
 from riverbus.runtime.config.restored import completed, guards_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget, shortage
@@ -212,6 +213,7 @@ class Node(Driver):
         super()._configure_clients(engine, clients)
         settings = self.config.limits
         engine.registry.front_warnings = shortage(settings.sessions, "sessions" in settings.model_fields_set)
+        engine.registry.front_warnings |= memory_warnings(self.config)
 
     def _sessions_max(self) -> int:
         return descriptor_budget(self.config.limits.sessions)
@@ -316,7 +318,7 @@ class Node(Driver):
         reloaded = Reloaded(changed(self.config, config), changed(config, new))
         self.config = config
         self.turn.enter()
-        self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret))
+        self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret), capacity_of(config))
         self.engine.registry.users.is_stale = True
         self._configure_clients(self.engine, self.clients)
         if self.edge is not None:

@@ -16,7 +16,9 @@ from functools import partial
 
 import msgspec
 
+from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.shard import Settings
+from riverbus.core.state.levels import FITTED_BUDGET
 from riverbus.core.state.roster import OLDER, NodeFacts, name_of
 from riverbus.core.state.rules import Rules, rules_from_bytes, rules_to_bytes
 
@@ -33,6 +35,7 @@ class Statement(msgspec.Struct, tag=True, frozen=True):
     settings: dict[str, str]
     facts: NodeFacts = OLDER
     started_ms: int = 0  # by its own clock
+    capacity: Capacity | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -50,6 +53,8 @@ class Agreement:
         self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if its version has none
         self._present: set[int] = set()  # they have said it since they have a link
         self.rules: Rules | None = None
+        self._most_stated = b""
+        self._capacity: Capacity | None = None  # this node's
         self._state(settings)
 
     @property
@@ -63,8 +68,24 @@ class Agreement:
         is_majority_heard = 2 * len(self._voters_statements) > len(self._settings.members.voters)
         return self.rules or (None if is_majority_heard else self._settings.rules)
 
-    def restate(self, settings: Settings) -> None:
-        """This node's own configuration has changed."""
+    @property
+    def is_budget_fitted(self) -> bool:
+        """Do the agreed configurations leave the budget to budget.py? Then the one in `rules` does not count."""
+        own = self._capacity
+        if own is not None and own.is_followed and self.rules == self._settings.rules:
+            return True
+        agreeing = (each for each in self._voters_statements if each is not None and each.rules == self._most_stated)
+        return self.rules is not None and any(each.capacity and each.capacity.is_followed for each in agreeing)
+
+    @property
+    def capacities(self) -> list[int | None]:
+        """The bytes that each voter can retain, or None if it has not said so."""
+        known = [each.capacity.retained for each in self._voters_statements if each is not None and each.capacity]
+        return [*known, *[None] * (len(self._settings.members.voters) - len(known))]
+
+    def restate(self, settings: Settings, capacity: Capacity | None = None) -> None:
+        """This node's own configuration has changed. Without a `capacity`, the earlier one stays."""
+        self._capacity = capacity or self._capacity
         self._state(settings)
         for peer in settings.members.peers:
             self.tell(peer)
@@ -75,6 +96,8 @@ class Agreement:
         self._heard = {peer: statement for peer, statement in self._heard.items() if peer in peers}
         self._present.intersection_update(peers)
         self._count()
+        if self._statement() != self._mine:  # the level has risen
+            self.restate(self._settings)
 
     def on_peer_up(self, peer: int) -> None:
         """The peer may have been started again, with another release."""
@@ -146,9 +169,14 @@ class Agreement:
 
     def _state(self, settings: Settings) -> None:
         self._settings = settings
-        rules, facts = rules_to_bytes(settings.rules), settings.facts
-        self._mine = Statement(rules, dict(settings.stated), facts, settings.started_ms)
+        self._mine = self._statement()
         self._count()
+
+    def _statement(self) -> Statement:
+        settings = self._settings
+        rules = rules_to_bytes(settings.rules)
+        capacity = self._capacity if settings.members.roster.level >= FITTED_BUDGET else None
+        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, capacity or msgspec.UNSET)
 
     def _on_answers(self, peer: int, answers: Sequence[bytes]) -> None:
         for answer in answers:
@@ -164,6 +192,7 @@ class Agreement:
     def _count(self) -> None:
         stated = Counter(each.rules for each in self._voters_statements if each is not None)
         rules, nodes = stated.most_common(1)[0] if stated else (b"", 0)
+        self._most_stated = rules
         self.rules = rules_from_bytes(rules) if 2 * nodes > len(self._settings.members.voters) else None
 
     @property

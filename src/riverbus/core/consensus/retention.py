@@ -18,15 +18,19 @@ from math import inf
 
 from riverbus.commands import MemoryShare
 from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.budget import fitted_budget
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.state.channels.store import PARTITIONS, RANKED_FROM
+from riverbus.core.state.levels import FITTED_BUDGET, LARGEST_FIRST
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import UNLIMITED
+from riverbus.core.state.rules import UNLIMITED, Rules
 from riverbus.core.timers import Timers
 from riverbus.limits import MIB
 
 REASONS = ("count", "bytes", "age", "memory")
 RECENT_S = 60.0  # a warning stays for so long after the last cut or refusal
 _COUNT_S = 0.5
+_RANKED_PER_TICK = 8192  # channels, which take some milliseconds
 _CUT_PARTS, _GROW_PARTS = 32, 16  # cut to 31/32 of the budget, but let grow only below 15/16: limits don't swing
 
 
@@ -59,6 +63,7 @@ class Retention:
 
     def on_tick(self) -> None:
         self._balance([shard for shard in self._shards if shard.replica.is_leader])
+        self._tend_rankings()
         if self._timers.now >= self._count_at:
             self._count_at = self._timers.now + _COUNT_S
             for shard in self._shards:
@@ -66,6 +71,37 @@ class Retention:
 
     def on_leader(self, shard: Shard) -> None:
         self._balance([shard])
+
+    def rules_for(self, shard: Shard) -> Rules | None:
+        """The agreed rules, with the budget that the shard should have now."""
+        rules, machine, count = self._agreement.rules, shard.replica.machine, len(self._shards)
+        if rules is None or not self._agreement.is_budget_fitted:
+            return rules
+        current = (rules if machine.rules == Rules() else machine.rules).shard_bytes_max  # a new log has none yet
+        if machine.level < FITTED_BUDGET:
+            return rules.with_memory(max(current, rules.shard_bytes_max))
+        budget = fitted_budget(current * count, self._stored(), self._agreement.capacities)
+        return rules.with_memory(max(1, budget // count))
+
+    def _stored(self) -> int | None:
+        """The lowest budget that drops nothing. None while a replica is catching up."""
+        if not all(shard.replica.has_committed_in_term and not shard.install.is_under_way for shard in self._shards):
+            return None
+        machines = [shard.replica.machine for shard in self._shards]
+        in_equal_parts = [machine.memory_bytes * len(machines) for machine in machines if not machine.has_share]
+        return max([sum(machine.memory_bytes for machine in machines), *in_equal_parts])
+
+    def _tend_rankings(self) -> None:
+        """A shard can't foresee that others will take its memory. So its ranking is built as the node fills up."""
+        machines = [shard.replica.machine for shard in self._shards]
+        filled = sum(each.memory_bytes for each in machines) / (machines[0].rules.shard_bytes_max * len(machines))
+        step = 1 + PARTITIONS * _RANKED_PER_TICK // (1 + sum(each.channel_count for each in machines))
+        for machine in machines:
+            ranking, is_used = machine.ranking, machine.level >= LARGEST_FIRST
+            if is_used and filled > RANKED_FROM:
+                ranking.cover(len(ranking.heaps) + step)
+            elif ranking.heaps and (not is_used or max(filled, machine.memory_bytes / machine.memory_max) < 1 / 2):
+                ranking.release(step)
 
     def _balance(self, led: Sequence[Shard]) -> None:
         if not self._agreement.is_complete:
@@ -82,6 +118,9 @@ class Retention:
                 machine = shard.replica.machine
                 if machine.memory_max > level or machine.memory_bytes > max(level, machine.explicit_bytes):
                     self._propose(shard, MemoryShare(level))
+        elif lowered := [shard for shard in led if shard.replica.machine.memory_max > budget]:
+            for shard in lowered:
+                self._propose(shard, MemoryShare(budget))
         elif used < budget - budget // _GROW_PARTS:
             level = min(UNLIMITED, max(machine.memory_bytes for machine in machines) + budget - used)
             for shard in led:
@@ -110,6 +149,14 @@ class Retention:
         now, found = self._timers.now, {}
         retained = self._shards[0].replica.machine.rules.shard_bytes_max * len(self._shards) / MIB
         cure = f"raise limits.retained, which is {retained:.4g} MiB"
+        fitting = min(filter(None, self._agreement.capacities), default=inf) / MIB
+        if self._agreement.is_budget_fitted:
+            cure += " by the memory of the smallest voter"
+            if fitting < min(retained, (self._stored() or 0) / MIB):
+                found["stored"] = (
+                    f"more is stored than fits the memory of the smallest voter, which has room for {fitting:.4g} "
+                    "MiB: give it more memory, delete data, or set limits.retained to cut history"
+                )
         if now - self._refused_at < RECENT_S:
             found["memory"] = (
                 "keys and streams have used up their memory: SET, XADD and other writes that need more are refused; "

@@ -57,11 +57,15 @@ def _clients(registry: Registry, _: Fields) -> Fields:
     }
 
 
+def _budget(registry: Registry) -> str:
+    return str(sum(machine.rules.shard_bytes_max for machine in registry.backend.machines))
+
+
 def _memory(registry: Registry, _: Fields) -> Fields:
     """The memory that the shards hold and may hold, and the memory of the process."""
     used = sum(machine.memory_bytes for machine in registry.backend.machines)
     config = registry.backend.access().config()
-    resident, maximum = config.get("process-memory", str(used)), config.get("maxmemory", "0")
+    resident, maximum = config.get("process-memory", str(used)), _budget(registry)
     return {
         "used_memory": used,
         "used_memory_human": _human(used),
@@ -241,7 +245,6 @@ _REDIS_CONFIG = {
     "cluster-enabled": "no",
     "databases": str(limits.DATABASES),
     "maxclients": str(limits.SESSIONS_MAX),
-    "maxmemory": "0",
     "maxmemory-policy": "noeviction",
     "proto-max-bulk-len": str(limits.MESSAGE_BYTES_MAX),
     "save": "",
@@ -253,7 +256,7 @@ _INFO_ONLY = ("process-os", "process-run-id")
 def settings_of(registry: Registry) -> dict[str, str]:
     """All that CONFIG GET shows."""
     own = {name: value for name, value in registry.backend.access().config().items() if name not in _INFO_ONLY}
-    return {**_REDIS_CONFIG, **own, **registry.settings.shown}
+    return {**_REDIS_CONFIG, **own, "maxmemory": _budget(registry), **registry.settings.shown}
 
 
 def config_matching(settings: Mapping[str, str], patterns: tuple[bytes, ...]) -> dict[bytes, bytes]:

@@ -83,6 +83,9 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Are they equal, apart from the commanded rules?"""
         return self.with_commands_of(other) == other
 
+    def with_memory(self, shard_bytes_max: int) -> Rules:
+        return msgspec.structs.replace(self, shard_bytes_max=shard_bytes_max)
+
     def with_commands_of(self, other: Rules) -> Rules:
         return msgspec.structs.replace(self, commanded=other.commanded, version=other.version)
 

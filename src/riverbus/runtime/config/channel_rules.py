@@ -6,6 +6,7 @@ import hmac
 
 from riverbus.core.glob import literal
 from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.text import texts_of
@@ -42,19 +43,24 @@ def rules_of(config: Config, shards: int) -> Rules:
     return Rules(
         channels=channels + cached,
         default=ChannelRule(count=default.count, age_ms=default.age, bytes=default.bytes),
-        shard_bytes_max=max(1, config.limits.retained // shards),
+        shard_bytes_max=max(1, _budget_of(config) // shards),
     )
 
 
 def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     """Settings that should be equal on all nodes, by name. `secret` is the cluster's."""
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
-    stated["limits.retained"] = format_bytes(config.limits.retained)
+    stated["limits.retained"] = format_bytes(_budget_of(config))
     for number, channel in enumerate(config.channel, 1):
         rest = channel.model_dump_json(exclude={"match"}, exclude_defaults=True)
         stated[f"[[channel]] {number}"] = f"{channel.match} {rest}"
     stated |= {f"[[app]] {app.id}": _app_text(app, secret) for app in config.app}
     return stated | {f"[[user]] {user.name}": _user_text(user, secret) for user in config.user}
+
+
+def _budget_of(config: Config) -> int:
+    """Without a setting all nodes state the same, whatever their memory: core/consensus/budget.py lowers it."""
+    return config.limits.retained or NODE_RETAINED_BYTES_DEFAULT
 
 
 def _app_text(app: AppSection, secret: bytes) -> str:

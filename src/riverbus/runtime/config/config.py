@@ -201,7 +201,7 @@ class Channel(Section):
 
 class Limits(Section):
     retained: Bytes = Field(
-        default=limits.NODE_RETAINED_BYTES_DEFAULT, gt=0, description="memory for the history of all channels"
+        default=0, description="memory for history, keys and streams; 0: what fits the smallest voter, at most 4GiB"
     )
     client_memory: Bytes = Field(
         default=0,

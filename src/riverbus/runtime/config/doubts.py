@@ -9,6 +9,7 @@ from pathlib import Path
 
 from riverbus.limits import KIB
 from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.machine import memory_warnings
 from riverbus.runtime.config.variables import ignored_in
 
 _NODE_BYTES_MIN = 64 * KIB  # less is useless for a node, and plausible as a number of megabytes
@@ -19,7 +20,12 @@ _MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
     """One line for each warning."""
     ignored = [f"{variable}: is not a setting, and is ignored" for variable in ignored_in(environ, Config)]
-    return [*_small_sizes(config), *_marked_secret(config.node.secret_file), *ignored]
+    return [
+        *_small_sizes(config),
+        *memory_warnings(config).values(),
+        *_marked_secret(config.node.secret_file),
+        *ignored,
+    ]
 
 
 def _small_sizes(config: Config) -> Iterator[str]:

@@ -42,10 +42,6 @@ class Ranking:
         self.changed: set[bytes] = set()
         self._heads: list[tuple[bytes, int]] = []  # with the number of the partition
 
-    @property
-    def is_complete(self) -> bool:
-        return len(self.heaps) == len(self._partitions)
-
     def cover(self, partitions: int) -> None:
         """Extends the index to so many partitions."""
         for number in range(len(self.heaps), min(partitions, len(self._partitions))):

@@ -1,0 +1,81 @@
+"""The memory that a process may use, and the budget that fits into it."""
+
+from __future__ import annotations
+
+import pytest
+
+from riverbus.limits import GIB, MIB
+from riverbus.runtime.config import machine
+from riverbus.runtime.config.cgroups import memory_limit
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.doubts import doubts
+
+V2 = "30 24 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n"
+V1 = "31 24 0:27 {} /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n"
+NONE_V1 = 9223372036854771712
+TREES = {
+    "container": ("0::/", V2, {"memory.max": 512}),
+    "no proc": ("", "", {"memory.max": 512}),
+    "MemoryMax": ("0::/a.slice/b.service", V2, {"a.slice/b.service/memory.max": 512, "a.slice/c/memory.max": 1}),
+    "MemoryHigh": ("0::/a", V2, {"a/memory.max": 900, "a/memory.high": 512}),
+    "ancestor": ("0::/a/b/c:d", V2, {"a/memory.max": 512, "a/b/memory.max": 900, "a/b/c:d/memory.max": "max"}),
+    "elsewhere": ("0::/a", V2.replace("cgroup rw", r"cgroup/x\040y rw"), {"x y/a/memory.max": 512}),
+    "hybrid": (
+        "5:cpu:/b\n4:memory:/a\n0::/b",
+        V1.format("/"),
+        {"memory/memory.limit_in_bytes": NONE_V1, "memory/a/memory.limit_in_bytes": 512},
+    ),
+    "v1 container": ("4:memory:/docker/1", V1.format("/docker/1"), {"memory/memory.limit_in_bytes": 512}),
+    "v1 nested": ("4:cpu,memory:/docker/1/a", V1.format("/docker/1"), {"memory/a/memory.limit_in_bytes": 512}),
+    "v1 pod": ("4:memory:/p/1", V1.format("/p/1"), {"memory/memory.stat": "rss 1\nhierarchical_memory_limit 512"}),
+}
+
+
+def limit_in(root, groups, mounts, limits):
+    files = {f"sys/fs/cgroup/{name}": text for name, text in limits.items()}
+    for name, text in {"proc/self/cgroup": groups, "proc/self/mountinfo": mounts, **files}.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{text}\n")
+    return memory_limit(root)
+
+
+@pytest.mark.parametrize("tree", TREES)
+def test_the_lowest_limit_above_the_process_holds(tmp_path, tree):
+    assert limit_in(tmp_path, *TREES[tree]) == 512
+
+
+def test_without_a_limit_of_its_own_group_there_is_none(tmp_path):
+    assert memory_limit(tmp_path) is None
+    assert limit_in(tmp_path, "0::/", V2, {"memory.max": "max", "memory.high": ""}) is None
+    assert limit_in(tmp_path, "0::/../other", V2, {"memory.max": 512}) is None
+
+
+def test_the_memory_is_the_lower_of_the_machine_and_the_group(monkeypatch):
+    found = []
+    for limit in (None, NONE_V1, MIB):
+        monkeypatch.setattr(machine, "memory_limit", lambda limit=limit: limit)
+        found.append(machine.memory_bytes())
+    assert found[0] == found[1] > found[2] == MIB
+
+
+@pytest.mark.parametrize(("memory", "retained"), [(256 * MIB, 16 * MIB), (512 * MIB, 96 * MIB), (64 * GIB, 4 * GIB)])
+def test_the_default_budget_fits_the_memory(monkeypatch, memory, retained):
+    monkeypatch.setattr(machine, "memory_bytes", lambda: memory)
+    assert machine.capacity_of(Config()) == (retained, True)
+    assert machine.memory_warnings(Config()) == {}
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"limits": {"retained": "4GiB"}}, "limits.retained (4GiB)"),
+        ({"limits": {"retained": "400MiB"}}, "limits.retained (400MiB)"),
+        ({"limits": {"client_memory": "1GiB"}}, "limits.client_memory (1GiB)"),
+        ({"journal": {"size": "512MiB"}}, "journal.size (512MiB)"),
+    ],
+)
+def test_a_setting_that_cannot_fit_is_warned_of(monkeypatch, settings, named):
+    monkeypatch.setattr(machine, "memory_bytes", lambda: 512 * MIB)
+    [warning] = doubts(Config(file=settings), {})
+    assert named in warning
+    assert "512 MiB" in warning
