@@ -150,3 +150,10 @@ def test_check_and_serve_warn_of_a_size_without_its_unit(tmp_path):
     assert "limits.retained: is only 512 bytes" in run("config", "check", config)
     with serving(tmp_path / "data", f"--config={config}", wait=False) as served:
         assert b"limits.retained: is only 512 bytes" in read_line(served.process)
+
+
+@pytest.mark.full
+def test_the_bridge_says_how_to_give_the_password_of_riverbus(tmp_path):
+    config = from_windows(tmp_path / "riverbus.toml", '[[user]]\npassword = "secret"\n')
+    with node(tmp_path / "from") as (source, _), node(tmp_path / "to", f"--config={config}") as (target, _):
+        assert b"give it by --password-file" in riverbus("bridge", source, target, code=1).stderr

@@ -47,7 +47,8 @@ print({name.split(".")[1] for name in sys.modules if name.startswith("riverbus."
     with served() as nodes:
         x, length, others = run(text, url_of(nodes)).splitlines()
     assert (x, length) == ("b'x'", "1")
-    assert eval(others) == {"certificates", "limits", "messages", "sync"}  # noqa: S307 - a set that this test has printed
+    expected = {"certificates", "limits", "messages", "quoting", "sync", "text_files", "units"}
+    assert eval(others) == expected  # noqa: S307 - a set that this test has printed
 
 
 def test_the_command_line_says_what_to_install() -> None:

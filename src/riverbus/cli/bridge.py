@@ -16,9 +16,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json, Login, login_options, run
+from riverbus.cli.client_options import Json, Login, explained, login_options, run
 from riverbus.cli.options import with_options
 from riverbus.client.address import Address, parse_url
+from riverbus.client.nouns import Unreachable
 from riverbus.runtime.config.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
@@ -125,6 +126,9 @@ async def _mirror(plan: Plan, every_s: float, json: bool) -> None:
     printing = asyncio.create_task(reporter.print_for_ever(every_s))
     try:
         await mirror.run()
+    except Unreachable as error:
+        problem = str(error.args[0])
+        output.fail(explained(problem) if problem.startswith("Riverbus") else problem)
     finally:
         printing.cancel()
     if not reporter.print(is_last=True):
