@@ -24,6 +24,7 @@ def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]
         *_small_sizes(config),
         *memory_warnings(config).values(),
         *_marked_secret(config.node.secret_file),
+        *_missing_app(config),
         *ignored,
     ]
 
@@ -46,6 +47,11 @@ def _small_sizes(config: Config) -> Iterator[str]:
     for name, size, least in sizes:
         if size and size < least:
             yield f'{name}: is only {size} bytes; for more, write a unit, such as "{size}MiB"'
+
+
+def _missing_app(config: Config) -> Iterator[str]:
+    if not config.app and not config.http.listen.is_loopback:
+        yield f"http.listen: {config.http.listen} admits no browsers: add an [[app]] with an id, a key and a secret"
 
 
 def _marked_secret(path: Path | None) -> Iterator[str]:
