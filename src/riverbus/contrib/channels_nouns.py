@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from riverbus import MessageId
+from riverbus.quoting import escape_record
 
 log = logging.getLogger("riverbus.contrib.channels")
+log.addFilter(escape_record)
 
 
 class Loss(NamedTuple):
