@@ -66,7 +66,9 @@ class Upkeep:
         self.successors = Successors(settings.members, timers, clocks)
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
-        self.agreement = Agreement(settings, ask, self.on_agreement)
+        self.agreement = Agreement(
+            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.torn_ms for shard in shards)
+        )
         self.retention = Retention(shards, timers, self.agreement, self._write)
         self._departed = Departed(self._write)
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules

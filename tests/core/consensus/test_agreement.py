@@ -7,7 +7,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.state.levels import Levels
 from riverbus.core.state.roster import OLDER, NodeFacts
-from riverbus.core.state.rules import Rules
+from riverbus.core.state.rules import ChannelRule, Rules
 
 OTHER = NodeFacts("there:7100", release="0.9", levels=Levels(2, 3))
 
@@ -48,3 +48,21 @@ def test_a_voter_alone_decides_though_a_learner_is_lost() -> None:
     assert members.voters == (1,)
     asked = agreement_of(members, NodeFacts())
     assert asked.rules == asked.expected_rules == Rules()
+
+
+def test_nodes_without_rules_do_not_outvote_a_restored_one():
+    def agreed(stated, is_restored=True):
+        def start(number, rules, ask):
+            settings = Settings(members=Members.founding(number, (1, 2, 3)), shards=1, rules=rules, origin=1, seed=1)
+            return Agreement(settings, ask, lambda: None, lambda: is_restored)
+
+        first = start(1, stated[0], lambda *_: None)
+        for peer, rules in enumerate(stated[1:], 2):
+            start(peer, rules, lambda _, question, __, peer=peer: first.on_question(peer, question)).tell(1)
+        return first.rules
+
+    omitted, more, less = Rules(), Rules(default=ChannelRule(count=20_000)), Rules(default=ChannelRule(count=5))
+    assert agreed([more, omitted, omitted]) is None
+    assert agreed([omitted, omitted]) is None
+    assert agreed([more, less, less]) == less
+    assert agreed([omitted] * 3) == agreed([more, omitted, omitted], is_restored=False) == omitted

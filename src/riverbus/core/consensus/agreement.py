@@ -3,6 +3,7 @@
 Each node tells the others what its configuration says, and they answer with theirs. The rules that more than half of
 the voters ask for are in force. While there are none, the earlier ones stay. So one file that differs changes nothing,
 and a change that is rolled out node by node takes effect once, for all nodes, when it has reached the majority.
+A restored cluster grows from one node, so it goes back to the default rules only when no voter has others.
 
 A statement travels as a question between nodes (`Ask`). A node of an older version can't read it and answers with
 nothing: it isn't counted. The leaders propose the rules (upkeep.py).
@@ -20,7 +21,7 @@ from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.state.levels import FITTED_BUDGET
 from riverbus.core.state.roster import OLDER, NodeFacts, name_of
-from riverbus.core.state.rules import Rules, rules_from_bytes, rules_to_bytes
+from riverbus.core.state.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
 
 AskNodes = Callable[
     [Sequence[int], bytes, Callable[[list[bytes]], None]], None
@@ -45,15 +46,23 @@ _decoder = msgspec.msgpack.Decoder(Statement)
 class Agreement:
     """Each node has one. `rules` are those that more than half of the nodes ask for, or None."""
 
-    def __init__(self, settings: Settings, ask: AskNodes, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        ask: AskNodes,
+        on_change: Callable[[], None],
+        is_restored: Callable[[], bool] = lambda: False,
+    ) -> None:
         """`on_change` is called when another node has stated something new."""
         self._settings = settings
         self._ask = ask
+        self._is_restored = is_restored
         self._on_change = on_change
         self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if its version has none
         self._present: set[int] = set()  # they have said it since they have a link
         self.rules: Rules | None = None
         self._most_stated = b""
+        self._is_omission = False
         self._capacity: Capacity | None = None  # this node's
         self._state(settings)
 
@@ -149,7 +158,12 @@ class Agreement:
                 found[f"configuration of node {name_of(peer)}"] = (
                     f"the configuration of node {name_of(peer)} differs from this node's: {shown}"
                 )
-        if self.rules is None:
+        if self._is_omission and self.is_complete:
+            found["channel rules"] = (
+                "most nodes of this restored cluster have no [history] or [[channel]] in their configuration: the "
+                "channel rules stay as they were"
+            )
+        elif self.rules is None:
             if self.is_complete:
                 found["channel rules"] = (
                     "no majority of the nodes has the same [history], [[channel]] and limits.retained in its "
@@ -194,6 +208,19 @@ class Agreement:
         rules, nodes = stated.most_common(1)[0] if stated else (b"", 0)
         self._most_stated = rules
         self.rules = rules_from_bytes(rules) if 2 * nodes > len(self._settings.members.voters) else None
+        self._is_omission = self._most_omit_rules() and self._is_restored()
+        if self._is_omission:
+            self.rules = None
+
+    def _most_omit_rules(self) -> bool:
+        """Most voters configure no history rules, but another one does, or has not been heard."""
+        omitting = sum(
+            each is not None
+            and "[[channel]] 1" not in each.settings
+            and rules_from_bytes(each.rules).default == ChannelRule()
+            for each in self._voters_statements
+        )
+        return omitting < len(self._settings.members.voters) < 2 * omitting
 
     @property
     def _voters_statements(self) -> list[Statement | None]:
