@@ -15,6 +15,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import patience_of
 from riverbus.cli.client_options import DEADLINE_S, Json, asks_bus, run
 from riverbus.client.nouns import id_from
+from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import format_bytes
 
 _FIGURES = ("messages", "bytes", "rate", "subscribers")
@@ -58,7 +59,7 @@ async def _list(url: str, pattern: str, sort: Sort, limit: int, json: bool) -> N
         return
     if not output.is_terminal():
         for row in rows:
-            output.write_line(b"\t".join([row["name"], *(str(row[figure]).encode() for figure in _FIGURES)]))
+            output.write_fields(row["name"].decode("utf-8", "surrogateescape"), *(row[figure] for figure in _FIGURES))
         return
     table = Table("channel", box=None, pad_edge=False)
     for figure in _FIGURES:
@@ -95,10 +96,14 @@ async def _erase(url: str, channel: str, ids: list[bytes], patience_s: float) ->
         count = await bus.execute("BUS.ERASE", channel, *ids)
         if count:
             what, them = ("message", "it") if count == 1 else ("messages", "them")
-            print(f"{count} {what} erased: nobody gets {them} any more")
+            output.say(f"{count} {what} erased: nobody gets {them} any more")
         else:
-            hint = f": `riverbus channels '{channel}'` lists channels by a pattern" if set(channel) & set("*?[") else ""
-            print(f"the channel {channel!r} has no such messages, or none any more{hint}")
+            hint = (
+                f": `riverbus channels {shell_word(channel)}` lists channels by a pattern"
+                if set(channel) & set("*?[")
+                else ""
+            )
+            output.say(f"the channel {channel!r} has no such messages, or none any more{hint}")
         begun_at = time.monotonic()
         has_said = False
         while nodes := await bus.execute("BUS.ERASED", is_read=True):
@@ -110,4 +115,4 @@ async def _erase(url: str, channel: str, ids: list[bytes], patience_s: float) ->
                 output.errors.print(left)
                 has_said = True
             await asyncio.sleep(_LOOK_S)
-        print("they are on no node's disk any more")
+        output.say("they are on no node's disk any more")

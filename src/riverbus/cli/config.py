@@ -22,7 +22,7 @@ def default() -> None:
     """Print all settings as TOML, each with its default and its purpose."""
     from riverbus.runtime.config.text import default_text
 
-    print(default_text(), end="")
+    output.say(*default_text().splitlines())
 
 
 @config_commands.command()
@@ -38,7 +38,7 @@ def alerts() -> None:
     """Print alert rules for Prometheus. Each says what to do."""
     from riverbus.runtime.admin.alerts import alerts_text
 
-    print(alerts_text(), end="")
+    output.say(*alerts_text().splitlines())
 
 
 @config_commands.command()
@@ -52,7 +52,7 @@ def password() -> None:
         text = read_first_line(sys.stdin.buffer)
     if not text:
         output.fail("the password is empty", code=output.USAGE)
-    print(hash_slowly(text.encode(errors="surrogateescape")))
+    output.say(hash_slowly(text.encode(errors="surrogateescape")))
 
 
 @config_commands.command()
@@ -69,11 +69,11 @@ def reload(cluster: Cluster) -> None:
         if code != 200:
             problems += [f"{place} keeps its old settings: {reason}" for reason in reasons_of(code, answer)]
             continue
-        print(f"{place}: taken: {', '.join(answer['taken']) or 'nothing has changed'}")
+        output.say(f"{place}: taken: {', '.join(answer['taken']) or 'nothing has changed'}")
         if answer["needs_restart"]:
-            print(f"{place}: needs a restart: {', '.join(answer['needs_restart'])}")
+            output.say(f"{place}: needs a restart: {', '.join(answer['needs_restart'])}")
         for warning in answer["warnings"]:
-            print(f"{place}: {warning}")
+            output.say(f"{place}: {warning}")
     if problems:
         output.fail(*problems)
 
@@ -108,4 +108,4 @@ def check(
         output.errors.print(f"warning: {warning}")
     if problems:
         output.fail(*problems, code=output.USAGE)
-    print(f"{file}: ok")
+    output.say(f"{file}: ok")

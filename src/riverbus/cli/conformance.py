@@ -88,7 +88,7 @@ def _results(url: str, login: Login, words: list[str], may_configure: bool) -> I
 
 def _print(result: Result) -> None:
     if not output.is_terminal():
-        output.write_line("\t".join((result.verdict, result.group, result.name, result.seen)).encode())
+        output.write_fields(result.verdict, result.group, result.name, result.seen)
         return
     line = Table.grid()
     line.add_column(width=_WIDTH)

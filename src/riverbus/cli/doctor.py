@@ -53,7 +53,7 @@ def _show(found: Examined) -> None:
     findings = [_printable(finding) for finding in found.findings]
     if not output.is_terminal():
         for finding in findings:
-            output.write_line("\t".join((finding.severity, finding.what, finding.effect, finding.cure)).encode())
+            output.write_fields(finding.severity, finding.what, finding.effect, finding.cure)
         return
     console = output.console()
     if not findings:
@@ -63,4 +63,4 @@ def _show(found: Examined) -> None:
         is_broken = finding.severity == "broken"
         console.print(Text(("✗ " if is_broken else "! ") + finding.what, "bold red" if is_broken else "bold yellow"))
         console.print(Padding(Text(finding.effect), _INDENT))
-        console.print(Padding(Text(f"→ {finding.cure}", "cyan"), _INDENT))
+        console.print(Text(f"  → {finding.cure}", "cyan"), soft_wrap=True)  # a command stays one line

@@ -89,19 +89,19 @@ def _show(found: Any, json: bool) -> None:
     output.console().print(table)
     for row in found["members"]:
         for shard in row.get("is_to_lead", ()):
-            print(f"node {row['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
+            output.say(f"node {row['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
         if row["wants"] == "invited":
-            print(f"node {row['name']} is invited: `riverbus member remove {row['node']}` takes that back")
+            output.say(f"node {row['name']} is invited: `riverbus member remove {row['node']}` takes that back")
     visitors = found.get("visitors", ())
     for row in found["members"]:
         if row["trouble"] and row["wants"] != "gone" and all(row["node"] != visitor["node"] for visitor in visitors):
-            print(f"node {row['name']}: {row['trouble']}")
+            output.say(f"node {row['name']}: {row['trouble']}")
     for visitor in visitors:
-        print(_refused(visitor))
+        output.say(_refused(visitor))
     if found.get("is_removed"):
-        print("the node that was asked is no member any more: ask another one how the cluster is now")
+        output.say("the node that was asked is no member any more: ask another one how the cluster is now")
     if found.get("trouble"):
-        print(f"no majority: {found['trouble']}")
+        output.say(f"no majority: {found['trouble']}")
 
 
 def _refused(visitor: Any) -> str:

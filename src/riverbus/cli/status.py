@@ -99,7 +99,7 @@ def _panel(address: Place, state: dict[str, Any]) -> Panel:
     for shard in state.get("shards", []):
         style = "bold" if shard["role"] == "leader" else None
         table.add_row(*(_cell(column, shard) for column in _COLUMNS), style=style)
-    return Panel(Group(*lines, table), title=f"node {state['node']} at {address}", title_align="left")
+    return Panel(Group(*lines, table), title=Text(f"node {state['node']} at {address}"), title_align="left")
 
 
 def _cell(column: str, shard: dict[str, Any]) -> str:
@@ -111,7 +111,7 @@ def _print_lines(state: dict[str, Any]) -> None:
     """One line for each shard, with tabs between the fields, for cut and awk. The first field is the node's id."""
     for shard in state.get("shards", []):
         fields = [state["node"], *(shard.get(column, "") for column in _COLUMNS)]
-        output.write_line("\t".join(map(str, fields)).encode())
+        output.write_fields(*fields)
     if not state.get("ready"):
         output.errors.print(f"node {state['node']} is not ready: {'; '.join(state['reasons'])}")
     for warning in state.get("warnings", []):

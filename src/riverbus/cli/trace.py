@@ -63,9 +63,9 @@ def trace(
         output.fail("no node has handed out its records")
     align(traces)
     count = write(file, traces)
-    print(f"{file}: {count} events of {len(traces)} nodes, for ui.perfetto.dev\n")
+    output.say(f"{file}: {count} events of {len(traces)} nodes, for ui.perfetto.dev", "")
     for line in lines(traces):
-        print(line)
+        output.say(line)
 
 
 def _wait(cluster: Cluster, given: Mapping[str, object], seconds: float) -> None:

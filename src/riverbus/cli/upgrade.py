@@ -56,4 +56,4 @@ def _show(found: Any, json: bool) -> None:
         levels = "-".join(map(str, sorted(set(row["levels"]))))
         table.add_row(row["name"], row["release"] or "older", levels, "up" if row["is_linked"] else "down")
     output.console().print(table)
-    print(f"level in force: {found['level']}\nnext: {found['next']}")
+    output.say(f"level in force: {found['level']}", f"next: {found['next']}")
