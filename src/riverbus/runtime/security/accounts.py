@@ -112,7 +112,6 @@ def _config_shown(config: Config) -> dict[str, str]:
         "bind": config.resp.listen.host,
         "dir": str(config.node.data),
         "maxclients": str(config.limits.sessions),
-        "maxmemory": str(config.limits.retained),
         "maxmemory-clients": str(client_memory_of(config)),
         "maxmemory-policy": "noeviction",
         "notify-keyspace-events": "",
