@@ -15,7 +15,8 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from riverbus.bridge.lock import RENEW_S, STALE_S, Lock
-from riverbus.bridge.redis_clients import BRIDGES, RedisClients, bridges
+from riverbus.bridge.redis_clients import BRIDGES, RedisClients, bridges, count_listened
+from riverbus.bridge.redis_servers import RedisServers
 from riverbus.bridge.sides import RedisSide, RiverbusSide
 from riverbus.bridge.streams import REDIS, Streams
 from riverbus.bridge.verdict import Direction, Results
@@ -84,6 +85,7 @@ class Mirror:
             dialers = SocketDialer(redis), SocketDialer(riverbus)
             self._streams = Streams(*dialers, plan.database, plan.streams, self._on_entries_missing)
         self._streaming: asyncio.Task[None] | None = None  # while this bridge publishes
+        self._servers = RedisServers(redis)
         self._clients = RedisClients(plan.quiet_s)
         self.started = asyncio.Event()  # it has published, or waits for another bridge
         self._change = asyncio.Event()
@@ -280,7 +282,7 @@ class Mirror:
         if streams is not None:
             report["streams"] = streams.report()
             report["is_clean"] = report["is_clean"] and not streams.refused
-            report["redis_can_go"] = report["redis_can_go"] and not streams.refused
+            report["redis_can_go"] = report["redis_can_go"] and streams.is_complete
         return report
 
     def _problems(self) -> list[str]:
@@ -291,6 +293,8 @@ class Mirror:
             found.append(f"Riverbus takes no messages: {self.riverbus.problem}")
         if self._streaming is not None and self._streams is not None and self._streams.problem:
             found.append(f"streams are not mirrored: {self._streams.problem}")
+        if self._streams is not None:
+            found += self._streams.unknowns()
         if not self._is_publishing and self.lock.before is not None:
             found.append(f"another bridge is at work ({self.lock.before.place}): this one waits")
         return found
@@ -298,11 +302,14 @@ class Mirror:
     async def _look_at_clients(self) -> None:
         period_s = min(CLIENTS_S, max(LOOK_S, self._plan.quiet_s))
         while True:
-            begun_at = monotonic()
+            cost_s = 0.0
             if (connection := self.redis.listener.connection) is not None:
-                with suppress(*Unavailable):
-                    self.results.still_at_redis = await self._clients.take(connection, self._plan.channels, begun_at)
-            await asyncio.sleep(max(period_s, min(3600.0, (monotonic() - begun_at) * CLIENTS_COST)))
+                survey = await self._servers.survey(connection)
+                found, cost_s = self._clients.take(survey, monotonic()), survey.cost_s
+                if not survey.clients:
+                    found = found._replace(listened=await count_listened(connection, self._plan.channels))
+                self.results.still_at_redis = found
+            await asyncio.sleep(max(period_s, min(3600.0, cost_s * CLIENTS_COST)))
 
     # --- the end ------------------------------------------------------------------------------------------------------
 

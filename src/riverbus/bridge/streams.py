@@ -16,6 +16,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from riverbus.bridge.redis_servers import is_redis_cluster
 from riverbus.bridge.tally import Tally
 from riverbus.bridge.verdict import name_as_text
 from riverbus.client.commander import Backoff
@@ -33,6 +34,8 @@ SCAN_COUNT = 1000
 TOO_LATE = "equal or smaller"  # words of the error for an id that is not above the stream's last one
 NO_SUCH_KEY = "no such key"
 _NO_STREAM = {b"entries-added": 0, b"length": 0, b"last-generated-id": b"0-0"}
+_TOLD_BY = {b"STREAM": "the trimmed entries", b"GROUPS": "the consumer groups"}
+OTHER_NODES = "streams at other nodes of a Redis Cluster are not mirrored"
 UNFINISHED = "the bridge ended before all entries were mirrored"
 
 Entry = list[Any]  # id; then a list of names and values in turn
@@ -49,6 +52,8 @@ class Stream:
         self.written: tuple[set[bytes], set[bytes]] = (set(), set())  # by the bridge, and not read again yet
         self.first: list[bytes | None] = [None, None]  # the oldest id
         self.tallies = [Tally(written, common) for written in self.written]
+        self.refusals: dict[tuple[int, bytes], str] = {}  # of the last XINFO, by side and subcommand
+        self.are_groups_mirrored = False
 
 
 class Streams:
@@ -71,6 +76,7 @@ class Streams:
         self._dialers = (redis, riverbus)
         self._database = database
         self._globs = globs
+        self._is_cluster = False
         self._streams: dict[bytes, Stream] = {}
         self._servers: list[Connection] = []  # for commands that are answered at once
 
@@ -93,6 +99,7 @@ class Streams:
             for connection in (opened[REDIS], opened[REDIS + 2]):
                 await connection.call(encode_command(b"SELECT", b"%d" % self._database))
             self._servers = opened[:2]
+            self._is_cluster = await is_redis_cluster(opened[REDIS])
             await self._give_up_unreadable()
             await self._find()
             self.problem = ""
@@ -118,6 +125,21 @@ class Streams:
                 if count
             ],
         }
+
+    @property
+    def is_complete(self) -> bool:
+        """Every stream is mirrored, with its groups."""
+        return not (self.problem or self.refused) and all(each.are_groups_mirrored for each in self._streams.values())
+
+    def unknowns(self) -> list[str]:
+        """What the bridge can't see. Each kind of refusal is told for one stream."""
+        found = {
+            (side, subcommand): f"{('Redis', 'Riverbus')[side]} refuses XINFO {subcommand.decode()}, so "
+            f"{_TOLD_BY[subcommand]} of {name_as_text(key)!r} are not known: {reason!r}"
+            for key, stream in self._streams.items()
+            for (side, subcommand), reason in stream.refusals.items()
+        }
+        return [*found.values(), *([OTHER_NODES] if self._is_cluster else [])]
 
     async def _call(self, side: int, *command: bytes) -> Any:
         return await self._servers[side].call(encode_command(*command))
@@ -280,18 +302,15 @@ class Streams:
             for key, stream in list(self._streams.items()):
                 await self._count(key, stream)
                 await self._trim(key, stream)
-                await self._move_groups(key)
+                await self._move_groups(key, stream)
             await asyncio.sleep(LOOK_S)
 
     async def _count(self, key: bytes, stream: Stream) -> None:
         """Ask both sides how many entries they have ever added. Redis 6 does not say that."""
         for side in SIDES:
             async with stream.copied:  # no entry that is newer than the answer may be counted before it
-                try:
-                    info = await self._call(side, b"XINFO", b"STREAM", key)
-                except Refused as error:
-                    info = _NO_STREAM if NO_SUCH_KEY in str(error) else {}
-                if b"entries-added" not in info:
+                info = await self._info(side, b"STREAM", key, stream, _NO_STREAM)
+                if info is None or b"entries-added" not in info:
                     continue
                 counts = info[b"entries-added"], info[b"length"], info[b"last-generated-id"]
                 if missed := stream.tallies[side].on_info(*counts):
@@ -312,8 +331,12 @@ class Streams:
                     await self._call(1 - side, b"XTRIM", key, b"MINID", first)
             stream.first[side] = first
 
-    async def _move_groups(self, key: bytes) -> None:
-        at_redis, at_riverbus = [await self._groups(side, key) for side in SIDES]
+    async def _move_groups(self, key: bytes, stream: Stream) -> None:
+        answers = [await self._info(side, b"GROUPS", key, stream, []) for side in SIDES]
+        if None in answers:
+            stream.are_groups_mirrored = False
+            return
+        at_redis, at_riverbus = ({group[b"name"]: group for group in groups} for groups in answers)
         for name, group in at_redis.items():
             self.pending[key, name] = group[b"pending"]
             there = at_riverbus.get(name)
@@ -322,9 +345,16 @@ class Streams:
                 await self._call(RIVERBUS, b"XGROUP", b"CREATE", key, name, place, b"MKSTREAM")
             elif not there[b"consumers"] and there[b"last-delivered-id"] != place:
                 await self._call(RIVERBUS, b"XGROUP", b"SETID", key, name, place)
+        stream.are_groups_mirrored = True
 
-    async def _groups(self, side: int, key: bytes) -> dict[bytes, dict[bytes, Any]]:
+    async def _info(self, side: int, subcommand: bytes, key: bytes, stream: Stream, if_absent: object) -> Any:
+        """The reply to XINFO, or `if_absent` if that side has no such stream yet. None if it is refused."""
         try:
-            return {group[b"name"]: group for group in await self._call(side, b"XINFO", b"GROUPS", key)}
-        except Refused:
-            return {}  # that side has no such stream yet
+            info = await self._call(side, b"XINFO", subcommand, key)
+        except Refused as error:
+            if NO_SUCH_KEY not in str(error):
+                stream.refusals[side, subcommand] = str(error)
+                return None
+            info = if_absent
+        stream.refusals.pop((side, subcommand), None)
+        return info

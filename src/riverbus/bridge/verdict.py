@@ -82,11 +82,12 @@ class Results:
         self.to_riverbus = Direction()
         self.blind: list[tuple[datetime, datetime]] = []
         self.still_at_redis: StillAtRedis | None = None
-        self.news_at = now  # when a client of Redis published last
+        self.news_at = now  # when a client of Redis published last, or may have
         self._quiet_s = quiet_s
 
     def on_blind(self, begun: float, ended: float, now: float) -> None:
         """Redis was not heard between these times of the loop."""
+        self.news_at = max(self.news_at, ended)
         span = (_wall(begun, now), _wall(ended, now) + timedelta(milliseconds=1))  # reports leave out microseconds
         if len(self.blind) == BLIND_MAX:
             span = (self.blind.pop()[0], span[1])
