@@ -89,10 +89,9 @@ def _panel(address: Place, state: dict[str, Any]) -> Panel:
     lines += [Text(f"  {reason}", style="red") for reason in state["reasons"]]
     lines += [Text(f"  {warning}", style="yellow") for warning in state.get("warnings", [])]
     sessions = state.get("sessions", {})
+    clients = sessions.get("connected", 0) + sessions.get("browsers", 0)
     up = [state["node"], *state.get("peers_up", [])]
-    lines.append(
-        Text(f"nodes in reach: {len(up)} of {len(state.get('voters', up))}; clients: {sessions.get('connected', 0)}")
-    )
+    lines.append(Text(f"nodes in reach: {len(up)} of {len(state.get('voters', up))}; clients: {clients}"))
     table = Table(box=None, pad_edge=False)
     for column in _COLUMNS:
         table.add_column(column, justify="left" if column == "role" else "right")
