@@ -206,12 +206,14 @@ def _remarks(report: dict[str, Any]) -> list[str]:
 
 def _remaining(report: dict[str, Any]) -> list[str]:
     there = report["at_redis"]
-    if there["problem"]:
-        text = f"who is still at Redis is not known: {there['problem']}"
-        return [f"{text}; channels and patterns with subscribers there: {there['listened_to']:,}"]
     found = []
+    if there["problem"]:
+        listened = there["listened_to"]
+        rest = f"; channels and patterns with subscribers there: {listened:,}" if listened else ""
+        found.append(f"who is still at Redis is not known: {there['problem']}{rest}")
     for kind in ("subscriber", "publisher"):
-        clients = [f"{each['address']} {each['name']}".rstrip() for each in there[f"{kind}s"][:CLIENTS_SHOWN]]
+        shown = there[f"{kind}s"][:CLIENTS_SHOWN]
+        clients = [f"{each['address']} {each['name']}".rstrip() + f" (at {each['server']})" for each in shown]
         if count := there[f"{kind}_count"]:
             more = f" and {count - len(clients):,} more" if count > len(clients) else ""
             found.append(f"{count:,} {kind}{'s' * (count > 1)} still at Redis: {', '.join(clients)}{more}")
