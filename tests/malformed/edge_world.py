@@ -16,6 +16,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.edge.edge import Edge
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.edge_messages import App
+from riverbus.runtime.edge.handshake import Opening
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.turn import Turn
 from tests.core.fakes import FakeNode
@@ -133,7 +134,7 @@ class Page:
         self._world = world
         self._client = ClientProtocol(parse_uri("ws://node/"), state=State.OPEN, max_size=None)
         self.transport = Transport()
-        world.server.upgrade(cast(Any, self.transport), "/app/key?protocol=7", _HEADERS, "127.0.0.1:1")
+        world.server.upgrade(cast(Any, self.transport), Opening("GET", "/app/key?protocol=7", _HEADERS, "127.0.0.1:1"))
         world.run_once()
         switched, _, rest = self.transport.take().partition(b"\r\n\r\n")
         assert switched.startswith(b"HTTP/1.1 101 ")
