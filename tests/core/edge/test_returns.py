@@ -296,12 +296,12 @@ def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with
 
 
 @pytest.mark.parametrize("name", ["", "x7k2"])
-def test_a_client_that_answers_only_ping_frames_stays_on_a_busy_channel(make_node, name) -> None:
-    node = make_node()
-    client = Named(edge_of(node), "news", name=name)
+def test_a_client_that_answers_only_ping_frames_stays_on_a_busy_channel(node, name) -> None:
+    client = Named(attending.edge_of(node), "news", name=name)
     let(node, client)
     for number in range(300):
         say(node, "news", number)
+        node.settle()
         node.advance(1.0)
         client.ping_frames = 0
         Browser.read(client)

@@ -26,7 +26,7 @@ from riverbus.core.edge.reach import Reach
 from riverbus.core.edge.returns import NamedSession, Returns
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.sightings import Sightings
-from riverbus.core.edge.traffic import Traffic
+from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.edge.users import SignedIn
 from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.edge_messages import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
@@ -54,7 +54,7 @@ class Edge:
         self.returns = Returns(registry, origin)
         registry.applied.pages = self
         self.apps: dict[str, App] = {}  # by key
-        self.traffic = defaultdict[str, Traffic](Traffic)  # by app id
+        self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
         self.sessions: dict[str, EdgeSession] = {}  # by socket id
         registry.pages = self.sessions
         self.handlers: Handlers = {

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from riverbus.core.edge.traffic import Traffic
+from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.ports import ReplyEncoder
 from riverbus.edge_messages import Failure, Said, Told
 
@@ -47,7 +47,7 @@ class EdgeSessions(Protocol):
 
     registry: Registry
     handlers: Handlers
-    traffic: defaultdict[str, Traffic]
+    traffic: defaultdict[str, AppTraffic]
 
     def forget(self, session: EdgeSession) -> None: ...
 

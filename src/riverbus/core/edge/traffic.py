@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 
-class Traffic(msgspec.Struct):
+class AppTraffic(msgspec.Struct):
     """`connected` is the current number of connections. The others are totals since the node's start."""
 
     connected: int = 0

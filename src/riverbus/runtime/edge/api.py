@@ -31,7 +31,7 @@ from riverbus.core.edge import publishing, users
 from riverbus.core.edge.publishing import BadRequest, NewEvent
 from riverbus.core.edge.rates import Rates
 from riverbus.core.edge.signatures import is_signed_body, request_refusal
-from riverbus.core.edge.traffic import Traffic
+from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.engine import Engine
 from riverbus.edge_messages import CHANNEL_NAME, App, decode_json
 from riverbus.messages import BusError, MessageId, OutcomeUnknown
@@ -160,7 +160,7 @@ class Api:
     def take_event(self, scope: Scope, body: bytes, answer: Callable[[Answer], None]) -> bool:
         """Does what the route for POST /apps/ID/events does. False if the request wants more than to publish."""
 
-        traffic = Traffic()  # a request without a valid signature counts for no app
+        traffic = AppTraffic()  # a request without a valid signature counts for no app
 
         def tell(outcome: Sequence[MessageId] | Exception) -> None:
             traffic.api_requests += 1

@@ -16,7 +16,7 @@ import msgspec
 from riverbus.core.delivery import census
 from riverbus.core.delivery.topics import Told
 from riverbus.core.edge.members import members_of
-from riverbus.core.edge.traffic import Traffic
+from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.engine import Engine
 from riverbus.core.glob import literal
 from riverbus.core.state.roster import name_of
@@ -31,7 +31,7 @@ TTL_S_MAX = 2**31 - 1  # the TTL of an event that is kept for ever
 Attributes = dict[str, object]
 Made = TypeVar("Made")
 _TOPIC = "apps"
-_traffic = msgspec.json.Decoder(dict[str, Traffic])
+_traffic = msgspec.json.Decoder(dict[str, AppTraffic])
 
 
 class ChannelInfo:
@@ -47,7 +47,7 @@ class ChannelInfo:
         counts = {}
         for each in told:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
-                counts[each.node] = _traffic.decode(each.json).get(app.id, Traffic()).connected
+                counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
         found: Attributes = {"connections": sum(counts.values())}
         if uncounted := [name_of(peer) for peer in engine.members.peers if peer not in counts]:
             found["uncounted_nodes"] = uncounted
