@@ -163,6 +163,7 @@ class Driver:
         for shard in engine.shards:
             is_due = term is None or shard.replica.raft.status()["term"] == term
             if is_due and members.preferred_leader(shard.number) == members.node:
+                shard.replica.advance()  # replay first: to campaign, raft-rs reads all unapplied entries at once
                 shard.replica.raft.campaign()
                 shard.replica.advance()
 

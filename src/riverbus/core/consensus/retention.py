@@ -88,6 +88,8 @@ class Retention:
         if not all(shard.replica.has_committed_in_term and not shard.install.is_under_way for shard in self._shards):
             return None
         machines = [shard.replica.machine for shard in self._shards]
+        if any(machine.level < FITTED_BUDGET for machine in machines):
+            return None  # it may not have applied all that the release before has stored
         in_equal_parts = [machine.memory_bytes * len(machines) for machine in machines if not machine.has_share]
         return max([sum(machine.memory_bytes for machine in machines), *in_equal_parts])
 
