@@ -19,6 +19,7 @@ from tests.golden.story import ENTRIES, FRAMES, LAST, START_MS, STEP_MS, Message
 
 SLICE_BYTES = 500
 HEADER = Header("0a" * 16, "0.1.0", 2, START_MS, 4, (1, 2, 3), (1, 3))  # of the backup
+GUARDS = ("[[user]]",)
 
 
 def entry_of(at: int, what: NamedTuple | Rules) -> bytes:
@@ -52,7 +53,7 @@ def torn(machine: StateMachine) -> StateMachine:
 
 def backup_of(*shards: StateMachine) -> bytes:
     writer, file = BackupWriter(), BytesIO()
-    file.write(writer.begin(HEADER))
+    file.write(writer.begin(HEADER.with_guards(GUARDS)))
     for number, machine in enumerate(shards):
         writer.write(file, Section(number, machine.applied_index, 7), slices_of(machine))
     file.write(writer.end())

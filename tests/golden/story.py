@@ -171,6 +171,9 @@ _ROSTER = (
     .pin(5, 3)
 )
 _RULES = Rules(default=ChannelRule(count=50, age_ms=100_000), shard_bytes_max=10_000_000)
+TOO_MUCH = Transaction((), (Del((b"only",)), SetString(b"large", bytes(12_000))))
+OVERTAKEN = Transaction((), (Increase(b"runs", 1), XAdd(b"raced", _X, _id(0))))
+_DIGESTS = (0, 2760472423071612736)  # any result, then the id `_id(9000)`
 
 ENTRIES: tuple[NamedTuple | Rules, ...] = (
     _RULES,
@@ -279,6 +282,31 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     XAddCapped((b"capped", b"work", b"n") * 6, (_X,) * 18, (2, 7, 1) * 6, 3, 20),
     PublishRuns((b"chat", b"work", b"fresh"), b"producer", 3, ([b"c"], [b"d", b"e"], [b""])),
     PublishRuns((b"fresh", b"chat"), b"producer", 6, ([b"", b"f"], [b"g"])),
+    LevelSet(5),
+    MemoryShare(20_000),
+    SetString(b"only", b"copy"),
+    TOO_MUCH,
+    Messages(b"raced", int(Kind.PUBLISH), [b"first"]),
+    OVERTAKEN,
+    MemoryShare(1),
+    SetString(b"n", b""),
+    LevelSet(6),
+    SetString(b"n", b""),
+    Transaction((), (SetString(b"only", b"copy"),), ignores_memory=True),
+    MemoryShare(20_000),
+    TOO_MUCH,
+    Messages(b"raced", int(Kind.PUBLISH), [b"second"]),
+    OVERTAKEN._replace(expected=_DIGESTS),
+    Transaction((), (Increase(b"runs", 1), XAdd(b"raced", _X, _id(9000))), _DIGESTS),
+    MemoryShare(1_000_000),
+    XAdd(b"queue", _X),
+    Messages(b"shared", int(Kind.PUBLISH), [b"for a group"]),
+    XGroupCreate(b"shared", b"g", None, mkstream=True),
+    *(Messages(name, int(Kind.PUBLISH), [b"quiet"]) for name in (b"old", b"empty", b"same:1", b"same:2")),
+    Erase((b"empty",), ()),
+    *(Messages(name, int(Kind.PUBLISH), [bytes(520)] * 4) for name in (b"flood:1", b"flood:2") * 3),
+    MemoryShare(28_000),
+    *(Messages(name, int(Kind.PUBLISH), [bytes(520)] * 4) for name in (b"flood:1", b"same:1")),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

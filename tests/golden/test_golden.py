@@ -17,14 +17,17 @@ import riverbus
 from riverbus.commands import Transaction
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.core.state.entries import RulesOp, Run, WriteOp, decode_entry
+from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import TYPES
+from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.rules import Rules
 from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
-from tests.golden.record import HEADER, slices_of, torn
-from tests.golden.story import ENTRIES, FRAMES, LAST, START_MS, STEP_MS, Messages
+from tests.core.state.shard import TOO_SMALL, plain
+from tests.golden.record import GUARDS, HEADER, slices_of, torn
+from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
 SETS = sorted(path.parent for path in Path(__file__).parent.glob("*/entries.txt"))
 each_set = pytest.mark.parametrize("stored", SETS, ids=lambda path: path.name)
@@ -65,6 +68,19 @@ def test_a_stored_log_gives_the_state_that_it_gave(stored: Path) -> None:
         machine.invariants()
 
 
+def test_transactions_that_level_5_left_half_done_replay_so_and_level_6_refuses_them() -> None:
+    def replies_in(name):
+        machine = StateMachine(Rules())
+        for index, (_, data) in enumerate(entries_of(Path(__file__).with_name(name)), 1):
+            [batch] = machine.apply(index, data).results
+            if getattr(meaning_of(data), "commands", None) in (TOO_MUCH.commands, OVERTAKEN.commands):
+                yield plain(batch.results[0].reply)
+
+    half_done = [[1, OUT_OF_MEMORY.text], [1, TOO_SMALL]]
+    assert list(replies_in("zzz-level-5")) == half_done
+    assert list(replies_in("zzz-level-6")) == [*half_done, OUT_OF_MEMORY.text, None]
+
+
 @each_set
 def test_a_stored_snapshot_restores_the_state_of_its_log(stored: Path) -> None:
     restore = Restore(Rules())
@@ -87,7 +103,7 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup
         replayed.apply(index, data)
     with backup.open("rb") as file:
         reader = BackupReader(file)
-        assert reader.header == HEADER
+        assert reader.header == HEADER.with_guards(GUARDS if replayed.level >= KNOWN_GUARDS else None)
         found = [(machine.level, list(slices_of(machine))) for _, machine in states(reader)]
     left = torn(replayed)
     left._keyspace.level = found[1][0]  # who leaves its cluster is at the newest level that this release knew
