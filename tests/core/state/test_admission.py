@@ -1,0 +1,51 @@
+"""Random transactions in a nearly full shard, against the level at which each command was admitted alone."""
+
+import random
+
+import pytest
+
+from riverbus.commands import MemoryShare, Publish, PublishOnce, Transaction, touched_by
+from riverbus.core.state.levels import ALL_OR_NOTHING
+from riverbus.core.state.replies import OUT_OF_MEMORY
+from riverbus.core.state.restore import Restore
+from tests.core.seeds import seeds
+from tests.core.state.shard import Shard, body
+from tests.core.state.traffic import NAMES, RULES, some_noun, visible
+from tests.golden.record import slices_of
+
+
+def restored(shard):
+    restore, twin = Restore(RULES), Shard()
+    for piece in slices_of(shard.machine):
+        restore.feed(piece)
+    twin.machine, twin.at_ms = restore.finish(), shard.at_ms
+    return twin
+
+
+def some_transaction(dice, machine):
+    nouns = [some_noun(dice, machine) for _ in range(5)]
+    nouns.insert(dice.randint(0, 5), Publish(dice.choice(NAMES), dice.choice([0, 2]), [body(b"x")], "id"))
+    return Transaction((), tuple(noun for noun in nouns if touched_by(noun) and type(noun) is not PublishOnce))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", seeds(4))
+def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
+    dice, shard, refused = random.Random(seed), Shard(RULES), 0
+    for _ in range(60):
+        shard.at_ms += dice.choice([0, 1, 200])
+        shard.do(MemoryShare(shard.machine.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
+        noun, before = some_transaction(dice, shard.machine), visible(shard.machine)
+        twin, old = restored(shard), restored(shard)
+        old.machine._keyspace.level = ALL_OR_NOTHING - 1
+        reply, one_by_one = shard.do(noun), old.do(noun)
+        assert twin.do(noun) == reply
+        assert twin.machine.running_hash == shard.machine.running_hash
+        if reply == OUT_OF_MEMORY.text:
+            refused += 1
+            assert OUT_OF_MEMORY.text in one_by_one
+            assert visible(shard.machine)[1:] == before[1:]  # all but the running hash
+        else:
+            assert OUT_OF_MEMORY.text not in reply
+            assert reply == one_by_one or OUT_OF_MEMORY.text in one_by_one
+    assert 0 < refused < 60
