@@ -68,6 +68,7 @@ ORDERS = {
         "cluster rule_changes",
         "execute",
         "rehearsal",
+        "admission",
         "snapshot",
         "machine",
         "restore",

@@ -261,8 +261,8 @@ def test_streams_of_several_shards_are_read_in_a_transaction(client: FakeClient)
     read = XRead((b"b", b"c", b"a"), (ID_MIN,) * 3, None, None)
     assert client.do(Multi(), set_(b"v"), read, Exec())[-1][1] == entries[::-1]
     assert client.do(Multi(), set_(b"v"), read._replace(after=(ID_MAX,) * 3), Exec())[-1] == [b"OK", None]
-    replies = client.do(Multi(), set_(b"v"), Rename(b"a", b"b"), Exec())[-1]
-    assert error_text(replies[1]).startswith("CROSSSLOT ")
+    reply = client.do(Multi(), set_(b"v"), Rename(b"a", b"b"), Exec())[-1]
+    assert error_text(reply).startswith("EXECABORT Transaction discarded because of: CROSSSLOT ")
 
 
 def test_a_part_that_fails_ends_a_transaction_over_shards(node: FakeNode, client: FakeClient) -> None:

@@ -101,6 +101,8 @@ class Shard:
         if regrouped:
             waiter = self.group_growth.counted(regrouped, waiter)
         stored_work = copied // limits.COPIED_BYTES_OF_WRITE + fields // limits.FIELDS_OF_WRITE + searched
+        if type(noun) is Transaction:
+            stored_work += machine.admission_work(noun)
         return self.route.submit_write(noun, waiter, deadline, stored_work)
 
     def before_tick(self) -> bool:

@@ -9,8 +9,6 @@ that is too low lets the shard exceed its memory a little, but never leaves a tr
 
 The versions of keys don't cover consumer groups, nor channels without a key. So a script that writes to streams is
 always rehearsed, and is a conflict unless its writes have the results that it was told (`Transaction.expected`).
-
-All of this decides what an entry does: a change needs a new level.
 """
 
 from __future__ import annotations
