@@ -18,7 +18,8 @@ from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation
-from riverbus.sim.workload import PATIENCE_S, Client, parse_id, value_of
+from riverbus.sim.reconnecting import PATIENCE_S
+from riverbus.sim.workload import Client, parse_id, value_of
 
 if TYPE_CHECKING:
     from riverbus.sim.world import World

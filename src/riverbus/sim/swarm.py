@@ -175,7 +175,6 @@ def draw(random: Random) -> Swarm:
     browsers = random.choice((0, 0, 3, 6))
     backups = (BACKUP,) if random.random() < 0.2 else ()
     has_twin = random.random() < 0.3
-    transactors = 2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0]
     return replace(
         swarm,
         fault_kinds=kinds + orderly + backups,
@@ -184,7 +183,7 @@ def draw(random: Random) -> Swarm:
         has_upgrade=has_upgrade,
         browsers=browsers,
         has_twin=has_twin,
-        transactors=transactors,
+        transactors=2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0],
     )
 
 

@@ -9,25 +9,21 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import hiredis
 
 from riverbus.core.state.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
+from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting, Surroundings
 from riverbus.sim.transaction_checker import Audit
-from riverbus.sim.workload import PATIENCE_S, Client
-
-if TYPE_CHECKING:
-    from riverbus.sim.world import World
 
 _PAUSE_S = 0.2
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
 
 
-class Rival(Client):
+class Rival(Reconnecting):
     """Publishes when it is told to, and ignores the replies."""
 
     def on_connected(self) -> None: ...
@@ -39,10 +35,12 @@ class Rival(Client):
             self.connection.send(command(b"PUBLISH", channel, b"rival"))
 
 
-class Transactor(Client):
-    def __init__(self, world: World, name: str) -> None:
+class Transactor(Reconnecting):
+    def __init__(self, world: Surroundings, name: str, audits: list[Audit], is_memory_short: bool) -> None:
         super().__init__(world, name)
         self._rival = Rival(world, f"{name}-rival")
+        self._audits = audits
+        self._value_bytes_max = _LARGE_BYTES if is_memory_short else 100
         self._count = 0
         self._keys: list[bytes] = []  # of the operation that is not audited yet
         self._result: Result = "info"
@@ -87,7 +85,7 @@ class Transactor(Client):
         self._count += 1
         self._result = "info"
         self._keys = first, second, third = [f"{{{self.name}:{self._count}}}{at}".encode() for at in range(3)]
-        value = b"v" * self.random.randint(1, _LARGE_BYTES if self.world.swarm.window.is_memory_short else 100)
+        value = b"v" * self.random.randint(1, self._value_bytes_max)
         writes = [(b"INCR", first), (b"SET", second, value), (b"XADD", third, b"*", b"f", b"1")]
         script = (b"EVAL", b"\n".join(map(b" ".join, writes)), b"3", *self._keys)
         forms: list[list[tuple[bytes, ...]]] = [
@@ -107,7 +105,7 @@ class Transactor(Client):
 
     def _on_counted(self, reply: object) -> None:
         if isinstance(reply, int):
-            self.world.audits.append(Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply))
+            self._audits.append(Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply))
             if reply:
                 self._kept.append(self._keys)
             self._keys = []

@@ -32,12 +32,13 @@ from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
 from riverbus.sim.operator import Operator
+from riverbus.sim.reconnecting import Reconnecting
 from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw, for_restored
 from riverbus.sim.time_checker import TimeChecker
 from riverbus.sim.transaction_checker import Audit, check_transactions
 from riverbus.sim.transaction_workload import Transactor
 from riverbus.sim.upgrader import Upgrader
-from riverbus.sim.workload import Client, Follower, Listener, Publisher, Reader, parse_id
+from riverbus.sim.workload import Follower, Listener, Publisher, Reader, parse_id
 
 ELECTION_S = limits.TICK_S * limits.ELECTION_TICKS * 2
 FOUNDING_S = 15.0
@@ -161,7 +162,7 @@ class World:
         self.streams = [f"stream-{number}" for number in range(streams)]
         # They acknowledge by BUS.ACK, which takes entries out of streams.
         self.has_acknowledged = self.swarm.members > 0
-        self.clients: list[Client] = []
+        self.clients: list[Reconnecting] = []
         random = Random(options.seed * 2)  # apart, as the operator's
         self.pages = Pages(self.clock, random, self.network, self.nodes, self.swarm.browsers)
         self.observer.on_members = self.pages.checker.on_changes
@@ -368,7 +369,8 @@ class World:
         for at, number in enumerate(numbers):
             channel, twin = self.channels[number % len(self.channels)], at if numbers.count(number) == 2 else None
             self.clients.append(DurableSubscriber(self, f"d{number}", channel, number % 2 == 1, twin))
-        self.clients += [Transactor(self, f"t{number}") for number in range(swarm.transactors)]
+        for number in range(swarm.transactors):
+            self.clients.append(Transactor(self, f"t{number}", self.audits, swarm.window.is_memory_short))
         self.pages.begin()
         self.listeners.begin()
 

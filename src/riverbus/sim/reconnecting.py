@@ -1,0 +1,80 @@
+"""What the simulated Redis clients have in common: they connect to some node, and to another one when that fails."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Protocol
+
+from riverbus.sim.clients import SimConnection
+from riverbus.sim.clock import Clock
+from riverbus.sim.node import SimNode
+
+PATIENCE_S = 4.0  # without an answer a client goes elsewhere; below the 5 s of redis-py
+
+
+class Surroundings(Protocol):
+    """The part of a `World` that a client needs to connect."""
+
+    era: str
+    random: Random
+    clock: Clock
+    nodes: list[SimNode]
+
+
+class Reconnecting:
+    """Keeps a connection to a running node."""
+
+    def __init__(self, world: Surroundings, name: str) -> None:
+        self.world = world
+        self.name = f"{world.era}{name}"
+        self.random = Random(world.random.getrandbits(64))
+        self.connection: SimConnection | None = None
+        self.connections = 0
+        self.is_stopped = False
+        world.clock.after(self.random.uniform(0.0, 0.5), self.connect)
+
+    @property
+    def node_id(self) -> int:
+        return 0 if self.connection is None else self.connection.node.id
+
+    def stop(self) -> None:
+        self.is_stopped = True
+
+    def connect(self) -> None:
+        serving = [node for node in self.world.nodes if node.takes_clients]
+        if not serving or self.connection is not None:
+            self.world.clock.after(0.2, self.connect)
+            return
+        self.connect_to(self.random.choice(serving))
+
+    def connect_to(self, node: SimNode) -> None:
+        self.connections += 1
+        connection: SimConnection
+
+        def on_closed() -> None:
+            if self.connection is connection:
+                self._leave()
+
+        address = f"{self.name}:{self.connections}"
+        connection = SimConnection(self.world.clock, self.random, node, address, self.on_reply, on_closed)
+        self.connection = connection
+        self.on_connected()
+
+    def leave(self) -> None:
+        """Hang up and go to another node."""
+        if self.connection is not None:
+            self.connection.hang_up()
+            self._leave()
+
+    def _leave(self) -> None:
+        self.connection = None
+        self.on_closed()
+        self.world.clock.after(self.random.uniform(0.05, 0.5), self.connect)
+
+    def on_connected(self) -> None:
+        raise AssertionError("each kind of client says what it does first")
+
+    def on_reply(self, reply: object) -> None:
+        raise AssertionError("each kind of client knows what it asked")
+
+    def on_closed(self) -> None: ...
