@@ -5,12 +5,9 @@ acknowledged is lost, and publishes are taken again once there is room. Mounting
 from __future__ import annotations
 
 import asyncio
-import errno
 import json
 import os
-import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,7 +17,7 @@ from tests.faults.preload import Control, built
 from tests.faults.scenarios import until_alive
 from tests.faults.workload import History, assert_nothing_lost, client_of, is_refusal, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised
-from tests.kit.programs import MISSING
+from tests.kit.disks import fill, small_disk
 
 pytestmark = pytest.mark.full
 
@@ -29,39 +26,10 @@ RESERVE_BYTES = 32 * 1024 * 1024
 CONFIG = f"[limits]\ndisk_reserve = {RESERVE_BYTES}\n" + KEEP_EVERYTHING
 
 
-@contextmanager
-def small_disk(path: Path) -> Iterator[Path]:
-    path.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "riverbus-test", str(path)]
-    done = subprocess.run(mount, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        pytest.skip(f"{MISSING}the right to mount a tmpfs (root with CAP_SYS_ADMIN): {done.stderr}")
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", "--lazy", str(path)], check=True)
-
-
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    with small_disk(tmp_path / "disk") as path:
+    with small_disk(tmp_path / "disk", DISK_BYTES) as path:
         yield path
-
-
-def fill(path: Path, leave_bytes: int) -> None:
-    """Takes the room of a file system but for `leave_bytes`, while a node goes on writing there."""
-    with path.open("wb") as ballast:
-        while (room := _room_bytes(path) - leave_bytes) > 0:
-            try:
-                os.posix_fallocate(ballast.fileno(), ballast.seek(0, os.SEEK_END), room)
-            except OSError as error:
-                if error.errno != errno.ENOSPC:
-                    raise
-
-
-def _room_bytes(path: Path) -> int:
-    stat = os.statvfs(path)
-    return stat.f_bavail * stat.f_frsize
 
 
 async def publish_until(node: Node, is_wanted: bool) -> str:
@@ -175,7 +143,7 @@ async def test_a_node_restarted_on_a_full_disk_starts_and_serves_once_there_is_r
 async def test_a_log_that_has_filled_the_disk_makes_room_once_its_messages_are_too_old(
     disk: Path, tmp_path: Path
 ) -> None:
-    config = '[history]\nage = "1s"\n[limits]\ndisk_reserve = "64MiB"\nsnapshot_age = "8s"\n'
+    config = '[history]\nage = "15s"\n[limits]\ndisk_reserve = "144MiB"\n'
     cluster = make_cluster(tmp_path, 1, 4, config)
     (node,) = cluster.nodes
     node.put_data_at(disk / "node")

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from riverbus._native import Log, LogDamaged, LogError, Raft
+from tests.kit.disks import small_disk
 from tests.native.log.test_contract import elected, settle
 from tests.native.raft.cluster import log_content, make_raft, until_purged
 
@@ -241,14 +242,9 @@ def test_purging_gives_the_space_back(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    mount = tmp_path / "small"
-    mount.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", str(mount)]
-    if os.geteuid() != 0 or subprocess.run(command, check=False, capture_output=True).returncode != 0:
-        pytest.skip("needs the right to mount a tmpfs")
-    yield mount
-    subprocess.run(["umount", "-l", str(mount)], check=True)
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with small_disk(tmp_path / "small", 8 << 20) as path:
+        yield path
 
 
 def wait_until_stalled(log: Log) -> str:
@@ -272,10 +268,10 @@ def fill_disk(log: Log, raft: Raft) -> int:
 
 
 @pytest.mark.needs("mount", "umount")
-def test_a_full_disk_stalls_the_writer_and_nothing_is_lost(small_disk: Path) -> None:
-    ballast = small_disk / "ballast"
+def test_a_full_disk_stalls_the_writer_and_nothing_is_lost(disk: Path) -> None:
+    ballast = disk / "ballast"
     ballast.write_bytes(bytes(2 << 20))
-    path = str(small_disk / "log")
+    path = str(disk / "log")
     log = Log.open(path)
     raft = elected(log)
     proposed = fill_disk(log, raft)
@@ -285,7 +281,7 @@ def test_a_full_disk_stalls_the_writer_and_nothing_is_lost(small_disk: Path) -> 
     raft.tick()  # the rest of the node goes on
     with pytest.raises((LogError, AssertionError)):
         assert log.completed() > stuck  # no batch completes without room
-    subprocess.run(["mount", "-o", "remount,size=64m", str(small_disk)], check=True)
+    subprocess.run(["mount", "-o", "remount,size=64m", str(disk)], check=True)
     log.sync()
     assert log.stalled() is None
     raft.persisted(log.completed())
@@ -301,15 +297,15 @@ def test_a_full_disk_stalls_the_writer_and_nothing_is_lost(small_disk: Path) -> 
 
 @pytest.mark.parametrize("ending", ["close", "kill"])
 @pytest.mark.needs("mount", "umount")
-def test_a_stop_while_the_disk_is_full_keeps_what_was_completed(small_disk: Path, ending: str) -> None:
-    path = str(small_disk / "log")
+def test_a_stop_while_the_disk_is_full_keeps_what_was_completed(disk: Path, ending: str) -> None:
+    path = str(disk / "log")
     log = Log.open(path)
     raft = elected(log)
     fill_disk(log, raft)
     if ending == "kill":
         # What SIGKILL would leave, as another directory on a disk with room.
         completed = log.completed()
-        copy = small_disk.parent / "copy"
+        copy = disk.parent / "copy"
         shutil.copytree(path, copy)
         log.close()
         path = str(copy)

@@ -13,7 +13,7 @@ from riverbus._native import LogError
 from riverbus.runtime.disk.new_file import new_file
 from riverbus.runtime.disk.restore import restore
 from riverbus.runtime.disk.salvage import opened
-from tests.faults.test_disk_full import fill, small_disk
+from tests.kit.disks import fill, small_disk
 from tests.runtime.disk.backups import small_backup
 
 pytestmark = pytest.mark.needs("mount")
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.needs("mount")
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    with small_disk(tmp_path / "disk") as path:
+    with small_disk(tmp_path / "disk", 192 << 20) as path:
         yield path
 
 

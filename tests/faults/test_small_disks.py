@@ -1,0 +1,119 @@
+"""Clusters whose disks are smaller than `limits.snapshot_log`. Nobody makes room for them from outside."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, asynccontextmanager
+
+import pytest
+from redis.exceptions import ResponseError
+
+from riverbus.limits import KIB, MIB
+from tests.faults.scenarios import until_alive
+from tests.faults.test_disk_full import publish_until
+from tests.faults.workload import client_of
+from tests.kit.cluster import make_cluster, supervised, until
+from tests.kit.disks import fill, small_disk
+from tests.kit.processes import riverbus
+
+pytestmark = [pytest.mark.needs("mount", "umount"), pytest.mark.timeout(150)]
+
+CHANNELS = ["c0", "c1", "c2", "c3"]
+
+
+@asynccontextmanager
+async def on_disks(path, sizes_mib, shards, kept_mib, reserve_mib=16):
+    config = f'[limits]\ndisk_reserve = "{reserve_mib}MiB"\n[history]\nbytes = "{kept_mib // len(CHANNELS)}MiB"\n'
+    cluster = make_cluster(path, len(sizes_mib), shards, config)
+    with ExitStack() as disks:
+        for at, (node, size) in enumerate(zip(cluster.nodes, sizes_mib, strict=True)):
+            node.put_data_at(disks.enter_context(small_disk(path / f"disk{at}", size * MIB)) / "node")
+        async with supervised(cluster):
+            yield cluster
+
+
+async def is_only_full(cluster):
+    answers = [await node.get("/readyz") for node in cluster.nodes]
+    return all(b"disk is full" in body and b"shards" not in body for _, body in answers)
+
+
+async def publish(node, mib):
+    """Returns the error replies."""
+    errors = []
+    async with client_of(node) as client:
+        for _ in range(mib):
+            pipeline = client.pipeline(transaction=False)
+            for channel in CHANNELS * 4:
+                pipeline.publish(channel, bytes(64 * KIB))
+            replies = await pipeline.execute(raise_on_error=False)
+            errors += [str(reply) for reply in replies if isinstance(reply, ResponseError)]
+    return errors
+
+
+@pytest.mark.parametrize(
+    ("sizes_mib", "shards", "kept_mib", "reserve_mib", "has_dead_follower"),
+    [
+        ((100, 100, 100), 1, 16, 16, False),
+        ((100, 100, 100), 4, 16, 16, True),
+        ((400, 400, 48), 1, 8, 1, False),
+        ((128,), 8, 16, 64, False),
+    ],
+)
+async def test_the_log_is_cut_in_time(tmp_path, sizes_mib, shards, kept_mib, reserve_mib, has_dead_follower):
+    async with on_disks(tmp_path, sizes_mib, shards, kept_mib, reserve_mib) as cluster:
+        first, last = cluster.nodes[0], cluster.nodes[-1]
+        if has_dead_follower:
+            await last.kill()
+            await publish_until(first, is_wanted=True)
+        errors = await publish(first, 200)
+        assert not [error for error in errors if error.startswith("MISCONF")]
+        if has_dead_follower:
+            await last.start()
+        await cluster.wait_ready()
+        for status in await cluster.wait_converged():
+            assert sum(shard["bytes"] for shard in status["shards"]) > 0.9 * kept_mib * MIB
+
+
+@pytest.mark.parametrize(
+    ("shards", "commands"),
+    [
+        (1, [f"BUS.ERASE {channel}" for channel in CHANNELS]),
+        (4, ["FLUSHALL"]),
+        (4, ["BUS.RULE SET c* COUNT 1"]),
+    ],
+)
+async def test_disks_full_of_data_recover_once_it_is_removed_after_a_restart(tmp_path, shards, commands):
+    async with on_disks(tmp_path, (64, 64, 64), shards, kept_mib=400) as cluster:
+        assert any(error.startswith("MISCONF") for error in await publish(cluster.nodes[0], 100))
+        for node in cluster.nodes:
+            await node.kill()
+        for at, node in enumerate(cluster.nodes):
+            fill(tmp_path / f"disk{at}" / "ballast", 8 * MIB)  # so that no snapshot fits
+            await node.start()
+        await until_alive(cluster)
+        await until(lambda: is_only_full(cluster), "all nodes have leaders and full disks")
+        said = riverbus("doctor", "--data", str(cluster.nodes[0].data), code=2).stdout.decode()
+        assert "the disk of node 1, 2, 3 is full" in said
+        assert "takes no writes" not in said
+        async with client_of(cluster.nodes[1]) as client:
+            for command in commands:
+                await client.execute_command(*command.split())
+        await cluster.wait_ready()
+        for node in cluster.nodes:
+            await publish_until(node, is_wanted=True)
+
+
+@pytest.mark.parametrize(("free_mib", "command"), [(12, "PING"), (1, "FLUSHALL")])
+async def test_a_node_recovers_that_starts_with_a_long_log_on_a_full_disk(tmp_path, free_mib, command):
+    """It needs help only if a snapshot of its 8 MiB does not fit."""
+    async with on_disks(tmp_path, (300,), shards=2, kept_mib=8) as cluster:
+        (node,) = cluster.nodes
+        await publish(node, 60)
+        assert not any(shard["snapshot"] for shard in (await node.status())["shards"])
+        await node.kill()
+        fill(tmp_path / "disk0" / "ballast", free_mib * MIB)
+        await node.start()
+        await until_alive(cluster)
+        await until(lambda: is_only_full(cluster) if free_mib < 8 else node.is_ready(), "the node has started")
+        async with client_of(node) as client:
+            await client.execute_command(command)
+        await publish_until(node, is_wanted=True)
