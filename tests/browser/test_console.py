@@ -15,6 +15,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from redis.asyncio import Redis, RedisError
+from websockets.asyncio.client import connect
 
 import riverbus
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
@@ -24,7 +26,16 @@ from tests.kit.processes import dev, node
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
 HOSTILE = "<img src=x onerror=\"document.title='broken'\"><script>document.title='broken'</script>"
 # These are the trial's figures. After two minutes they have a separator of thousands.
-SENT, FOUND = (f"Number(document.querySelectorAll('.trial p b')[{at}].innerText.replace(/\\D/g, ''))" for at in (0, 1))
+FIGURE = "Number(document.querySelectorAll('.trial p :is(b, span)')[{}].innerText.replace(/\\D/g, ''))"
+FOUND, CHECKED, UNCHECKED = map(FIGURE.format, (0, 1, 3))
+SENT = f"({CHECKED} + {UNCHECKED})"
+# Reads of the history get `window.history_is`: "refused", "empty", or the node's answer.
+HISTORY_AS_TOLD = """{
+  const plain = fetch
+  window.fetch = async (path, options) => path.includes('api/history') && {
+    refused: Response.json({ reasons: ['no leader'] }, { status: 503 }), empty: Response.json({ messages: [] }),
+  }[window.history_is] || plain(path, options)
+}"""
 # The first two looks at the trial's history are answered together, so both have the same messages.
 ANSWER_LATE = """{
   const plain = fetch, second = Promise.withResolvers()
@@ -89,30 +100,43 @@ def click(text: str, where: str = "main") -> str:
     return f"[...{places}].find((each) => each.innerText.includes({text!r})).click()"
 
 
+def console_of(cluster) -> str:
+    (url,) = [match[1] for line in cluster.lines if (match := re.match(r"console  (http://\S+)", line))]
+    return url
+
+
 async def keep(tab: Tab, name: str) -> None:
     """Pictures of this view, if somebody wants them."""
     if PICTURES is None:
         return
     from PIL import Image  # it comes with matplotlib
 
+    def save(png: bytes, path: Path) -> None:
+        Image.open(BytesIO(png)).quantize(160, dither=Image.Dither.NONE).save(path, optimize=True)  # a third as large
+
     for theme in ("light", "dark"):
         await tab.do("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
-        picture = Image.open(BytesIO(await tab.picture())).quantize(
-            160, dither=Image.Dither.NONE
-        )  # a third of the size
-        picture.save(Path(PICTURES) / f"{name}-{theme}.png", optimize=True)
+        await asyncio.to_thread(save, await tab.picture(), Path(PICTURES) / f"{name}-{theme}.png")
 
 
 async def watch_a_node_die(tab: Tab) -> None:
-    await tab.do("Page.bringToFront")  # a page that nobody sees asks for nothing
+    await tab.until(shows("All 3 nodes are up."))
+    await tab.run(ANSWER_LATE)
+    await tab.run(click("Send messages"))
+    await tab.run(click("Channels", "nav"))  # it goes on in another view
+    await tab.until(shows("trial", ".channels"))
     await tab.run(click("Cluster", "nav"))
     await tab.until("document.querySelector('.nodes')?.innerText.match(/leads|follows/g)?.length === 3")
     await tab.until("document.querySelectorAll('.nodes .danger').length === 3")
+    if PICTURES is not None:  # a still chart leaves the processor to the nodes
+        await tab.do("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
+        await tab.until(f"{SENT} > 160", timeout_s=60)
     await tab.run("document.querySelectorAll('.nodes .danger')[1].click()")
     await tab.until(shows("Node 2 is away. The others go on."))
     sent = await tab.run(SENT)
     await tab.until(f"{FOUND} > {sent}")  # all until now are there
     assert await tab.run("document.querySelectorAll('.trial p b')[2].innerText") == "none lost"
+    assert await tab.run(f"{FOUND} === {CHECKED}")
     if PICTURES is not None:  # which shows how the node's part of the river ends
         await tab.until(f"{SENT} > {sent} + 40")
     await keep(tab, "cluster")
@@ -228,8 +252,7 @@ async def come_as_a_stranger(browser: Chromium, url: str) -> None:
 
 async def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> None:
     with dev(tmp_path / "dev") as cluster:
-        (url,) = [match[1] for line in cluster.lines if (match := re.match(r"console  (http://\S+)", line))]
-        redis = cluster.url
+        url, redis = console_of(cluster), cluster.url
         async with (
             chromium(tmp_path / "profile") as browser,
             browser.tab(url, 1280, 1020) as tab,
@@ -244,14 +267,26 @@ async def test_an_operator_finds_his_way_through_the_console(tmp_path: Path) -> 
             await bus.execute("XREADGROUP", "GROUP", "workers", "the-stuck-one", "STREAMS", "jobs", ">")
             await come_too_late(bus)
             await tab.until(shows("All 3 nodes are up."))
-            await tab.run(ANSWER_LATE)
-            await tab.run(click("Send messages"))
             await read_a_channel(tab, bus)
             await read_back(tab, bus)
             await see_the_others(tab)
             await come_as_a_stranger(browser, url)
-            await watch_a_node_die(tab)
             assert await tab.run("location.hash.includes('token') || document.title === 'broken'") is False
+            assert tab.errors == []
+            talking.cancel()
+
+
+async def test_the_trial_finds_all_messages_while_a_node_is_killed(tmp_path: Path) -> None:
+    """Its picture `cluster-light` is the README's."""
+    with dev(tmp_path / "dev", "--revive=600") as cluster:
+        async with (
+            chromium(tmp_path / "profile") as browser,
+            browser.tab(console_of(cluster), 1280, 1020) as tab,
+            riverbus.connect(cluster.url, deadline=30) as bus,
+            listeners(cluster.url),
+        ):
+            talking = asyncio.create_task(talk(bus))
+            await watch_a_node_die(tab)
             assert tab.errors == []
             talking.cancel()
 
@@ -283,4 +318,62 @@ async def test_a_late_answer_does_not_empty_the_history(tmp_path: Path) -> None:
                 await asks(tab, f"text={text}")
             assert await tab.run("answer('text=first')") == ["first"]
             assert await tab.run("answer('text=nothing')") == ["first"]
+            assert tab.errors == []
+
+
+async def count_browsers(tab: Tab, lines: list[str]) -> None:
+    """The views of the cluster and of the clients count the same connections."""
+    (place,) = [match[1] for line in lines if (match := re.match(r"chat +http://([^/\s]+)", line))]
+    url = f"ws://{place}/app/app-key?protocol=7"
+    async with connect(url, proxy=None), connect(url, proxy=None):
+        await tab.run(click("Clients", "nav"))
+        await tab.until("document.querySelector('.clients')?.innerText.match(/browser of app 1/g)?.length === 2")
+        assert await tab.run(shows("2 clients."))
+        await tab.run(click("Cluster", "nav"))
+        counts = "[...document.querySelectorAll('.nodes .state')].map((each) => parseInt(each.innerText))"
+        await tab.until(f"{counts}.reduce((sum, each) => sum + each, 0) === 2")
+
+
+async def lose_only_what_the_history_lacks(tab: Tab) -> None:
+    await tab.run(f"{HISTORY_AS_TOLD}; window.history_is = 'refused'")
+    await tab.run(click("Send messages"))
+    await tab.until(f"{shows('Checking')} && {UNCHECKED} > 56")  # for longer than LOST_MS
+    assert await tab.run(shows("none lost"))
+    await tab.run(click("Stop"))
+    await tab.run("window.history_is = 'empty'")
+    await tab.until(shows(" lost", ".trial .bad"))
+    await tab.run("window.history_is = null")
+    await tab.run(click("Send messages"))
+    await tab.until(shows("none lost"))
+    await tab.until(f"{UNCHECKED} > 0 && !{click('Stop')}")
+    await tab.until(f"{UNCHECKED} === 0 && {shows('none lost')}")  # the last ones are checked after the stop
+
+
+async def test_the_console_claims_only_what_it_knows(tmp_path: Path) -> None:
+    with dev(tmp_path / "dev", "--revive=600") as cluster:
+        async with chromium(tmp_path / "profile") as browser, browser.tab(console_of(cluster), 1280, 1020) as tab:
+            await tab.until(shows("All 3 nodes are up."))
+            labels = "[...document.querySelectorAll('.river text')].map((each) => each.textContent).join()"
+            await tab.until(f"{labels} === '0,5,10,messages/s'")
+            await count_browsers(tab, cluster.lines)
+            await lose_only_what_the_history_lacks(tab)
+
+            async with Redis.from_url(cluster.url.partition(",")[0], retry=None) as client:
+                await client.publish("news", "acknowledged")
+                for number in (2, 3):
+                    await tab.run(click("Pause", f".nodes li:nth-child({number})"))
+                await tab.until(shows("This node takes no messages now."))
+                for _ in range(3):
+                    with pytest.raises(RedisError):
+                        await client.publish("news", "refused")
+                    assert not await tab.run(shows("A publish is"))
+            await keep(tab, "no-majority")
+            for view in ("Clients", "Groups", "Drops"):
+                await tab.run(click(view, "nav"))
+                await tab.until(f"{shows(view, '[aria-current]')} && {shows('no answer from node 2 and 3')}")
+
+            await tab.run(click("Cluster", "nav"))
+            await tab.until(shows("Pause", ".nodes li"))
+            await tab.run(click("Kill", ".nodes li"))
+            await tab.until(shows("The state of the cluster is not known."))
             assert tab.errors == []

@@ -6,6 +6,7 @@ import pytest
 
 from riverbus.commands import Subscribe
 from riverbus.console.pulse import Pulse, Second
+from riverbus.messages import OutcomeUnknown
 from tests.core.fakes import FakeNode, publish
 
 
@@ -29,3 +30,13 @@ def test_each_second_has_its_messages_and_how_long_they_took() -> None:
     assert pulse.tell({"seconds": "1"}) == told[1:]
     with pytest.raises(ValueError, match="seconds is a number"):
         pulse.tell({"seconds": "x"})
+
+
+def test_the_time_until_an_error_is_not_the_time_of_a_publish() -> None:
+    node, pulse = FakeNode(), Pulse()
+    pulse.look(node.registry, {})
+    for node.refusal in (OutcomeUnknown("no majority"), None):
+        node.connect().do(publish(b"c", b"1"))
+        node.advance(1)
+        pulse.look(node.registry, {})
+    assert [second.publish_ms for second in pulse.tell({})] == [None, 0.0]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from riverbus.console.channels import number_of
+from riverbus.core.counters import PUBLISHES
 from riverbus.limits import PULSE_SECONDS
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ class Second(msgspec.Struct):
     published: float
     delivered: float
     dropped: float
-    publish_ms: float | None  # from a client's command to its answer
+    publish_ms: float | None  # from a client's command to its acknowledgement; also None if a publish failed
     flush_ms: float | None  # of the log, to the disk
 
 
@@ -35,6 +36,7 @@ class _Totals(msgspec.Struct):
     answer_us: float = 0.0
     flushes: int = 0
     flush_ns: int = 0
+    failures: int = 0  # of publishes: their times are among those of the answers
 
 
 class Pulse:
@@ -56,6 +58,7 @@ class Pulse:
             publishes.usec,
             log.get("syncs", 0),
             log.get("sync_ns_total", 0),
+            sum(counters.failed.get(name, 0) for name in PUBLISHES),
         )
         if self._before is not None and now > self._before[0]:
             self._seconds.append(_between(*self._before, now, totals, registry.backend.wall_ms()))
@@ -70,11 +73,12 @@ class Pulse:
 def _between(was: float, before: _Totals, now: float, totals: _Totals, wall_ms: int) -> Second:
     passed = now - was
     answers, flushes = totals.answers - before.answers, totals.flushes - before.flushes
+    is_acknowledged = answers and totals.failures == before.failures
     return Second(
         wall_ms,
         round((totals.published - before.published) / passed, 1),
         round((totals.delivered - before.delivered) / passed, 1),
         round((totals.dropped - before.dropped) / passed, 1),
-        round((totals.answer_us - before.answer_us) / answers / 1e3, 3) if answers else None,
+        round((totals.answer_us - before.answer_us) / answers / 1e3, 3) if is_acknowledged else None,
         round((totals.flush_ns - before.flush_ns) / flushes / 1e6, 3) if flushes else None,
     )

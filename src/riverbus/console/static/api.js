@@ -4,6 +4,9 @@
 
 let token = sessionStorage.getItem('riverbus-token')
 
+/** Whether the node answered the last request. */
+export let isAnswering = true
+
 export const hasToken = () => token !== null
 
 export function useToken(text) {
@@ -44,8 +47,10 @@ async function send(method, path, body, signal) {
       signal: signal ? AbortSignal.any([signal, late]) : late,
     })
     text = await answer.text()
+    isAnswering = true
   } catch (error) {
     if (signal?.aborted) throw error
+    isAnswering = false
     throw new Refused(0, ['the node does not answer'])
   }
   let said = text.trim()

@@ -2,7 +2,7 @@
 
 import { h, render } from './dom.js'
 import { figure, nodes, now } from './pulse.js'
-import { duration, rate } from './figures.js'
+import { count, duration, rate } from './figures.js'
 
 const TONES = 8
 export const tone = (node) => `n${(nodes.get(node)?.at ?? 0) % TONES}`
@@ -23,10 +23,15 @@ const bends = (points) =>
     return `C${middle},${points[at - 1][1].toFixed(1)} ${middle},${y.toFixed(1)} ${x.toFixed(1)},${y.toFixed(1)}`
   }).join('')
 
-/**
- * The river: what all nodes do, one band a node, as wide as its messages are many. A node without messages is still a
- * thread; one that is gone is not there. It flows: each second it is drawn anew, and moves on by itself between.
- */
+/** The top of a scale for this value: a round number with a round half. */
+function topOf(value) {
+  const power = 10 ** Math.floor(Math.log10(value))
+  return [1, 2, 3, 4, 6, 8, 10].find((step) => step * power >= value) * power
+}
+
+const LABEL_PX = 22 // room above the scale's top line
+
+/** Messages a second as a stacked area chart, one band a node. It is drawn each second, and scrolls in between. */
 export class River {
   constructor() {
     this.chosen = null
@@ -58,6 +63,7 @@ export class River {
 
   draw() {
     const { clientWidth: width, clientHeight: height } = this.element
+    if (!width) return
     const span = shown()
     const scale = width / span
     const end = now() - LATE_S
@@ -70,23 +76,24 @@ export class River {
       bands.forEach(({ node, values }) => values.push(second > end + 1 ? values.at(-1) : figure(node, name, second)))
       sums.push(bands.reduce((sum, band) => sum + (band.values.at(-1) ?? 0), 0))
     }
-    const most = Math.max(10, ...sums)
-    const thick = (value) => (value === null ? 0 : 2.5 + (value / most) * (height * 0.78))
-    const tops = sums.map((_, at) => (height - bands.reduce((sum, band) => sum + thick(band.values[at]), 0)) / 2)
+    const most = topOf(Math.max(10, ...sums))
+    const thick = (value) => ((value ?? 0) / most) * (height - 1 - LABEL_PX)
+    const y = (value) => height - 1 - thick(value)
+    const tops = sums.map(y)
     const shapes = bands.map(({ node, values }) => {
       const x = (at) => (first + at - end) * scale + width
       const upper = values.map((_, at) => [x(at), tops[at]])
       values.forEach((value, at) => { tops[at] += thick(value) })
       const lower = values.map((_, at) => [x(at), tops[at]])
-      const back = [...lower].reverse()
-      const between = (part) => upper.flatMap(([left, top], at) => (values[at] === null ? [] : [[left, top + (lower[at][1] - top) * part]]))
-      return h('g', { key: node.name, class: tone(node.name) },
-        h('path', { class: 'band', d: `M${bends(upper)}L${bends(back)}Z` }),
-        [0.3, 0.68].map((part) => h('path', { class: 'stream', d: `M${bends(between(part))}` })))
+      return h('path', { key: node.name, class: `band ${tone(node.name)}`, d: `M${bends(upper)}L${bends(lower.reverse())}Z` })
     })
+    const ticks = [0, most / 2, most].map((value) => h('g', { class: 'tick' },
+      h('line', { x1: 0, x2: width, y1: y(value), y2: y(value) }),
+      h('text', { x: -8, y: y(value) + 4, 'text-anchor': 'end' }, count(value)),
+      value === most && h('text', { x: 0, y: y(value) - 8 }, 'messages/s')))
     this.water.setAttribute('viewBox', `0 0 ${width} ${height}`)
-    render(this.water, h('g', { class: 'flow' }, shapes))
-    const [flow] = this.water.children
+    render(this.water, ticks, h('svg', { width, height }, h('g', { class: 'flow' }, shapes))) // the inner one clips
+    const flow = this.water.querySelector('.flow')
     this.flowing?.cancel()
     if (!matchMedia('(prefers-reduced-motion: reduce)').matches) {
       this.flowing = flow.animate([{ transform: 'none' }, { transform: `translateX(${-3 * scale}px)` }], 3000)

@@ -4,7 +4,7 @@ import { ask, tell } from './api.js'
 import { tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
-import { link, say } from './page.js'
+import { link, say, unheard } from './page.js'
 
 const SORTS = { delivered_bytes: 'gets most', published_bytes: 'sends most', unread_bytes: 'has most unread', late: 'behind' }
 
@@ -15,10 +15,10 @@ export function clients(page) {
 
   async function look() {
     const asked = { ...(match && { match }), ...(sort === 'late' ? { late: 1 } : { sort }), limit: 100 }
-    const { nodes } = await ask('api/clients', asked, page.signal)
+    const { nodes, silent } = await ask('api/clients', asked, page.signal)
     const all = Object.entries(nodes).flatMap(([node, told]) => told.clients.map((client) => ({ ...client, node })))
     const weight = sort === 'late' ? (client) => -(client.late?.left_s ?? Infinity) : (client) => client[sort]
-    found = { clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, told) => sum + told.count, 0) }
+    found = { silent, clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, told) => sum + told.count, 0) }
     draw()
   }
   function change(wait) {
@@ -45,6 +45,7 @@ export function clients(page) {
         h('select', { 'aria-label': 'Who comes first', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
           Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),
       found && h('p', { class: 'soft' }, summary(found, match, sort)),
+      found && unheard(found.silent),
       found && h('div', { class: 'rows clients' }, found.clients.slice(0, 200).map((client) => row(client, disconnect))))
   }
 
@@ -59,7 +60,7 @@ function summary({ clients: shown, count: all }, match, sort) {
 
 const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node} ${client.id}` },
   h('span', { class: `name ${tone(client.node)}` }, h('i', { class: 'swatch', title: `node ${client.node}` }), client.name || client.address,
-    h('small', {}, [client.name && client.address, client.user !== 'default' && client.user, client.library, `node ${client.node}`].filter(Boolean).join(', '))),
+    h('small', {}, [client.kind === 'page' ? `browser of app ${client.user}` : client.user !== 'default' && client.user, client.name && client.address, client.library, `node ${client.node}`].filter(Boolean).join(', '))),
   h('span', {}, client.subscriptions ? [`${many(client.subscriptions, 'subscription')}`, h('small', {}, client.channels.map((channel) =>
     h('a', { key: channel, href: link('channel', { channel }) }, channel)))] : ''),
   h('span', {}, `gets ${bytes(client.delivered_bytes)}/s`, h('small', {}, client.published ? `sends ${rate(client.published)} messages/s` : '')),

@@ -5,7 +5,7 @@ import { River, shown, spark, tone } from './charts.js'
 import { h } from './dom.js'
 import { count, duration, many, rate } from './figures.js'
 import { findings } from './findings.js'
-import { figure, nodes, now, total } from './pulse.js'
+import { figure, isBlind, nodes, now, total } from './pulse.js'
 import { trial } from './trial.js'
 
 const BEHIND_ENTRIES = 1000
@@ -24,8 +24,8 @@ export function cluster(page) {
   function draw() {
     if (page.signal.aborted) return
     page.draw(
-      h('section', { class: 'lede' }, h('h1', {}, headline(seen)), h('p', {}, summary())),
-      wrong(),
+      h('section', { class: 'lede' }, h('h1', {}, headline(seen)), h('p', {}, !isBlind() && summary(seen))),
+      !isBlind() && wrong(),
       h('section', { class: 'flow-of-messages' },
         river.element,
         h('div', { class: 'caption' }, h('span', {}, `${duration(shown() * 1000)} ago`), choice(river, draw), h('span', {}, 'now'))),
@@ -35,7 +35,7 @@ export function cluster(page) {
           h('i', { class: 'shard behind' }), ' is behind')))
   }
 
-  page.every(2000, async () => {
+  page.every(1000, async () => {
     seen.status = await ask('api/status', {}, page.signal)
   })
   if (isDev) {
@@ -48,25 +48,34 @@ export function cluster(page) {
   page.every(1000, () => river.draw())
 }
 
+/** Whether nodes take messages. Undefined until they have said it, or while they may not have noticed that half are gone. */
+function takesMessages(status) {
+  const here = [...nodes.values()].filter((node) => !node.isSilent)
+  if (here.every((node) => status.nodes[node.name]?.ready === false)) return false
+  return (here.length * 2 > nodes.size && here.some((node) => status.nodes[node.name]?.ready)) || undefined
+}
+
 /** One sentence that says how the cluster is. */
 function headline({ status, dev }) {
   const all = [...nodes.values()]
   if (!all.length) return 'Looking for the nodes …'
+  if (isBlind()) return 'No answer. The state of the cluster is not known.'
   const away = all.filter((node) => node.isSilent).map((node) => node.name)
   const isPaused = away.length === 1 && dev?.nodes[away[0]]?.state === 'paused'
   const waiting = Object.values(status.nodes).filter((node) => !node.ready)
   const names = `Node${away.length > 1 ? 's' : ''} ${away.join(' and ')}`
-  if (away.length * 2 >= all.length) return `${names} can't be reached from here. Without ${away.length > 1 ? 'them' : 'it'} this node takes no messages.`
+  const takes = takesMessages(status)
+  if (away.length && !takes) return `${names} can't be reached from here.${takes === false ? ' This node takes no messages now.' : ''}`
   if (away.length) return `${names} ${isPaused ? 'is paused' : away.length > 1 ? 'are away' : 'is away'}. The others go on.`
   if (waiting.length) return `All nodes answer, and ${many(waiting.length, 'node')} ${waiting.length > 1 ? 'are' : 'is'} not ready yet.`
   return all.length > 1 ? `All ${all.length} nodes are up.` : 'The node is up.'
 }
 
-function summary() {
-  const takes = total('publish_ms', true)
+function summary({ status }) {
+  const takes = takesMessages(status) ? total('publish_ms', true) : null
   return [
     h('b', {}, rate(total('published'))), ' messages a second come in, ', h('b', {}, rate(total('delivered'))), ' go out to subscribers.',
-    takes !== null && [' A publish is safe after ', h('b', {}, duration(takes)), '.'],
+    takes !== null && [' A publish is acknowledged after ', h('b', {}, duration(takes)), '.'],
   ]
 }
 
@@ -74,15 +83,15 @@ const choice = (river, draw) => h('span', { class: 'choice', role: 'group', 'ari
   h('button', { type: 'button', 'aria-pressed': String(river.figure === name), onclick: () => { river.chosen = name; river.draw(); draw() } }, name)))
 
 function row(node, { status, dev }, change) {
-  const told = status.nodes[node.name]
+  const told = node.isSilent ? null : status.nodes[node.name]
   const process = dev?.nodes[node.name]
-  const state = process && process.state !== 'running' ? process.state : node.isSilent ? 'away' : told && !told.ready ? 'not ready' : ''
+  const state = process && process.state !== 'running' ? process.state : isBlind() ? 'not known' : node.isSilent ? 'away' : told && !told.ready ? 'not ready' : ''
   const newest = (name) => figure(node, name, now() - 1.5)
   const measure = (label, name) => h('div', { class: 'measure' }, h('span', {}, label), spark(node, name),
     h('b', {}, node.isSilent || newest(name) === null ? '–' : duration(newest(name))))
   return h('li', { key: node.name, class: `${tone(node.name)} ${state ? 'off' : ''}` },
     h('div', { class: 'who' }, h('i', { class: 'swatch' }), h('b', {}, `Node ${node.name}`),
-      h('span', { class: state ? 'state bad' : 'state' }, state || (told ? many(told.sessions.connected, 'client') : ''))),
+      h('span', { class: state ? 'state bad' : 'state' }, state || (told ? many(told.sessions.connected + (told.sessions.browsers ?? 0), 'client') : ''))),
     h('div', { class: 'shards' }, (told?.shards ?? []).map((shard) => dot(shard, status, told.shards.length === 1))),
     measure('publish', 'publish_ms'),
     measure('disk', 'flush_ms'),

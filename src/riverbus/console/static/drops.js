@@ -3,7 +3,7 @@
 import { ask } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
-import { link } from './page.js'
+import { link, unheard } from './page.js'
 
 const REASONS = {
   window_passed: ['Subscribers came too late', 'The channel’s history had passed them, and they were told of the gap. A longer history helps.'],
@@ -36,7 +36,7 @@ const REASONS = {
 export function drops(page) {
   let before = null
   page.every(2000, async () => {
-    const { nodes } = await ask('api/status', {}, page.signal)
+    const { nodes, silent } = await ask('api/status', {}, page.signal)
     const gaps = page.rights.may_operate ? Object.values((await ask('api/gaps', {}, page.signal)).nodes).flat() : []
     const found = {}
     for (const [node, status] of Object.entries(nodes)) {
@@ -49,9 +49,10 @@ export function drops(page) {
     before ??= sums
     page.draw(
       h('h1', {}, reasons.length ? 'What was given up' : 'Nothing was given up'),
+      unheard(silent),
       h('p', { class: 'soft' }, reasons.length
         ? 'Since each node started. Whoever missed something was told, or disconnected.'
-        : 'Each message reached all its subscribers, or waits for them in its channel’s history.'),
+        : 'No node that answers has dropped a message or a connection since it started.'),
       h('div', { class: 'rows drops' }, reasons.map((reason) => {
         const [title, text] = REASONS[reason] ?? [reason, '']
         const more = sums[reason] - (before[reason] ?? 0)

@@ -3,17 +3,18 @@
 import { ask, tell } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
-import { link, say } from './page.js'
+import { link, say, unheard } from './page.js'
 
 export const groups = (page) => (page.given.stream ? one(page) : all(page))
 
 function all(page) {
   page.every(2000, async () => {
-    const { nodes } = await ask('api/groups', {}, page.signal)
+    const { nodes, silent } = await ask('api/groups', {}, page.signal)
     const found = Object.values(nodes).flat().sort((a, b) => b.pending + (b.lag ?? 0) - a.pending - (a.lag ?? 0))
     page.draw(
       h('h1', {}, 'Consumer groups'),
-      !found.length && h('p', { class: 'soft' }, 'No stream has a consumer group. XGROUP CREATE makes one.'),
+      unheard(silent),
+      !found.length && h('p', { class: 'soft' }, 'No consumer group was found. XGROUP CREATE makes one.'),
       h('div', { class: 'rows groups' }, found.map((group) =>
         h('a', { class: 'row', key: `${group.database} ${group.stream} ${group.group}`, href: link('groups', { stream: group.stream, group: group.group, database: group.database }) },
           h('span', { class: 'name' }, group.group, h('small', {}, ` of ${group.stream}`, group.database > 0 && ` in database ${group.database}`)),

@@ -1,11 +1,15 @@
 // What all views share: their addresses, how they ask again and again, and what is told at the foot of the page.
 
-import { Refused, ask } from './api.js'
+import { Refused, ask, isAnswering } from './api.js'
 import { h, render } from './dom.js'
 
 const $ = (id) => document.getElementById(id)
 
 export const link = (view, given = {}) => `#/${view}?${new URLSearchParams(given)}`.replace(/\?$/, '')
+
+/** A note for a view that adds up the nodes' answers, if some are missing. */
+export const unheard = (silent) => Object.keys(silent).length > 0
+  && h('p', { class: 'bad' }, `This may be incomplete: no answer from node ${Object.keys(silent).join(' and ')}.`)
 
 /** One view, from when it is opened until another one is. */
 export class Page {
@@ -53,7 +57,7 @@ export class Page {
   async attempt(act) {
     try {
       const result = await act()
-      lose(false)
+      lose(!isAnswering)
       return result
     } catch (error) {
       if (this.signal.aborted) return undefined
@@ -86,7 +90,7 @@ let isLost = false
 export function lose(isLostNow) {
   if (isLost === isLostNow) return
   isLost = isLostNow
-  say(isLost ? 'The node does not answer. This page tries again.' : '', isLost)
+  say(isLost ? 'The node does not answer. The console tries again.' : '', isLost)
 }
 
 let saying

@@ -9,11 +9,17 @@ export const nodes = new Map()
 
 export const now = () => performance.now() / 1000
 
+/** No node answers, so nothing is known of the present. */
+export const isBlind = () => [...nodes.values()].every((node) => node.isSilent)
+
 let lookedAt = -KEPT_S
 
 export async function look(signal) {
   const began = now()
-  const answer = await ask('api/pulse', { seconds: Math.ceil(began - lookedAt) + 2 }, signal)
+  const answer = await ask('api/pulse', { seconds: Math.ceil(began - lookedAt) + 2 }, signal).catch((error) => {
+    if (!signal.aborted) for (const node of nodes.values()) node.isSilent = true
+    throw error
+  })
   lookedAt = began
   for (const name of Object.keys(answer.silent)) nodeOf(name).isSilent = true
   for (const [name, seconds] of Object.entries(answer.nodes)) add(nodeOf(name), seconds)

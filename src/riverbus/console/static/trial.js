@@ -1,5 +1,5 @@
 // `riverbus dev` only: a stream of numbered messages, to watch while nodes are taken away. Each is sent until a node says
-// that it is safe, and looked for in the channel's history: so the page knows whether one was lost or came twice.
+// that it is safe, and looked for in the channel's history: so the console knows whether one was lost or came twice.
 
 import { Refused, ask, tell } from './api.js'
 import { bars } from './charts.js'
@@ -11,7 +11,7 @@ const CHANNEL = 'trial'
 const EVERY_MS = 125
 const SHOWN = 160
 const SLOW_MS = 100
-const LOST_MS = 5000 // a message that was safe so long ago, and is not in the history
+const LOST_MS = 5000 // a message is lost if the history, read so long after its acknowledgement, lacks it
 
 const run = Math.random().toString(36).slice(2, 10)
 const newest = [] // { began, took }: `took` is null until it is safe
@@ -19,9 +19,15 @@ const found = new Map() // by number: its id
 const missing = new Map() // numbers that are safe and not found yet, and since when
 const twice = new Set() // numbers that have a second id
 let sent = 0
+let refused = 0
 let longest = 0
 let last = null // the id up to which the history was read
-let timers = null // it goes on when another view is opened
+let readAt = 0 // when the last complete read of the history began
+let sending = null // timers: they go on when another view is opened
+let looking = null
+
+const lost = () => [...missing.values()].filter((since) => readAt - since > LOST_MS).length
+const unchecked = () => sent - refused - found.size - lost()
 
 async function send() {
   const number = sent++
@@ -36,6 +42,7 @@ async function send() {
       if (!found.has(number)) missing.set(number, performance.now())
     } catch (error) {
       if (!(error instanceof Refused) || (error.status >= 400 && error.status < 500)) {
+        refused++
         stop()
         say(error.message)
         return
@@ -47,6 +54,8 @@ async function send() {
 
 /** Slow answers overlap, so a message may be read again. It has come twice only if it has another id. */
 async function look() {
+  if (!sending && unchecked() <= 0) return
+  const began = performance.now()
   const asked = { channel: CHANNEL, text: run, limit: 200, ...(last && { after: last }) }
   const messages = []
   do {
@@ -62,31 +71,38 @@ async function look() {
     missing.delete(number)
     last = id
   }
+  readAt = Math.max(readAt, began)
 }
 
 function stop() {
-  timers?.forEach(clearInterval)
-  timers = null
+  clearInterval(sending)
+  sending = null
 }
 
-const start = () => { timers = [setInterval(send, EVERY_MS), setInterval(look, 1000)] }
+function start() {
+  sending = setInterval(send, EVERY_MS)
+  looking ??= setInterval(look, 1000)
+}
 
 function bar({ began, took }) {
   const waited = took ?? performance.now() - began
   return { value: Math.log10(1 + waited), kind: took === null ? 'waits' : waited > SLOW_MS ? 'slow' : '', label: took === null ? 'on its way' : duration(took) }
 }
 
-function verdict() {
-  const lost = [...missing.values()].filter((since) => performance.now() - since > LOST_MS).length
-  return h('b', { class: lost || twice.size ? 'bad' : 'good' }, lost ? `${lost} lost` : 'none lost', twice.size ? `, ${twice.size} twice` : '')
-}
+/** Only messages that were looked for in the history are counted. The newest ones are named apart. */
+const result = () => h('p', {},
+  h('b', {}, count(found.size)), ' of ', h('b', {}, count(found.size + lost())), ' messages are in the history of ',
+  h('a', { href: link('channel', { channel: CHANNEL }) }, CHANNEL), ': ',
+  h('b', { class: lost() || twice.size ? 'bad' : 'good' }, lost() ? `${lost()} lost` : 'none lost', twice.size ? `, ${twice.size} twice` : ''),
+  `. The longest wait was ${duration(longest)}. `,
+  h('span', { class: 'unchecked' }, unchecked() > 0 ? `Checking the next ${count(unchecked())} …` : ''))
 
 /** `redraw` shows a change at once. */
 export const trial = (redraw) => h('section', { class: 'trial' },
   h('div', { class: 'head' }, h('h2', {}, 'Take a node away, and watch'),
-    h('button', { type: 'button', class: timers ? 'plain' : '', onclick: () => { timers ? stop() : start(); redraw() } }, timers ? 'Stop' : 'Send messages')),
+    h('button', { type: 'button', class: sending ? 'plain' : '', onclick: () => { sending ? stop() : start(); redraw() } }, sending ? 'Stop' : 'Send messages')),
   sent
     ? [bars([...Array(SHOWN - newest.length).fill({ value: 0 }), ...newest.map(bar)], 3.5, 'trip'),
-      h('p', {}, h('b', {}, count(sent)), ' sent to ', h('a', { href: link('channel', { channel: CHANNEL }) }, CHANNEL), ', ',
-        h('b', {}, count(found.size)), ' found in its history, ', verdict(), `. The longest wait was ${duration(longest)}.`)]
+      h('div', { class: 'caption' }, `A bar is one message's wait, on a log scale. Orange is over ${duration(SLOW_MS)}.`),
+      result()]
     : h('p', {}, 'Send eight messages a second, and kill a node below. Each message is a bar: the longer it waits, the higher it is.'))
