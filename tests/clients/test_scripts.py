@@ -280,6 +280,7 @@ ENDLESS = {
 HARMFUL = ENDLESS | {
     "a text without end": "local s = 'x' while true do s = s .. s end",
     "a table without end": "local t = {} while true do t[#t + 1] = {} end",
+    "a huge text at once": "local s = ('x'):rep(1e6) return s" + " .. s" * 100,
     "a huge repetition": "return #string.rep('0123456789', 1e9)",
 }
 
@@ -289,7 +290,7 @@ HARMFUL = ENDLESS | {
 def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, wire: Wire, harm: str, is_long) -> None:
     """The long form also bounds another client's wait, so it needs a quiet machine."""
     other = Wire(cluster.nodes[1].resp_port)
-    wire.send([[b"EVAL", HARMFUL[harm].encode(), b"1", b"harm"]])
+    wire.send([[b"EVAL", f"redis.call('set', KEYS[1], 1) {HARMFUL[harm]}".encode(), b"1", b"harm"]])
     longest = 0.0
     end = time.monotonic() + SCRIPT_CPU_S / 2
     while (before := time.monotonic()) < end:

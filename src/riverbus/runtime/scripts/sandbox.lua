@@ -319,6 +319,11 @@ local function compile_script(script)
   return chunk, problem
 end
 
+-- Ends this process, so that the node discards the script's writes. After any other error they count, as in Redis.
+local function stop_without_memory(problem)
+  if problem == "not enough memory" then error(problem, 0) end
+end
+
 local function run(request)
   local purpose, digest, script, version, key_count = unpack(request, 1, 5)
   client_protocol, protocol = tonumber(version), 2
@@ -333,14 +338,16 @@ local function run(request)
   setfenv(chunk, environment(keys, arguments))
   local is_done, value = xpcall(chunk, explained)
   if not is_done then
-    if type(value) ~= "table" then value = { text = "ERR " .. tostring(value) } end -- there was no memory to explain it
+    stop_without_memory(value)
+    if type(value) ~= "table" then value = { text = "ERR " .. tostring(value) } end -- `explained` itself has failed
     -- Lua forgets the line of a command in `return redis.call(...)`.
     local line = value.line or not find(script, "\n", 1, true) and 1
     local place = line and ", on @user_script:" .. line .. "." or "."
     return "-" .. one_line(value.text) .. " script: " .. digest .. place .. "\r\n"
   end
   local parts = {}
-  local is_written = pcall(write, value, parts)
+  local is_written, failure = pcall(write, value, parts)
+  stop_without_memory(failure)
   return is_written and concat(parts) or "-ERR reached lua stack limit\r\n"
 end
 
