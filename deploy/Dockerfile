@@ -14,7 +14,7 @@ RUN --mount=type=bind,source=dist,target=/dist \
 ENV RIVERBUS_NODE_DATA=/data
 VOLUME /data
 USER 10001:10001
-EXPOSE 6380 7380 9601
+EXPOSE 6001 6380 7380 9601
 ENTRYPOINT ["riverbus"]
 CMD ["serve"]
 

@@ -1,7 +1,10 @@
 # Three nodes on this machine. docs/start/install.md shows how to start them.
 #
 # Programs on this machine connect to redis://:PASSWORD@127.0.0.1:6380,127.0.0.1:6381,127.0.0.1:6382, and other
-# containers of this project to redis://:PASSWORD@node-1:6380,node-2:6380,node-3:6380.
+# containers of this project to redis://:PASSWORD@node-1:6380,node-2:6380,node-3:6380. Browsers use ports 6001 to 6003.
+#
+# Sentinel and Cluster clients are told the addresses on this machine. If yours run in containers of this project,
+# remove RIVERBUS_RESP_ADVERTISE.
 
 name: riverbus
 
@@ -26,9 +29,10 @@ x-environment: &environment
   RIVERBUS_NODE_CLUSTER: 1=node-1:7380,2=node-2:7380,3=node-3:7380
   RIVERBUS_PEER_LISTEN: 0.0.0.0:7380
   RIVERBUS_RESP_LISTEN: 0.0.0.0:6380
+  RIVERBUS_HTTP_LISTEN: 0.0.0.0:6001
 
 services:
-  # Writes what the nodes have in common: the secret by which they know each other, made once, and the clients'
+  # Writes what the nodes have in common: the secrets of the cluster and of the app, made once, and the clients'
   # password. Docker can't hand secrets of the environment to a container whose root is read-only.
   settings:
     <<: *container
@@ -40,28 +44,31 @@ services:
       - |
         umask 077
         cd /data
-        test -s secret || od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > secret
+        for file in secret app-secret; do
+          test -s $$file || od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > $$file
+        done
         hash=$$(printf '%s\n' "$$PASSWORD" | riverbus config password)
         printf '[[user]]\nname = "default"\npassword = "%s"\n' "$$hash" > riverbus.toml
+        printf '[[app]]\nid = "1"\nkey = "app-key"\nsecret = "%s"\n' "$$(cat app-secret)" >> riverbus.toml
     healthcheck: {disable: true}
     volumes: ["settings:/data"]
 
   node-1:
     <<: *node
-    environment: {<<: *environment, RIVERBUS_NODE_ID: 1}
-    ports: ["127.0.0.1:6380:6380"]
+    environment: {<<: *environment, RIVERBUS_NODE_ID: 1, RIVERBUS_RESP_ADVERTISE: "127.0.0.1:6380"}
+    ports: ["127.0.0.1:6380:6380", "127.0.0.1:6001:6001"]
     volumes: ["data-1:/data", "settings:/settings:ro"]
 
   node-2:
     <<: *node
-    environment: {<<: *environment, RIVERBUS_NODE_ID: 2}
-    ports: ["127.0.0.1:6381:6380"]
+    environment: {<<: *environment, RIVERBUS_NODE_ID: 2, RIVERBUS_RESP_ADVERTISE: "127.0.0.1:6381"}
+    ports: ["127.0.0.1:6381:6380", "127.0.0.1:6002:6001"]
     volumes: ["data-2:/data", "settings:/settings:ro"]
 
   node-3:
     <<: *node
-    environment: {<<: *environment, RIVERBUS_NODE_ID: 3}
-    ports: ["127.0.0.1:6382:6380"]
+    environment: {<<: *environment, RIVERBUS_NODE_ID: 3, RIVERBUS_RESP_ADVERTISE: "127.0.0.1:6382"}
+    ports: ["127.0.0.1:6382:6380", "127.0.0.1:6003:6001"]
     volumes: ["data-3:/data", "settings:/settings:ro"]
 
 volumes:

@@ -37,13 +37,13 @@ jobs:
       - run: make wheel
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
-          name: wheel-${{ runner.arch }}
+          name: package-${{ runner.arch }}
           path: dist/*.whl
           if-no-files-found: error
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: runner.arch == 'X64'
         with:
-          name: sdist
+          name: package-source
           path: dist/*.tar.gz
           if-no-files-found: error
 
@@ -54,15 +54,12 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
-    permissions:
-      contents: read
-      packages: write
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          name: wheel-${{ runner.arch }}
+          name: package-${{ runner.arch }}
           path: dist
       - run: docker build --file deploy/Dockerfile --tag riverbus .
       - name: Publish and read a message with the cluster of compose.yaml
@@ -75,20 +72,20 @@ jobs:
           timeout 60 sh -c "until docker compose exec -T node-1 riverbus pub chat hello --url '$url'; do :; done"
           test "$(docker compose exec -T node-3 riverbus log chat --url "$url" | tail -1)" = hello
           docker compose down --volumes
-      - name: Push it
-        if: github.ref_type == 'tag'
-        env:
-          TOKEN: ${{ github.token }}
-          IMAGE_SUFFIX: ${{ runner.arch }}
+      - name: Save it
         run: |
-          image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-${IMAGE_SUFFIX,,}"
-          echo "$TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-          docker tag riverbus "$image"
-          docker push "$image"
+          docker tag riverbus "riverbus:${RUNNER_ARCH,,}"
+          docker save --output "${RUNNER_ARCH,,}.tar" "riverbus:${RUNNER_ARCH,,}"
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: image-${{ runner.arch }}
+          path: "*.tar"
+          if-no-files-found: error
 
+  # The only job that may write anywhere. It waits for all others.
   publish:
     if: github.ref_type == 'tag'
-    needs: [test, image]
+    needs: [test, packages, image]
     runs-on: ubuntu-24.04
     environment: pypi
     permissions:
@@ -98,14 +95,25 @@ jobs:
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
+          pattern: package-*
           path: dist
           merge-multiple: true
-      - name: Make one image of both
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          pattern: image-*
+          path: images
+          merge-multiple: true
+      - name: Push both images, and make one of them
         env:
           TOKEN: ${{ github.token }}
         run: |
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
           echo "$TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
+          for arch in x64 arm64; do
+            docker load --input "images/$arch.tar"
+            docker tag "riverbus:$arch" "$image-$arch"
+            docker push "$image-$arch"
+          done
           docker buildx imagetools create --tag "$image" "$image-x64" "$image-arm64"
       - uses: pypa/gh-action-pypi-publish@ed0c53931b1dc9bd32cbe73a98c7f6766f8a527e # v1.13.0
       - name: Make the page

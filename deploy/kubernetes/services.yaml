@@ -1,4 +1,4 @@
-# For clients: any node that can take writes.
+# For Redis clients, and for browsers through an Ingress: any node that can take writes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,6 +8,7 @@ spec:
   selector: {app.kubernetes.io/name: riverbus}
   ports:
     - {name: resp, port: 6380, targetPort: resp}
+    - {name: http, port: 6001, targetPort: http}
 ---
 # For the nodes: it gives each pod a name, such as riverbus-1.riverbus-nodes. A node has to find the others before it
 # is ready, because they become ready together.

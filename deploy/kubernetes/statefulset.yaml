@@ -17,7 +17,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 300 # a node that is told to stop while another one is away waits for it
       automountServiceAccountToken: false
-      enableServiceLinks: false # their variables, such as RIVERBUS_PORT, would be unknown settings
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -31,9 +31,11 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: riverbus}
-        # Two nodes on one machine would be lost together. On a test cluster of one machine, write ScheduleAnyway here.
+        # A majority on one machine would be lost together. Without minDomains, fewer than three machines would count as
+        # an even spread. On a test cluster of one machine, set it to 1.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: {app.kubernetes.io/name: riverbus}
@@ -55,6 +57,11 @@ spec:
             - {name: RIVERBUS_CONFIG, value: /settings/riverbus.toml}
             - {name: RIVERBUS_PEER_LISTEN, value: "0.0.0.0:7380"}
             - {name: RIVERBUS_RESP_LISTEN, value: "0.0.0.0:6380"}
+            # Sentinel and Cluster clients are told this name, and may be in another namespace.
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: RIVERBUS_RESP_ADVERTISE, value: "riverbus-$(RIVERBUS_NODE_ID).riverbus-nodes.$(NAMESPACE).svc:6380"}
+            - {name: RIVERBUS_HTTP_LISTEN, value: "0.0.0.0:6001"} # browsers need an [[app]] in riverbus.toml
             - {name: RIVERBUS_ADMIN_LISTEN, value: "0.0.0.0:9601"}
             - name: RIVERBUS_ADMIN_TOKEN
               valueFrom: {secretKeyRef: {name: riverbus, key: admin-token}}
@@ -62,6 +69,7 @@ spec:
             - {name: RIVERBUS_LIMITS_RETAINED, value: 1GiB} # with the memory below
           ports:
             - {name: resp, containerPort: 6380}
+            - {name: http, containerPort: 6001}
             - {name: peer, containerPort: 7380}
             - {name: admin, containerPort: 9601}
           # A node answers nothing while it reads its data from disk. Clients' port opens after that. The probes that

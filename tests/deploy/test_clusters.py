@@ -19,6 +19,7 @@ DEPLOY = ROOT / "deploy"
 PAGE = ROOT / "docs/start/install.md"
 PASSWORD = 'a "hard" \\ $pass word'
 USER = f"[[user]]\nname = 'default'\npassword = '{PASSWORD}'\n"
+APP = "[[app]]\nid = '1'\nkey = 'app-key'\nsecret = 'a secret of the backend'\n"
 LOGIN = "redis://:a%20%22hard%22%20%5C%20%24pass%20word@"
 
 # Asks as the kubelet does it, again and again: PORT/PATH...
@@ -37,6 +38,20 @@ for probe in sys.argv[2:]:
     port, _, path = probe.partition("/")
     while not is_well(port, path):
         select.select([], [], [], 0.1)
+"""
+BROWSER = """
+import sys
+from websockets.sync.client import connect
+
+with connect(f"ws://{sys.argv[1]}/app/app-key?protocol=7", origin="https://shop.example") as socket:
+    assert "pusher:connection_established" in socket.recv(30)
+"""
+# Prints the address that a node tells Cluster clients as its own.
+ADVERTISED = """
+import sys, redis
+
+nodes = redis.from_url(sys.argv[1]).cluster("NODES")
+print(*[address for address, node in nodes.items() if "myself" in node["flags"]], end="")
 """
 
 
@@ -72,6 +87,10 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
                 assert container.ended() == 0
         check_what_the_page_shows(lan, "docker compose")
         lan.run("node-2", image.health_check(), image.environment())
+        for name in ("node-1", "node-2", "node-3"):
+            (published, resp), (_, http) = (port.rsplit(":", 1) for port in services[name]["ports"])
+            assert lan.run("settings", ["python", "-c", ADVERTISED, f"{LOGIN}{name}:{resp}"]) == published
+            lan.run("settings", ["python", "-c", BROWSER, f"{name}:{http}"])
         nodes = lan.containers[1:4]
         for node in nodes:  # at once, as `docker compose down` does it
             node.stop()
@@ -85,7 +104,7 @@ def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
     spec = yaml.safe_load((DEPLOY / "kubernetes" / "statefulset.yaml").read_text())["spec"]
     pod = spec["template"]["spec"]
     (node,) = pod["containers"]
-    settings = {"secret": "a secret of the tests", "admin-token": "a token", "riverbus.toml": USER}
+    settings = {"secret": "a secret of the tests", "admin-token": "a token", "riverbus.toml": USER + APP}
     (tmp_path / "settings").mkdir()
     for name, text in settings.items():
         (tmp_path / "settings" / name).write_text(text)
@@ -94,7 +113,9 @@ def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
     def variable(item: dict[str, Any], number: int) -> str:
         match item:
             case {"value": str(value)}:
-                return value.replace("$(RIVERBUS_NODE_ID)", str(number))
+                return value.replace("$(RIVERBUS_NODE_ID)", str(number)).replace("$(NAMESPACE)", "shop")
+            case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}}:
+                return "shop"
             case {"valueFrom": {"secretKeyRef": {"key": key}}}:
                 return settings[key]
             case {"valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['apps.kubernetes.io/pod-index']"}}}:
@@ -117,6 +138,10 @@ def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
             start(*founder)
         check_what_the_page_shows(lan, "kubectl")
         ports = {port["name"]: port["containerPort"] for port in node["ports"]}
+        service, _ = yaml.safe_load_all((DEPLOY / "kubernetes" / "services.yaml").read_text())
+        resp, http = (f"riverbus-1.riverbus-nodes:{ports[port['targetPort']]}" for port in service["spec"]["ports"])
+        assert lan.run("kubelet", ["python", "-c", ADVERTISED, LOGIN + resp]) == resp.replace(":", ".shop.svc:")
+        lan.run("kubelet", ["python", "-c", BROWSER, http])
         checks = [node[f"{kind}Probe"]["httpGet"] for kind in ("liveness", "readiness")]
         probes = [f"{ports[check['port']]}{check['path']}" for check in checks]
         joined = [start(*fourth), start(*fifth)]

@@ -78,3 +78,18 @@ def test_a_release_makes_links_that_work_on_the_package_index(tmp_path: Path) ->
     assert {link.partition("://")[0] for link in links} == {"https"}
     project = tomllib.loads((tmp_path / "pyproject.toml").read_text())["project"]
     assert project["urls"] == {"Repository": "https://forge.example/a/bus"}
+
+
+def test_a_release_publishes_only_after_all_other_jobs_have_passed() -> None:
+    workflow = yaml.safe_load((WORKFLOWS / "release.yml").read_text())
+    jobs = workflow["jobs"]
+    (writer,) = [name for name in jobs if "write" in jobs[name].get("permissions", workflow["permissions"]).values()]
+    assert {writer, *jobs[writer]["needs"]} == set(jobs)
+    assert jobs[writer]["if"] == "github.ref_type == 'tag'"
+
+
+def test_kubernetes_gives_each_node_its_own_machine() -> None:
+    spec = yaml.safe_load((DEPLOY / "kubernetes" / "statefulset.yaml").read_text())["spec"]
+    rules = {rule["topologyKey"]: rule for rule in spec["template"]["spec"]["topologySpreadConstraints"]}
+    rule = rules["kubernetes.io/hostname"]
+    assert (rule["maxSkew"], rule["minDomains"], rule["whenUnsatisfiable"]) == (1, spec["replicas"], "DoNotSchedule")
