@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.consensus.disk_watch import DiskWatch, Room
+from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch
 from riverbus.limits import DISK_HANGS_S, MIB
 
 
@@ -22,7 +22,7 @@ def test_a_log_that_waits_for_room_means_a_full_disk_and_not_one_that_hangs() ->
 def watching(free_mib, states_mib, snapshots_mib=(), temporary_mib=0):
     """A disk of 160 MiB, so with a margin of 20 MiB. The reserve is 32 MiB."""
     disk, snapshots = DiskWatch(), {shard: size * MIB for shard, size in enumerate(snapshots_mib)}
-    room = Room(160 * MIB, free_mib * MIB, 32 * MIB, 0, snapshots, temporary_mib * MIB)
+    room = DiskRoom(160 * MIB, free_mib * MIB, 32 * MIB, 0, snapshots, temporary_mib * MIB)
     disk.on_room(room, [size * MIB for size in states_mib])
     return disk
 

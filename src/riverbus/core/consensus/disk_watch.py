@@ -30,7 +30,7 @@ _MSG_APPEND = 3  # eraftpb.MessageType
 _NO_SNAPSHOT_ROOM = "the log's disk is full (the next snapshot needs what is free)"
 
 
-class Room(NamedTuple):
+class DiskRoom(NamedTuple):
     """A measurement of the data directory and its file system."""
 
     total_bytes: int
@@ -63,7 +63,7 @@ class DiskWatch:
         self.identity_failure: str | None = None  # why the world can't write identity.json
         self.is_tight = False  # the disk has to be measured at every tick, and writes counted in between
         self.spare_bytes = inf
-        self._room: Room | None = None
+        self._room: DiskRoom | None = None
         self._tick_bytes = inf  # a leader may still propose so much before the next measurement
         self._append_bytes = inf  # a follower may still append so much
         self._can_make_room = False
@@ -81,7 +81,7 @@ class DiskWatch:
         self._shortage = shortage
         self._judge()
 
-    def on_room(self, room: Room, states: Sequence[int]) -> None:
+    def on_room(self, room: DiskRoom, states: Sequence[int]) -> None:
         """`states`: each shard's size in memory, which stands for the size of its next snapshot."""
         self._room = room
         usable, needed, margin = room.free_bytes + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes

@@ -8,9 +8,6 @@ sent before and has not seen in the log is lost for certain. That goes to the ne
 one, and clients only notice that it takes a moment. Until then the new leader gets nothing from here: later writes
 would overtake earlier ones, and change the order of a client's publishes. If no such entry comes in time, the outcome
 is unknown.
-
-A leader whose disk is full refuses a batch unless all of it frees space. So while that may happen, writes that free
-space get batches of their own.
 """
 
 from __future__ import annotations
@@ -247,6 +244,7 @@ class Route:
         return None
 
     def _fill(self, batch: _Batch, builder: BatchBuilder) -> None:
+        # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
         separates = self.is_disk_tight or self._is_leader_full
         while queue := self._returned or self._queue:
             waiting = queue[0]

@@ -6,17 +6,17 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from riverbus.core.consensus.disk_watch import Room
+from riverbus.core.consensus.disk_watch import DiskRoom
 from riverbus.runtime.disk.snapshots import FETCHED, SNAP
 
 
-def room_of(data: Path, disk: os.statvfs_result, reserve_bytes: int) -> Room:
+def room_of(data: Path, disk: os.statvfs_result, reserve_bytes: int) -> DiskRoom:
     # A fetched part is left out: it may stay for long, so its space can't be counted on.
     files = {name: size for name, size in _sizes(data / "snapshots").items() if not FETCHED.fullmatch(name)}
     complete = sorted((int(match[2]), int(match[1]), name) for name in files if (match := SNAP.fullmatch(name)))
     newest = {shard: files[name] for _, shard, name in complete}
     own_bytes = sum(size for name, size in files.items() if name.endswith((".snap", ".part")))
-    return Room(
+    return DiskRoom(
         total_bytes=disk.f_blocks * disk.f_frsize,
         free_bytes=disk.f_bavail * disk.f_frsize,
         reserve_bytes=reserve_bytes,
