@@ -49,3 +49,11 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
             assert OUT_OF_MEMORY.text not in reply
             assert reply == one_by_one or OUT_OF_MEMORY.text in one_by_one
     assert 0 < refused < 60
+
+
+def test_a_shard_that_streams_overfill_asks_for_no_empty_entries():
+    """They would free nothing, and would keep its leader from other upkeep, such as ending a dead node's presence."""
+    shard = Shard()
+    shard.add(b"stream", "1")
+    shard.do(MemoryShare(1))
+    assert shard.machine.next_expiry_ms is None

@@ -430,7 +430,7 @@ class Store:
 
     def next_due_ms(self, time_ms: int) -> int | None:
         """The time from which on an empty entry would free something here; time_ms if one would now; None if never."""
-        over = self.memory_bytes > self.memory_max and any(window.heap for window in self.windows)
+        over = self.memory_bytes > max(self.memory_max, self.explicit_bytes)
         if self.retired or self.garbage or over:
             return time_ms
         return self.due_ms if self.due_ms < UNLIMITED else None
