@@ -134,7 +134,7 @@ check: setup
 	cargo fmt --manifest-path native/Cargo.toml --check
 	cargo clippy --manifest-path native/Cargo.toml --locked --all-targets --quiet -- -D warnings
 
-# The wheel is built from the source distribution. Zig links it for the glibc of the distributions of 2018 and later.
+# Both wheels are built from the source distribution. Zig links the native one for the glibc of 2018 and later.
 ZIG := ziglang==0.17.1
 
 $(VENV)/.zig: | $(VENV)/.python
@@ -143,8 +143,10 @@ $(VENV)/.zig: | $(VENV)/.python
 
 wheel: setup $(VENV)/.zig
 	rm -rf dist
-	PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR="$(CURDIR)/native/target" \
+	PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR="$(CURDIR)/native/target" MATURIN_NO_MISSING_BUILD_BACKEND_WARNING=1 \
 		maturin build --release --locked --sdist --zig --compatibility manylinux_2_28 --out dist
+	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --no-cache-dir \
+		--config-settings native=false --wheel-dir dist dist/*.tar.gz
 	$(PYTEST) -m long -v tests/deploy/test_packages.py
 
 # The benchmarks' peers in their current releases; redis-server is the distribution's. Go builds its two in some minutes.

@@ -41,7 +41,8 @@ def wanted(lock: Path) -> list[str]:
     described = project["project"]
     server = described["optional-dependencies"]["server"]
     needed = [INSTALLER, *project["build-system"]["requires"], *described["dependencies"], *server]
-    return needed if lock == RUN else [*needed, *project["dependency-groups"]["dev"]]
+    groups = project["dependency-groups"]
+    return needed if lock == RUN else [*needed, *groups["pure"], *groups["dev"]]
 
 
 def main() -> None:

@@ -51,6 +51,23 @@ print({name.split(".")[1] for name in sys.modules if name.startswith("riverbus."
     assert eval(others) == expected  # noqa: S307 - a set that this test has printed
 
 
+def test_the_client_and_its_integrations_import_nothing_that_only_unix_has() -> None:
+    text = """
+import asyncio, importlib, os, pkgutil
+import broadcaster, channels.layers, opentelemetry.metrics, opentelemetry.trace, pytest, socketio
+
+del os.fork, os.register_at_fork
+for name in ("riverbus._native", "fcntl", "termios", "resource", "pwd", "grp"):
+    sys.modules[name] = None
+
+import riverbus.contrib, riverbus.sync
+
+for module in pkgutil.iter_modules(riverbus.contrib.__path__, "riverbus.contrib."):
+    print(importlib.import_module(module.name).__name__)
+"""
+    assert "riverbus.contrib.channels" in run(text).split()
+
+
 def test_the_command_line_says_what_to_install() -> None:
     said = run("from riverbus.cli import run; sys.argv = ['riverbus', 'serve']; run()", code=1)
     assert said.startswith("riverbus: there is no typer: only the Python client is installed.")

@@ -1,4 +1,4 @@
-"""What `pip install riverbus` gets. `make wheel` builds the packages, and runs the tests that need them."""
+"""What pip installs. `make wheel` builds the packages, and runs the tests that need them."""
 
 from __future__ import annotations
 
@@ -45,6 +45,7 @@ def test_the_source_distribution_has_what_a_build_needs_and_nothing_else(tmp_pat
         assert described is not None
         check_metadata(Parser().parsestr(described.read().decode()))
     needed = {"pyproject.toml", "PKG-INFO", "README.md", "native/Cargo.toml", "native/Cargo.lock", *LICENSES}
+    needed.add("tools/backend/riverbus_build.py")
     assert needed <= names
     assert names - needed == set(output("git", "ls-files", "src", "native").splitlines()) - needed
 
@@ -59,7 +60,7 @@ def test_the_licenses_name_each_crate_in_the_wheel_that_asks_for_it() -> None:
 
 
 def wheel() -> Path:
-    (path,) = (ROOT / "dist").glob("*.whl")
+    (path,) = (ROOT / "dist").glob("*-abi3-*.whl")
     return path
 
 
@@ -82,6 +83,15 @@ def test_the_wheel_has_the_package_and_no_tests() -> None:
     assert {f"{information}/licenses/{name}" for name in LICENSES} <= names
     modules = {name.removeprefix("src/") for name in output("git", "ls-files", "src").splitlines()}
     assert {name for name in names if not name.startswith(information)} == {*modules, "riverbus/_native.abi3.so"}
+
+
+@pytest.mark.long
+@pytest.mark.needs(ROOT / "dist", optional=True)
+def test_the_pure_wheel_lacks_only_the_native_module() -> None:
+    with ZipFile(wheel()) as native, ZipFile(ROOT / "dist" / f"{NAME}-py3-none-any.whl") as pure:
+        check_metadata(Parser().parsestr(pure.read(f"{NAME}.dist-info/METADATA").decode()))
+        different = set(native.namelist()) ^ set(pure.namelist())
+    assert {name for name in different if "/sboms/" not in name} == {"riverbus/_native.abi3.so"}
 
 
 @pytest.mark.long

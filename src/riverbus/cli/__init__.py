@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 
+from riverbus.client.installation import NATIVE, remedy
+
 
 def run() -> None:
     """The console script. It is there, too, where only the Python client is installed."""
@@ -13,7 +15,12 @@ def run() -> None:
         if missing.name is None or missing.name.startswith("riverbus"):
             raise
         sys.exit(
-            f"riverbus: there is no {missing.name}: only the Python client is installed. For nodes and commands, "
-            "run in a clone of Riverbus: pip install '.[server]'"
+            f"riverbus: there is no {missing.name}: only the Python client is installed. "
+            f"Commands need the extra `server`. {remedy()}"
         )
-    main()
+    try:
+        main()
+    except ModuleNotFoundError as missing:  # commands import the native module only when they run
+        if missing.name != NATIVE:
+            raise
+        sys.exit(f"riverbus: this command uses the code of a node. {remedy()}")

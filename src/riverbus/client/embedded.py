@@ -14,6 +14,7 @@ from typing import Any
 from riverbus.client.address import Address
 from riverbus.client.bus import Bus
 from riverbus.client.connection import Connection, PushHandler, handshake
+from riverbus.client.installation import remedy
 from riverbus.client.lifetime import Home, until_loop_ends
 from riverbus.client.nouns import ConnectionLost, Ended
 
@@ -21,8 +22,8 @@ try:
     from riverbus.runtime.config.config import Config, load
     from riverbus.runtime.embedded.node import EmbeddedNode
 except ModuleNotFoundError as missing:
-    text = f"there is no {missing.name}: an embedded bus is a node. In a clone of Riverbus: pip install '.[server]'"
-    raise ModuleNotFoundError(text, name=missing.name) from missing
+    text = f"there is no {missing.name}: an embedded bus is a node. {remedy()}"
+    raise ModuleNotFoundError(text, name=missing.name) from None
 
 
 def configuration(settings: Mapping[str, Any] | None, **node: int) -> Config:
