@@ -38,13 +38,15 @@ jobs:
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: package-${{ runner.arch }}
-          path: dist/*.whl
+          path: dist/*-abi3-*.whl
           if-no-files-found: error
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: runner.arch == 'X64'
         with:
-          name: package-source
-          path: dist/*.tar.gz
+          name: package-any
+          path: |
+            dist/*.tar.gz
+            dist/*-none-any.whl
           if-no-files-found: error
 
   image:
