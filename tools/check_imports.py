@@ -17,11 +17,14 @@ LAYERS: dict[str, frozenset[str]] = {
     # A: what A may import. The nouns may import each other.
     "nouns": frozenset({"nouns"}),
     "text_files": frozenset({"nouns"}),
-    "certificates": frozenset({"text_files"}),
+    "system": frozenset({"system"}),
+    "certificates": frozenset({"system", "text_files"}),
     "wire": frozenset({"nouns", "wire", "_native"}),
     "core": frozenset({"nouns", "core", "_native"}),
     "console": frozenset({"nouns", "console", "core", "wire"}),
-    "runtime": frozenset({"certificates", "text_files", "nouns", "runtime", "console", "core", "wire", "_native"}),
+    "runtime": frozenset(
+        {"certificates", "system", "text_files", "nouns", "runtime", "console", "core", "wire", "_native"}
+    ),
     "sim": frozenset({"nouns", "sim", "core", "wire", "_native"}),
     "client": frozenset({"certificates", "nouns", "client", "wire"}),
     "sync": frozenset({"nouns", "client"}),
@@ -30,7 +33,7 @@ LAYERS: dict[str, frozenset[str]] = {
     "conformance": frozenset({"nouns", "client", "wire", "conformance"}),
     "fuzz": frozenset({"fuzz"}),
     "cli": frozenset({"bridge", "cli", "client", "conformance", "console", "core", "fuzz", "nouns", "riverbus"})
-    | {"certificates", "text_files", "runtime", "sim", "wire", "_native"},
+    | {"certificates", "system", "text_files", "runtime", "sim", "wire", "_native"},
     "riverbus": frozenset({"nouns", "client", "sync"}),
 }
 # The embedded bus is the client and a node in one process.

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 import ssl
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NoReturn
 
+from riverbus import system
 from riverbus.text_files import read_text
 
 File = str | Path
@@ -62,15 +62,13 @@ def _pem_of(path: File) -> bytes:
 
 @contextmanager
 def _for_openssl(path: File) -> Iterator[File]:
-    """The file, or a nameless copy in plain UTF-8. `ssl` takes keys only by path, and OpenSSL reads no UTF-16."""
+    """The file, or a private copy in plain UTF-8. `ssl` takes keys only by path, and OpenSSL reads no UTF-16."""
     pem = _pem_of(path)
     if os.path.isfile(path) and Path(path).read_bytes().replace(b"\r\n", b"\n") == pem:
         yield path
         return
-    with open(os.memfd_create("pem"), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as copy:
-        copy.write(pem)
-        copy.flush()
-        yield f"/proc/self/fd/{copy.fileno()}"
+    with system.private_file(pem) as copy:
+        yield copy
 
 
 def _refuse() -> NoReturn:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO
 import typer
 from rich.table import Table
 
+from riverbus import system
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster, decoded, reasons_of, requested
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
@@ -91,7 +92,7 @@ class _Copied:
         self._unsynced += len(data)
         if self._is_file and self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._target.flush()
-            os.fdatasync(self._target.fileno())
+            system.sync_data(self._target.fileno())
             uncache(self._target.fileno(), self._target.tell())
             self._unsynced = 0
         return data

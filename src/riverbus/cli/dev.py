@@ -6,13 +6,12 @@ When the cluster can commit, dev_page.py prints the addresses and some commands 
 `ready`. If a node ends before that, the command prints the end of its log and fails.
 
 A node that is killed later comes back after a few seconds. On a terminal, typing its number kills it, or brings it
-back at once. When this process ends, the kernel kills all nodes (PR_SET_PDEATHSIG).
+back at once. When this process ends, however it ends, all nodes are killed.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
 import secrets
 import signal
@@ -25,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from riverbus import certificates, limits
+from riverbus import certificates, limits, system
 from riverbus.cli import dev_page, output
 from riverbus.cli.admin_client import TOKEN_VARIABLE, ask
 from riverbus.cli.options import as_seconds
@@ -46,8 +45,6 @@ POLL_S = 0.1
 REVIVE_S = 5.0  # long enough to see that the others go on without it
 LOG_TAIL_LINES = 5
 CHANGES = {"kill": signal.SIGKILL, "pause": signal.SIGSTOP, "resume": signal.SIGCONT, "start": 0}
-_PR_SET_PDEATHSIG = 1
-_libc = ctypes.CDLL(None)  # loaded now, because nothing may be loaded between fork and exec
 
 
 @dataclass
@@ -233,15 +230,6 @@ def _console(members: list[Node], token: str) -> DevConsole:
 
 
 async def _start(node: Node) -> None:
-    parent = os.getpid()
-
-    def die_with_parent() -> None:
-        # Ctrl-C must reach only the parent, which then stops the nodes: so each node has its own session.
-        os.setsid()
-        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != parent:
-            os._exit(1)  # the parent died before prctl
-
     node.is_ready = node.is_paused = False
     with node.log.open("ab") as log:
         node.log_begin = log.tell()
@@ -250,7 +238,8 @@ async def _start(node: Node) -> None:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            preexec_fn=die_with_parent,
+            start_new_session=True,  # Ctrl-C must reach only the parent, which then stops the nodes
+            preexec_fn=system.parent_death_hook(),
             env={"RIVERBUS_LOG_FORMAT": "text", **os.environ, "RIVERBUS_HTTP_SHARED": "true"},
         )
 

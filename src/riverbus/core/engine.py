@@ -164,7 +164,7 @@ class Engine:
         self._touch()
 
     def on_log(self) -> None:
-        """Call it when the log's eventfd is readable: batches are on disk. Raises LogError if the disk has failed."""
+        """Call it when the log's descriptor is readable: batches are on disk. Raises LogError if the disk failed."""
         completed = self.log.completed()
         if completed == self.completed_batch:
             return

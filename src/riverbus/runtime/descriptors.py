@@ -6,11 +6,10 @@ operators. When all others are in use, a port refuses new connections, or closes
 
 from __future__ import annotations
 
-import os
 import resource
 import time
 
-from riverbus import limits
+from riverbus import limits, system
 
 RESERVED = 256  # or half of all, where there are few
 _OWN = 40  # about so many files a node has open itself
@@ -26,11 +25,7 @@ def descriptor_budget(sessions_wanted: int) -> int:
 
     As many pages may come, and connections that are no session yet or no more.
     """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = 2 * sessions_wanted + _STRANGERS + _OWN + RESERVED
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    system.allow_open_files(2 * sessions_wanted + _STRANGERS + _OWN + RESERVED)
     return min(sessions_wanted, max(0, _for_connections() - _OWN))
 
 
@@ -46,11 +41,6 @@ def shortage(sessions_wanted: int, is_stated: bool) -> dict[str, str]:
     return {"open files": f"{text}: this process may open {soft} files (ulimit -n, or LimitNOFILE in systemd)"}
 
 
-def open_files() -> int:
-    """The number of open files. Newer kernels give it as the size of the directory."""
-    return os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd"))
-
-
 class _Room:
     """How many connections may come before the files have to be counted again."""
 
@@ -62,7 +52,7 @@ class _Room:
         """False: there is none."""
         age_s = time.monotonic() - self._counted_at
         if age_s >= _COUNT_AGAIN_S or (self._left <= 0 and age_s >= _COUNT_S):
-            self._left = _for_connections() - open_files()
+            self._left = _for_connections() - system.open_files()
             self._counted_at = time.monotonic()
         self._left -= 1
         return self._left >= 0

@@ -16,6 +16,8 @@ from collections.abc import Callable
 
 import structlog
 
+from riverbus import system
+
 log = structlog.get_logger("riverbus.node")
 
 BEAT_S = 1.0
@@ -28,9 +30,7 @@ class ServiceManager:
         """`reasons` returns why the node can't take writes, or an empty list."""
         self._loop = loop
         self._reasons = reasons
-        self._address = os.environ.get("NOTIFY_SOCKET", "")
-        if self._address.startswith("@"):
-            self._address = "\0" + self._address[1:]  # an abstract socket, which has no file
+        self._address = system.socket_address(os.environ.get("NOTIFY_SOCKET", ""))
         self._socket: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._is_heard = True
@@ -38,7 +38,8 @@ class ServiceManager:
     def start(self) -> None:
         """Idempotent. Call it when the node waits for others, or has read its data: meanwhile it could not beat."""
         if self._address and self._socket is None:
-            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            self._socket.setblocking(False)
             self._beat()
 
     def stop(self) -> None:

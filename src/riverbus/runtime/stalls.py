@@ -17,13 +17,13 @@ import re
 import sys
 import threading
 from collections import deque
-from contextlib import suppress
 from pathlib import Path
 from time import monotonic, thread_time
 
 import msgspec
 import structlog
 
+from riverbus import system
 from riverbus.runtime.turn import Histogram
 
 log = structlog.get_logger("riverbus.node")
@@ -79,7 +79,7 @@ class StallWatch:
         self.recent: deque[Stall] = deque(maxlen=_KEPT)
         self._worst_s = 0.0
         self._loop = loop
-        self._task = f"/proc/self/task/{threading.get_native_id()}"
+        self._native_id = threading.get_native_id()
         self._ran_s = thread_time()
         self._suspicion: _Suspicion | None = None
         self._said: dict[str, float] = {}  # when, by function
@@ -126,15 +126,9 @@ class StallWatch:
         waited_s = asleep_s = 0.0
         if (suspicion := self._suspicion) is not None and suspicion.due == due:
             stack, asleep_s = suspicion.stack, (suspicion.looks_asleep - 1) * PROBE_S
-            waited_s = self._waited() - suspicion.waited_s
+            waited_s = system.thread_waited_s(self._native_id) - suspicion.waited_s
         if was_held(late_s, self._ran_s - ran_before, waited_s, asleep_s):
             self._on_held(late_s, stack)
-
-    def _waited(self) -> float:
-        """For how long the loop's thread ever wanted a processor and had none. 0 if the kernel doesn't say it."""
-        with suppress(OSError, IndexError):
-            return int(Path(self._task, "schedstat").read_text().split()[1]) / 1e9
-        return 0.0
 
     def _on_held(self, seconds: float, stack: tuple[str, ...]) -> None:
         now, place = monotonic(), stack[0] if stack else "unknown"
@@ -155,14 +149,8 @@ class StallWatch:
             if monotonic() - due < _OVERDUE_S:
                 continue
             if self._suspicion is None or self._suspicion.due != due:
-                self._suspicion = _Suspicion(due, _stack_of(loops_thread), self._waited())
-            self._suspicion.looks_asleep += self._is_asleep()
-
-    def _is_asleep(self) -> bool:
-        """Is the loop's thread in a system call that waits for something?"""
-        with suppress(OSError, IndexError):
-            return Path(self._task, "stat").read_text().rpartition(")")[2].split()[0] in ("S", "D")
-        return False
+                self._suspicion = _Suspicion(due, _stack_of(loops_thread), system.thread_waited_s(self._native_id))
+            self._suspicion.looks_asleep += system.is_thread_asleep(self._native_id)
 
 
 def _stack_of(thread: int) -> tuple[str, ...]:

@@ -6,9 +6,9 @@ import pytest
 
 from riverbus.limits import GIB, MIB
 from riverbus.runtime.config import machine
-from riverbus.runtime.config.cgroups import memory_limit
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.doubts import doubts
+from riverbus.system.cgroups import memory_limit
 
 V2 = "30 24 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n"
 V1 = "31 24 0:27 {} /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n"

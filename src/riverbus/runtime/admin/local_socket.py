@@ -1,15 +1,12 @@
-"""The socket in a node's data directory, by which the node's own user operates it without a token.
-
-It is named by way of the open directory, because the path of a socket may have 107 bytes at most.
-"""
+"""The socket in a node's data directory, by which the node's own user operates it without a token."""
 
 from __future__ import annotations
 
-import os
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
+
+from riverbus import system
 
 SOCKET_NAME = "admin.sock"
 
@@ -19,9 +16,8 @@ def bind_in(data: Path) -> socket.socket:
     made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         (data / SOCKET_NAME).unlink(missing_ok=True)
-        os.fchmod(made.fileno(), 0o600)
         with named_in(data) as name:
-            made.bind(name)
+            system.bind_private(made, name)
     except OSError:
         made.close()
         raise
@@ -48,10 +44,5 @@ def connect_in(data: Path, timeout_s: float | None) -> socket.socket:
     return made
 
 
-@contextmanager
-def named_in(data: Path) -> Iterator[str]:
-    folder = os.open(data, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{folder}/{SOCKET_NAME}"
-    finally:
-        os.close(folder)
+def named_in(data: Path) -> AbstractContextManager[str]:
+    return system.socket_path(data, SOCKET_NAME)

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import riverbus
+from riverbus import system
 from riverbus.console.facts import Held, Machine, Pace
 from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.reach import margin
@@ -29,7 +30,6 @@ from riverbus.core.state.roster import name_of
 from riverbus.runtime.admin.members import lacking
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_bytes
-from riverbus.runtime.descriptors import open_files
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.stalls import StallWatch
 
@@ -82,7 +82,7 @@ class MachineWatch:
         """Call it once a second."""
         now = time.monotonic()
         if not self._looks % _TICKS_EVERY:
-            self._ticks = _processor_ticks()
+            self._ticks = system.processor_ticks()
         self._looks += 1
         counters, log = engine.registry.counters, engine.log.statistics()
         self._samples.append(
@@ -119,9 +119,9 @@ class MachineWatch:
             processors=os.cpu_count() or 1,
             now=self._pace(_NOW_S),
             minute=self._pace(_MINUTE_S),
-            memory_bytes=_resident_bytes(),
+            memory_bytes=system.resident_bytes(),
             memory_bytes_max=memory_bytes(),
-            files=open_files(),
+            files=system.open_files(),
             files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             disk_free_bytes=disk.f_bavail * disk.f_frsize,
             disk_bytes=disk.f_blocks * disk.f_frsize,
@@ -241,24 +241,9 @@ def is_optimised(arguments: str, version: str) -> bool:
     return "--enable-optimizations" in arguments or is_distributed or not arguments
 
 
-def _processor_ticks() -> tuple[int, int, int]:
-    """The ticks of all processors: total, idle and stolen. Zeros where the kernel does not tell."""
-    with suppress(OSError, ValueError):
-        with open("/proc/stat", "rb") as file:
-            ticks = [int(field) for field in file.readline().split()[1:9]]
-        return sum(ticks), ticks[3] + ticks[4], ticks[7]
-    return 0, 0, 0
-
-
 def _free_bytes(path: Path) -> int:
     room = os.statvfs(path)
     return room.f_bavail * room.f_frsize
-
-
-def _resident_bytes() -> int:
-    with suppress(OSError):
-        return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    return 0
 
 
 def _certificates(config: Config) -> dict[str, float]:

@@ -15,9 +15,9 @@ import socket
 from collections.abc import Sequence
 from typing import cast
 
-from riverbus import limits
+from riverbus import limits, system
 from riverbus._native import send_each
-from riverbus.runtime.clients.send_queue import TlsReceipts, acknowledged_bytes
+from riverbus.runtime.clients.send_queue import QueueReceipts, TlsReceipts, acknowledged_bytes
 from riverbus.runtime.clients.sockets import tune
 from riverbus.runtime.security.tls import sealed_transport
 
@@ -27,13 +27,13 @@ _MANY = 4
 class ClientSocket(asyncio.Protocol):
     """The part of a connection that writes; an `Output` but for `close` and `held_bytes`."""
 
-    __slots__ = ("_descriptor", "_is_direct", "_tls_receipts", "_written_bytes", "is_ending", "transport")
+    __slots__ = ("_descriptor", "_is_direct", "_receipts", "_written_bytes", "is_ending", "transport")
 
     def __init__(self) -> None:
         self._descriptor = -1
         self._is_direct = False  # the transport's buffer is empty, so the socket may be written
-        self._written_bytes = 0  # bytes given to the transport: over TLS, all of them
-        self._tls_receipts: TlsReceipts | None = None
+        self._written_bytes = 0  # bytes given to the transport: with receipts, all of them
+        self._receipts: TlsReceipts | QueueReceipts | None = None
         self.is_ending = False  # the node stops: the connection ends behind the next reply (farewell.py)
         self.transport: asyncio.Transport
 
@@ -45,11 +45,13 @@ class ClientSocket(asyncio.Protocol):
         if client_socket is None:  # a client in the node's own process has none
             return
         tune(client_socket)
-        if transport.get_extra_info("sslcontext") is None:
+        if transport.get_extra_info("sslcontext") is not None:
+            self._receipts = TlsReceipts(self.transport, sealed_transport(self.transport))
+        elif system.COUNTS_ACKNOWLEDGED:
             self._descriptor = client_socket.fileno()
             self._is_direct = True
         else:
-            self._tls_receipts = TlsReceipts(self.transport, sealed_transport(self.transport))
+            self._receipts = QueueReceipts(self.transport)
 
     def write(self, data: bytes) -> None:
         transport = self.transport
@@ -95,8 +97,8 @@ class ClientSocket(asyncio.Protocol):
         return self.transport.get_write_buffer_size()
 
     def acknowledged_bytes(self) -> int:
-        if self._tls_receipts is not None:
-            return self._tls_receipts.acknowledged_bytes(self._written_bytes)
+        if self._receipts is not None:
+            return self._receipts.acknowledged_bytes(self._written_bytes)
         return acknowledged_bytes(self.transport.get_extra_info("socket"))
 
 

@@ -1,7 +1,7 @@
 """Asks the kernel how many of the bytes written to a socket the client's machine has acknowledged.
 
-The answer is `tcpi_bytes_acked` of TCP_INFO (tcp(7)), which counts from the beginning of the connection and keeps its
-value after a reset. Because only the kernel counts, bytes that were dropped never pass for received.
+Linux counts them from the beginning of the connection, and keeps the count after a reset. Because only the kernel
+counts, bytes that were dropped never pass for received. Elsewhere, `QueueReceipts` goes by the send queue.
 
 Over TLS the kernel counts encrypted bytes. `TlsReceipts` translates them.
 """
@@ -9,15 +9,9 @@ Over TLS the kernel counts encrypted bytes. `TlsReceipts` translates them.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import socket
-import struct
-import termios
 
-_ACKNOWLEDGED = struct.Struct("=Q")
-_ACKNOWLEDGED_AT = 120  # the offset of tcpi_bytes_acked in struct tcp_info (linux/tcp.h)
-_INFO_BYTES = _ACKNOWLEDGED_AT + _ACKNOWLEDGED.size
-_QUEUED = struct.Struct("i")
+from riverbus import system
 
 
 def acknowledged_bytes(client_socket: socket.socket | None) -> int:
@@ -25,15 +19,36 @@ def acknowledged_bytes(client_socket: socket.socket | None) -> int:
     if client_socket is None or client_socket.fileno() < 0:
         return 0
     try:
-        info = client_socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO_BYTES)
+        return system.acknowledged_bytes(client_socket)
     except OSError:
         return 0
-    return int(_ACKNOWLEDGED.unpack_from(info, _ACKNOWLEDGED_AT)[0]) if len(info) == _INFO_BYTES else 0
 
 
-def _queued_bytes(client_socket: socket.socket) -> int:
-    """Bytes in the kernel's send queue that are not acknowledged (SIOCOUTQ). Raises OSError."""
-    return int(_QUEUED.unpack(fcntl.ioctl(client_socket.fileno(), termios.TIOCOUTQ, bytes(_QUEUED.size)))[0])
+def _under_way(transport: asyncio.Transport) -> int | None:
+    """Bytes that a TCP transport was given, and that are not acknowledged. None if that is no longer known."""
+    client_socket = transport.get_extra_info("socket")
+    if client_socket is None or client_socket.fileno() < 0:
+        return None
+    try:
+        return system.queued_bytes(client_socket) + transport.get_write_buffer_size()
+    except OSError:
+        return None
+
+
+class QueueReceipts:
+    """Counts the acknowledged bytes of a plain connection where the kernel doesn't: all that have left its queue."""
+
+    __slots__ = ("_acknowledged", "_transport")
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._acknowledged = 0
+
+    def acknowledged_bytes(self, written: int) -> int:
+        """`written` counts all bytes that the transport was ever given. A closing one may have dropped some."""
+        if not self._transport.is_closing() and (under_way := _under_way(self._transport)) is not None:
+            self._acknowledged = max(self._acknowledged, written - under_way)
+        return self._acknowledged
 
 
 class TlsReceipts:
@@ -55,12 +70,10 @@ class TlsReceipts:
     def acknowledged_bytes(self, written: int) -> int:
         """`written` counts all bytes that `plain` was ever given."""
         plain, sealed = self._plain, self._sealed
-        client_socket = sealed.get_extra_info("socket")
-        if client_socket is None or client_socket.fileno() < 0:
-            return self._acknowledged
         # Ask for the queue first. Bytes acknowledged between the two calls then count twice, which is on the safe side.
-        under_way = _queued_bytes(client_socket) + sealed.get_write_buffer_size()
-        arrived = acknowledged_bytes(client_socket)
+        if (under_way := _under_way(sealed)) is None:
+            return self._acknowledged
+        arrived = acknowledged_bytes(sealed.get_extra_info("socket"))
         if self._mark is not None and arrived >= self._mark[0]:
             self._acknowledged = self._mark[1]
             self._mark = None

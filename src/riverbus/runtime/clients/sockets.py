@@ -6,16 +6,16 @@ import contextlib
 import os
 import socket
 
+from riverbus import system
+
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES = 60, 20, 3  # a dead client is gone after two minutes
 
 
 def tune(client_socket: socket.socket) -> None:
     if client_socket.family in (socket.AF_INET, socket.AF_INET6):
-        client_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        client_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
-        client_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
-        client_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+        with contextlib.suppress(OSError):  # macOS refuses options once the client has reset the connection
+            client_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            system.keep_alive(client_socket, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES)
 
 
 def hold_for_end(client_socket: socket.socket) -> None:
@@ -23,7 +23,7 @@ def hold_for_end(client_socket: socket.socket) -> None:
 
     Both then reach the client together. If the end came later, the client could have sent another command by then.
     """
-    client_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+    system.cork(client_socket)
 
 
 def end_at_once(descriptor: int) -> None:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import time
 from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.consensus.budget import Capacity
 from riverbus.limits import MIB
-from riverbus.runtime.config.cgroups import memory_limit
 from riverbus.runtime.config.units import format_bytes
+from riverbus.system import memory_limit, suspended_s
 
 if TYPE_CHECKING:
     from riverbus.runtime.config.config import Config
@@ -69,19 +68,12 @@ class Sleep:
     """Notices when the machine was suspended. Its monotonic clock stands still then."""
 
     def __init__(self) -> None:
-        self._seen_s = _suspended_s()
+        self._seen_s = suspended_s()
 
     def look(self) -> float:
         """For how many seconds the machine was suspended since the last call."""
-        slept_s = _suspended_s() - self._seen_s
+        slept_s = suspended_s() - self._seen_s
         if slept_s <= _SUSPENDED_S_MIN:
             return 0.0
         self._seen_s += slept_s
         return slept_s
-
-
-def _suspended_s() -> float:
-    """Seconds in suspension since the machine was started. 0 if the system doesn't say."""
-    if not hasattr(time, "CLOCK_BOOTTIME"):
-        return 0.0
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)

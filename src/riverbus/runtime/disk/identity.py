@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from riverbus import system
 from riverbus.core.state.roster import Roster, fault_of, founded, from_bytes, life_of, peer_of, to_bytes
 from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
 from riverbus.runtime.disk.file_thread import FileThread
@@ -334,7 +335,7 @@ def write_durably(path: Path, data: bytes) -> None:
             written = 0
             while written < len(data):
                 written += os.write(descriptor, data[written:])
-            os.fsync(descriptor)
+            system.sync(descriptor)
     finally:
         os.close(descriptor)
     aside.rename(path)
@@ -354,7 +355,7 @@ def sync_directory(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with _named(path):
-            os.fsync(descriptor)
+            system.sync(descriptor)
     finally:
         os.close(descriptor)
 

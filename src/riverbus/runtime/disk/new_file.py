@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from riverbus import system
 from riverbus.runtime.disk.identity import sync_directory
 
 
@@ -43,7 +44,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
         with open(descriptor, "w+b") as file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            system.sync(file.fileno())
         try:
             os.link(part, path)  # fails if there is something meanwhile
         except FileExistsError:

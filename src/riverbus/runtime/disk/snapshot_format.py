@@ -13,6 +13,7 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
+from riverbus import system
 from riverbus.limits import PEER_FRAME_BYTES_MAX
 
 FOOTER = struct.Struct("<8sQ16s")
@@ -27,7 +28,7 @@ def name_of(shard: int, index: int) -> str:
 def read_snapshot(path: Path, at: int = 0) -> Iterator[bytes]:
     """The slices of a committed file, from an offset on. Raises OSError if it is missing or damaged."""
     with path.open("rb") as file:
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_SEQUENTIAL)
+        system.advise_sequential(file.fileno())
         size, _ = read_footer(file.fileno())
         for framed in read_slices(file.fileno(), at, size):
             at += len(framed)
@@ -43,7 +44,7 @@ def uncache(descriptor: int, size: int) -> None:
     There a snapshot would double the state's memory, and its removal would free all of that at once (decision 28).
     """
     if size:  # 0 would mean all
-        os.posix_fadvise(descriptor, 0, size, os.POSIX_FADV_DONTNEED)
+        system.advise_unneeded(descriptor, size)
 
 
 def read_footer(descriptor: int) -> tuple[int, bytes]:

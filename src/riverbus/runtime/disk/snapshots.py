@@ -20,6 +20,7 @@ from typing import NamedTuple
 import structlog
 import xxhash
 
+from riverbus import system
 from riverbus._native import remove_file
 from riverbus.limits import DISK_RESERVE_BYTES, SNAPSHOT_SYNC_BYTES
 from riverbus.runtime.disk.file_thread import FileThread
@@ -181,7 +182,7 @@ class SnapshotFile:
             left = left[os.write(self._descriptor, left) :]
         self._unsynced += len(data)
         if self._unsynced >= SNAPSHOT_SYNC_BYTES:
-            self._sync(lambda: os.fdatasync(self._descriptor))
+            self._sync(lambda: system.sync_data(self._descriptor))
             self._unsynced = 0
             if not self._is_fetched:  # nobody reads it soon
                 uncache(self._descriptor, self.size + len(data))
@@ -198,7 +199,7 @@ class SnapshotFile:
                 self._open()
             size = self.size
             self._write_all(FOOTER.pack(FOOTER_MAGIC, size, self._hash.digest()))
-            self._sync(lambda: os.fsync(self._descriptor))
+            self._sync(lambda: system.sync(self._descriptor))
             self._close()
             self.part.rename(self._store.path_of(self.shard, self.index))
             self._sync(lambda: sync_directory(self.part.parent))

@@ -13,6 +13,7 @@ import asyncio
 import re
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol, cast
 
 from riverbus.limits import HANDSHAKE_DEADLINE_S, KIB
@@ -130,7 +131,8 @@ class PeerConnection(asyncio.Protocol):
             self.address = f"{peer[0]}:{peer[1]}"
         raw = transport.get_extra_info("socket")
         if raw is not None and raw.family in (socket.AF_INET, socket.AF_INET6):
-            raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with suppress(OSError):  # macOS refuses options once the peer has reset the connection
+                raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.reason:
             self._transport.abort()  # `drop` was called before the connection was made
             return

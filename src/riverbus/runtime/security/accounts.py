@@ -14,7 +14,7 @@ from importlib.metadata import version
 from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 
-from riverbus import certificates, limits
+from riverbus import certificates, limits, system
 from riverbus.core.access.rules import RuleError, User, check_names, checked_name, hashed, merged, read_user, text_of
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.config import Config, ConfigError
@@ -60,11 +60,11 @@ class Accounts:
         return secrets.token_bytes(count)
 
     def config(self) -> Mapping[str, str]:
-        usage, memory = getrusage(RUSAGE_SELF), _memory_bytes()
+        usage, memory = getrusage(RUSAGE_SELF), system.resident_bytes()
         return {
             **self._shown,
             "process-memory": str(memory),
-            "process-memory-peak": str(max(memory, usage.ru_maxrss * 1024)),
+            "process-memory-peak": str(max(memory, system.peak_resident_bytes())),
             "process-cpu-user": f"{usage.ru_utime:.6f}",
             "process-cpu-sys": f"{usage.ru_stime:.6f}",
         }
@@ -96,11 +96,6 @@ class _Commands:
     def has_subcommands(self, name: str) -> bool:
         row = find(ROWS, name.encode())
         return row is not None and bool(row.subcommands)
-
-
-def _memory_bytes() -> int:
-    """The memory that this process takes now."""
-    return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def _config_shown(config: Config) -> dict[str, str]:

@@ -1,0 +1,136 @@
+"""The forms for Linux. portable.py says what each function does."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import socket
+import struct
+import sys
+import tempfile
+import termios
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from riverbus.system import cgroups
+
+assert sys.platform == "linux"
+
+COUNTS_ACKNOWLEDGED = True
+_TCP_INFO = struct.Struct("=120xQ")  # struct tcp_info (linux/tcp.h) up to tcpi_bytes_acked
+_PR_SET_PDEATHSIG = 1
+
+# --- files ------------------------------------------------------------------------------------------------------------
+
+
+def sync_data(descriptor: int) -> None:
+    os.fdatasync(descriptor)
+
+
+def advise_sequential(descriptor: int) -> None:
+    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_SEQUENTIAL)
+
+
+def advise_unneeded(descriptor: int, size: int) -> None:
+    os.posix_fadvise(descriptor, 0, size, os.POSIX_FADV_DONTNEED)
+
+
+@contextmanager
+def private_file(content: bytes) -> Iterator[str]:
+    with open(os.memfd_create("private"), "wb") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as file:
+        file.write(content)
+        file.flush()
+        yield f"/proc/self/fd/{file.fileno()}"
+
+
+def open_files() -> int:
+    """Newer kernels give the number as the size of the directory."""
+    return os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd"))
+
+
+# --- sockets ----------------------------------------------------------------------------------------------------------
+
+
+@contextmanager
+def socket_path(folder: Path, name: str) -> Iterator[str]:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield f"/proc/self/fd/{descriptor}/{name}"
+    finally:
+        os.close(descriptor)
+
+
+def socket_address(name: str) -> str:
+    return "\0" + name[1:] if name.startswith("@") else name
+
+
+def bind_private(unix_socket: socket.socket, path: str) -> None:
+    os.fchmod(unix_socket.fileno(), 0o600)
+    unix_socket.bind(path)
+
+
+def cork(tcp: socket.socket) -> None:
+    tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+
+
+def acknowledged_bytes(tcp: socket.socket) -> int:
+    info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    return int(_TCP_INFO.unpack(info)[0]) if len(info) == _TCP_INFO.size else 0
+
+
+def queued_bytes(tcp: socket.socket) -> int:
+    """Linux keeps the number after a reset."""
+    return int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+# --- processes and the machine ----------------------------------------------------------------------------------------
+
+
+def parent_death_hook() -> Callable[[], None]:
+    import ctypes  # few processes need it
+
+    parent, prctl = os.getpid(), ctypes.CDLL(None).prctl  # nothing may be loaded between fork and exec
+
+    def hook() -> None:
+        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != parent:
+            os._exit(1)  # the parent died before prctl
+
+    return hook
+
+
+def resident_bytes() -> int:
+    with suppress(OSError):
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return 0
+
+
+def memory_limit() -> int | None:
+    return cgroups.memory_limit()
+
+
+def processor_ticks() -> tuple[int, int, int]:
+    with suppress(OSError, ValueError):
+        with open("/proc/stat", "rb") as file:
+            ticks = [int(field) for field in file.readline().split()[1:9]]
+        return sum(ticks), ticks[3] + ticks[4], ticks[7]
+    return 0, 0, 0
+
+
+def thread_waited_s(native_id: int) -> float:
+    with suppress(OSError, IndexError):
+        return int(Path(f"/proc/self/task/{native_id}/schedstat").read_text().split()[1]) / 1e9
+    return 0.0
+
+
+def is_thread_asleep(native_id: int) -> bool:
+    with suppress(OSError, IndexError):
+        return Path(f"/proc/self/task/{native_id}/stat").read_text().rpartition(")")[2].split()[0] in ("S", "D")
+    return False
+
+
+def suspended_s() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
