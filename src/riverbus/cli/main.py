@@ -20,6 +20,7 @@ from riverbus.cli.dev import dev
 from riverbus.cli.doctor import doctor
 from riverbus.cli.explain import explain
 from riverbus.cli.fuzz import fuzz
+from riverbus.cli.init import init
 from riverbus.cli.log import log
 from riverbus.cli.member import drain, member, transfer
 from riverbus.cli.pub import pub
@@ -33,7 +34,7 @@ from riverbus.cli.upgrade import upgrade
 from riverbus.messages import BusError
 
 _PANELS = {  # the panels of --help
-    "Run a node": (serve, dev),
+    "Run a node": (serve, dev, init),
     "Publish and read": (pub, sub, log, channels, erase),
     "See what happens": (status, doctor, top, console, explain, trace),
     "Change a cluster": (member, drain, transfer, upgrade, restore, salvage),

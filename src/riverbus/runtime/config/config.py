@@ -109,6 +109,9 @@ class Node(Section):
         description="who may join: nodes that `riverbus member add` has named, or all with node.join and the secret",
     )
     secret_file: Path | None = Field(default=None, description="file with the secret that the cluster's nodes share")
+    relative_to: Annotated[Literal["cwd", "config"], BeforeValidator(parse_choice)] = Field(
+        default="cwd", description='where relative paths in the file start: "cwd", or "config" for its own directory'
+    )
     leave: Milliseconds = Field(
         default=limits.LEAVE_MS_DEFAULT,
         description="how long a node that is told to stop may take to hand over its shards and clients",
@@ -347,6 +350,9 @@ def load(
     app_variables = _add_app(layers)
     try:
         config = Config(**layers)
+        if path is not None and config.node.relative_to == "config":
+            _anchor_paths(layers["file"], Config, path.absolute().parent)
+            config = Config(**layers)
     except ValidationError as error:
         raise ConfigError(
             [_problem(item, layers, path, app_variables) for item in error.errors(include_url=False)]
@@ -363,6 +369,16 @@ def _from_file(path: Path) -> dict[str, Any]:
         raise ConfigError([f"{path}: cannot be read: {error.strerror}"]) from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError([f"{path}: is not TOML: {error}"]) from None
+
+
+def _anchor_paths(tree: dict[str, Any], model: type[BaseModel], directory: Path) -> None:
+    """Makes the relative paths in a tree of sections start at `directory`."""
+    for name, field in model.model_fields.items():
+        value = tree.get(name)
+        if isinstance(value, dict) and (section := _section_of(model, name)) is not None:
+            _anchor_paths(value, section, directory)
+        elif isinstance(value, str) and field.annotation in (Path, Path | None):
+            tree[name] = directory / value
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:

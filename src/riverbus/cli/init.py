@@ -1,0 +1,126 @@
+"""`riverbus init` writes the files of a secure cluster, and prints the commands that come next."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from riverbus.cli import output
+from riverbus.quoting import shell_word
+from riverbus.runtime.provision.layout import Layout, Member
+
+
+def init(
+    hosts: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="HOST...", help="Each node's host name or IP address. Repeat one to share a machine."),
+    ] = None,
+    directory: Annotated[Path, typer.Option("--dir", help="Where to write.")] = Path("riverbus-cluster"),
+    name: Annotated[
+        list[str] | None, typer.Option(help="One more name for the certificates, such as a balancer's. Repeatable.")
+    ] = None,
+    listen: Annotated[
+        str | None,
+        typer.Option(metavar="IP", help="Where nodes listen. Default: their address, or 0.0.0.0 for a name."),
+    ] = None,
+    base_port: Annotated[
+        int | None,
+        typer.Option(min=1, max=65_535, help="Give each node four ports of its own, from this one on."),
+    ] = None,
+    days: Annotated[int, typer.Option(min=1, max=3650, help="How long the nodes' certificates are valid.")] = 730,
+    add: Annotated[bool, typer.Option("--add", help="Write more nodes for the cluster in --dir.")] = False,
+    renew: Annotated[bool, typer.Option("--renew", help="Renew all nodes' certificates in --dir.")] = False,
+) -> None:
+    """Write what a secure cluster needs: each node's configuration, certificates, passwords and tokens."""
+    from riverbus.runtime.provision import files
+
+    if renew and (hosts or add or listen or base_port):
+        output.fail("--renew is for all nodes, and takes only --dir, --name and --days", code=output.USAGE)
+    if not renew and not hosts:
+        output.fail("name the nodes, as in: riverbus init 10.0.0.1 10.0.0.2 10.0.0.3", code=output.USAGE)
+    try:
+        layout = files.read_layout(directory) if add or renew else Layout()
+        layout.update(_split(name), listen, base_port)
+        old = list(layout.members)
+        new = layout.add(_split(hosts))
+        if renew:
+            steps = _after_renewal(directory, files.renew(directory, layout, days), days)
+        elif add:
+            files.add(directory, layout, new, days)
+            steps = _after_adding(directory, old, new)
+        else:
+            files.create(directory, layout, days)
+            steps = _after_creation(directory, new, days)
+    except ValueError as error:
+        output.fail(str(error), code=output.USAGE)
+    output.say(*steps)
+    if not old and len(new) % 2 == 0:
+        output.errors.print(f"warning: {len(new)} nodes survive no more failures than {len(new) - 1}")
+
+
+def _split(words: Sequence[str] | None) -> list[str]:
+    return [part.strip() for word in words or () for part in word.split(",")]
+
+
+def _after_creation(directory: Path, members: Sequence[Member], days: int) -> Iterator[str]:
+    yield f"Wrote {directory}, with certificates for {days} days. Keep it private, for --add and --renew."
+    yield from _starting(directory, members)
+    yield from ("", "When all nodes run, try:")
+    login = ("--tls-ca", directory / "client/ca.pem", "--password-file", directory / "client/password")
+    yield _command("riverbus", "pub", "chat", "hello", "--url", f"rediss://{_addresses(members, 'resp')}", *login)
+    yield _command("riverbus", "doctor", *_admin_options(directory, members, "admin-token"))
+    yield ""
+    yield f"Browsers use app 1 at wss://{members[0].address('http')}. Its key and secret are in {directory / 'client'}."
+
+
+def _after_adding(directory: Path, old: Sequence[Member], new: Sequence[Member]) -> Iterator[str]:
+    yield f"Wrote {', '.join(member.folder for member in new)} in {directory}."
+    yield from _starting(directory, new)
+    yield from ("", "Then add them to the cluster:")
+    ids = [member.id for member in new]
+    yield _command("riverbus", "member", "add", *ids, *_admin_options(directory, old, "operator-token"))
+
+
+def _after_renewal(directory: Path, members: Sequence[Member], days: int) -> Iterator[str]:
+    yield f"Renewed node.pem of {', '.join(member.folder for member in members)} for {days} days."
+    yield "A running node reloads that file within 10 s."
+    if not members[0].is_local:
+        yield from ("", "Copy each to its node's folder. With systemd, copy it on to /etc/riverbus.")
+        for member in members:
+            yield _copy(directory / member.folder / "node.pem", member, f"{member.folder}/")
+
+
+def _starting(directory: Path, members: Sequence[Member]) -> Iterator[str]:
+    if members[0].is_local:
+        yield from ("", "Start the nodes:")
+        for member in members:
+            yield _command("riverbus", "serve", "--config", directory / member.folder / "riverbus.toml") + " &"
+        return
+    yield from ("", "Copy each node's folder to its machine:")
+    for member in members:
+        yield _copy(directory / member.folder, member)
+    yield from ("", "Start each node there, or install its folder for systemd (docs/start/install.md):")
+    for member in members:
+        yield _command("riverbus", "serve", "--config", f"{member.folder}/riverbus.toml")
+
+
+def _copy(source: Path, member: Member, target: str = "") -> str:
+    """The source is made absolute, or scp could read it as an option or a host."""
+    host = f"[{member.host}]" if ":" in member.host else member.host
+    return _command("scp", "-rp", source.absolute(), f"{host}:{target}")
+
+
+def _admin_options(directory: Path, members: Sequence[Member], token: str) -> tuple[object, ...]:
+    client = directory / "client"
+    return "--admin", _addresses(members, "admin"), "--tls-ca", client / "ca.pem", "--token-file", client / token
+
+
+def _addresses(members: Sequence[Member], section: str) -> str:
+    return ",".join(str(member.address(section)) for member in members)
+
+
+def _command(*words: object) -> str:
+    return "  " + " ".join(map(shell_word, words))

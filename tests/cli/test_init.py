@@ -1,0 +1,200 @@
+"""The files and the output of `riverbus init`. tests/deploy/test_init.py runs clusters from them."""
+
+import errno
+import os
+import shlex
+import shutil
+import ssl
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from riverbus.cli.main import app
+from riverbus.runtime.config.config import load
+from riverbus.runtime.security.accounts import server_context
+from tests.runtime.certificates import strict_client
+
+CLUSTER = Path("riverbus-cluster")
+
+
+@pytest.fixture(autouse=True)
+def in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def init(*arguments, code=0):
+    result = CliRunner().invoke(app, ["init", *arguments], catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+def config_of(node):
+    return load(CLUSTER / f"node-{node}/riverbus.toml", environ={})
+
+
+def contents():
+    return {path: path.is_file() and path.read_bytes() for path in Path().rglob("*")}
+
+
+def is_valid_for(node, name):
+    """Whether a mutual handshake in memory passes the strict checks on both sides."""
+    tls = config_of(node).peer.tls
+    server, client = server_context("peer.tls", tls), strict_client(CLUSTER / "client/ca.pem")
+    server.verify_flags |= ssl.VERIFY_X509_STRICT
+    client.load_cert_chain(tls.cert, tls.key)
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sides = [client.wrap_bio(down, up, server_hostname=name), server.wrap_bio(up, down, server_side=True)]
+    try:
+        for side in sides * 3:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLCertVerificationError:
+        return False
+    return all(side.getpeercert() for side in sides)
+
+
+@pytest.mark.parametrize(
+    ("given", "host", "listen"),
+    [
+        ("Bus-1.Example.com.", "bus-1.example.com", "0.0.0.0"),
+        ("a" * 63 + ".example", "a" * 63 + ".example", "0.0.0.0"),  # too long for a common name
+        ("192.0.2.1", "192.0.2.1", "192.0.2.1"),
+        ("[2001:DB8:0::1]", "2001:db8::1", "2001:db8::1"),
+        ("::1", "::1", "::1"),
+        ("localhost", "localhost", "127.0.0.1"),
+    ],
+)
+def test_a_node_has_its_name_in_settings_and_certificate(given, host, listen):
+    init(given, "--name", "balancer.example,*.bus.example", "--name", "192.0.2.9")
+    config = config_of(1)
+    assert (config.resp.advertise, config.resp.listen) == ((host, 6380), (listen, 6380))
+    assert config.members == {1: (host, 7380)}
+    assert all(tls.is_on for tls in config.tls_sections.values())
+    assert all(is_valid_for(1, name) for name in (host, "balancer.example", "a.bus.example", "192.0.2.9"))
+    assert not is_valid_for(1, "other.example")
+
+
+@pytest.mark.parametrize("arguments", ["a A a.", "localhost,127.0.0.1,::1", "a b c --base-port 9000"])
+def test_nodes_of_one_machine_share_no_port_or_directory(arguments):
+    init(*arguments.split())
+    init("--add", config_of(1).resp.advertise.host)
+    configs = [config_of(node) for node in (1, 2, 3, 4)]
+    assert len({part.listen.port for each in configs for part in (each.resp, each.http, each.admin, each.peer)}) == 16
+    assert len({each.node.data for each in configs}) == 4
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ([], "name the nodes"),
+        *((["a", bad], "not a host name") for bad in ("", "a b", "a_b", "a..b", "a-", "*.a.b", "a\nb", 'a"', "a" * 64)),
+        *(([bad], "more than a host") for bad in ("a:7380", "[::1]:1", "redis://a", "1=a", "../a", "me@a")),
+        *(([bad], "not a valid IP address") for bad in ("10.0.0.256", "10.1", "010.0.0.1", "3", "1:::2")),
+        *(([bad], "not the address of one machine") for bad in ("0.0.0.0", "::", "224.0.0.1")),
+        (["fe80::1%eth0"], "has a zone"),
+        (["bücher.example"], "xn--"),
+        (["localhost", "b"], "b can't reach a node at localhost"),
+        (["a"] * 65, "at most 64"),
+        (["a", "--name", "*.com"], "not a wildcard"),
+        (["a", "--listen", "eth0"], "not an IP address"),
+        (["a", "b", "--base-port", "65530"], "too high"),
+        (["a", "--add"], "layout.json is missing"),
+        (["a", "--renew"], "--renew is for all nodes"),
+    ],
+)
+def test_a_mistake_is_one_line_and_writes_nothing(arguments, reason):
+    (line,) = init(*arguments, code=2).splitlines()
+    assert reason in line
+    assert not contents()
+
+
+def test_secrets_are_private_distinct_and_not_printed():
+    umask = os.umask(0)
+    try:
+        printed = init("a", "b", "c") + init("--add", "d") + init("--renew") + init("a", "--dir", "other")
+    finally:
+        os.umask(umask)
+    assert {path.stat().st_mode & 0o777 for path in contents()} == {0o600, 0o700}
+    patterns = ("*/client/*", "*/*/*.key", "*/node-1/secret")
+    secrets = [path.read_text().strip() for pattern in patterns for path in Path().glob(pattern)]
+    assert len(set(secrets)) == len(secrets) == 21
+    assert not any(secret in printed for secret in secrets)
+
+
+def test_nothing_is_overwritten_or_left_half_written(monkeypatch):
+    def full_disk(descriptor):
+        raise OSError(errno.ENOSPC, "full")
+
+    init("a")
+    (CLUSTER / "node-3").mkdir()
+    before = contents()
+    assert "already has a cluster" in init("b", code=2)
+    with pytest.raises(FileExistsError):
+        init("--add", "b", "c")
+    monkeypatch.setattr(os, "fsync", full_disk)
+    with pytest.raises(OSError, match="full"):
+        init("--add", "b")
+    assert contents() == before
+
+
+def test_only_the_files_paths_follow_a_moved_folder():
+    init("a")
+    file = (CLUSTER / "node-1").rename("moved").absolute() / "riverbus.toml"
+    config = load(file, environ={"RIVERBUS_NODE_DATA": "here"})
+    assert (config.node.secret_file, config.peer.tls.ca) == (file.with_name("secret"), file.with_name("ca.pem"))
+    assert config.node.data == Path("here")
+    file.write_text(file.read_text().replace('relative_to = "config"', ""))
+    assert load(file, environ={}).node.secret_file == Path("secret")
+
+
+def test_an_added_node_inherits_edits_and_reuses_no_id():
+    init("a", "b", "c", "--name", "balancer", "--listen", "::")
+    with (CLUSTER / "node-1/riverbus.toml").open("a") as file:
+        file.write('[[user]]\nname = "billing"\npassword = "x"\n[[channel]]\nmatch = "a*"\n')
+    shutil.rmtree(CLUSTER / "node-3")
+    assert "member add 4 " in init("--add", "d")
+    first, added = config_of(1), config_of(4)
+    assert (added.user, added.app, added.channel) == (first.user, first.app, first.channel)
+    assert (added.node.id, added.node.cluster, added.node.join) == (4, {}, (("a", 7380), ("b", 7380)))
+    assert (added.peer.listen, added.peer.advertise) == (("::", 7380), ("d", 7380))
+    assert [is_valid_for(4, name) for name in ("d", "balancer", "a")] == [True, True, False]
+
+
+def test_renewal_changes_only_certificates_and_keeps_the_old_ones():
+    init("a", "--name", "old")
+    certificate = CLUSTER / "node-1/node.pem"
+    certificate.chmod(0o640)
+    before = contents()
+    init("--renew", "--name", "new")
+    init("--renew")
+    after = contents()
+    assert {path.name for path in before if before[path] != after[path]} == {"node.pem", "layout.json"}
+    assert after[CLUSTER / "node-1/node.pem.1"] == before[certificate]
+    assert certificate.stat().st_mode & 0o777 == 0o640
+    assert all(is_valid_for(1, name) for name in ("a", "old", "new"))
+
+
+@pytest.mark.parametrize("file", ["authority/ca.key", "authority/ca.pem", "authority/layout.json", "node-3/node.key"])
+def test_renewal_names_a_damaged_file_and_changes_nothing(file):
+    init("a", "b", "c")
+    (CLUSTER / file).write_text("damaged")
+    before = contents()
+    assert file in init("--renew", code=2)
+    assert contents() == before
+
+
+def test_printed_commands_are_quoted():
+    directory = Path("-a:b 'c' $(d)")
+    printed = init("2001:db8::1", f"--dir={directory}")
+    copy, _, pub, _ = [shlex.split(line) for line in printed.splitlines() if line.startswith("  ")]
+    assert copy == ["scp", "-rp", str(directory.absolute() / "node-1"), "[2001:db8::1]:"]
+    assert {"rediss://[2001:db8::1]:6380", str(directory / "client/password")} < set(pub)
+
+
+def test_other_commands_do_not_import_cryptography():
+    program = "import sys, riverbus.cli.main, riverbus.runtime.node; assert 'cryptography' not in sys.modules"
+    subprocess.run([sys.executable, "-c", program], check=True)
