@@ -9,6 +9,8 @@ import pytest
 
 from riverbus.core.state.levels import Levels
 from riverbus.core.state.roster import NodeFacts, Roster, founded
+from riverbus.runtime.config.channel_rules import stated_of
+from riverbus.runtime.config.config import Config
 from riverbus.runtime.disk.identity import Identity
 from riverbus.runtime.peers.handshake import Handshake, State, hello_of, judge
 from riverbus.wire.peers.frame_nouns import Accepted, Frame, Hello, OtherVersion, Ping, Proof, Refusal, Refused, Role
@@ -238,3 +240,22 @@ def test_a_directory_that_the_cluster_has_given_up_is_told_what_to_do(roster: Ro
     assert refused.verdict is not None
     assert refused.verdict.code == Refusal.REMOVED
     assert refused.verdict.reason.startswith(reason)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize("text", ["\ufeffone\ntwo", "\ufeffone\r\ntwo\r\n", "one\r\ntwo\r\n", "\ufeffone\ntwo\n"])
+def test_a_secret_matches_however_it_was_saved(encoding, text) -> None:
+    plain, saved = b"one\ntwo", text.encode(encoding).strip()
+    for dialers, acceptors in ((plain, saved), (saved, plain), (saved, saved)):
+        dialer, acceptor = side(identity_of(1), 2, 1, True, dialers), side(identity_of(2), 1, 2, False, acceptors)
+        proofs = [frame for frame in converse(dialer, acceptor) if isinstance(frame, Proof)]
+        assert dialer.state is acceptor.state is State.DONE
+        assert proofs == [dialer._proof(by) for by in (True, False)], "an older release knows only its bytes"
+    config = Config(flags={"user": [{"password": "pw"}]})
+    assert stated_of(config, saved) == stated_of(config, plain)
+
+
+def test_every_byte_of_a_binary_secret_counts() -> None:
+    dialer, acceptor = side(identity_of(1), 2, 1, True), side(identity_of(2), 1, 2, False, SECRET + b"\x80")
+    converse(dialer, acceptor)
+    assert acceptor.state is State.REFUSED

@@ -9,6 +9,7 @@ from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.secret_forms import forms_of
 from riverbus.runtime.config.text import texts_of
 from riverbus.runtime.config.units import format_bytes
 from riverbus.runtime.config.users import User
@@ -49,6 +50,7 @@ def rules_of(config: Config, shards: int) -> Rules:
 
 def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     """Settings that should be equal on all nodes, by name. `secret` is the cluster's."""
+    secret = forms_of(secret)[0]
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
     stated["limits.retained"] = format_bytes(_budget_of(config))
     for number, channel in enumerate(config.channel, 1):

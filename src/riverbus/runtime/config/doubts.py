@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 
 from riverbus.limits import KIB
 from riverbus.runtime.config.config import Config
@@ -14,7 +12,6 @@ from riverbus.runtime.config.variables import ignored_in
 
 _NODE_BYTES_MIN = 64 * KIB  # less is useless for a node, and plausible as a number of megabytes
 _CHANNEL_BYTES_MIN = 4 * KIB
-_MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
@@ -23,7 +20,6 @@ def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]
     return [
         *_small_sizes(config),
         *memory_warnings(config).values(),
-        *_marked_secret(config.node.secret_file),
         *_missing_app(config),
         *ignored,
     ]
@@ -52,19 +48,3 @@ def _small_sizes(config: Config) -> Iterator[str]:
 def _missing_app(config: Config) -> Iterator[str]:
     if not config.app and not config.http.listen.is_loopback:
         yield f"http.listen: {config.http.listen} admits no browsers: add an [[app]] with an id, a key and a secret"
-
-
-def _marked_secret(path: Path | None) -> Iterator[str]:
-    """The secret is bytes, not text. Without the mark, an upgraded node would lose its peers that still count it."""
-    if path is None or not os.path.isfile(path):  # a pipe can only be read once
-        return
-    try:
-        with path.open("rb") as file:
-            is_marked = file.read(3).startswith(_MARKS)
-    except OSError:  # `read_secret` reports it
-        return
-    if is_marked:
-        yield (
-            f"node.secret_file: {path} begins with a byte order mark, which is a part of the secret: "
-            "all nodes need an exact copy of this file"
-        )

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from riverbus.core.state.levels import OURS, RELEASES, ROSTER, Levels
 from riverbus.core.state.roster import Roster, Row, name_of, uninvited
+from riverbus.runtime.config.secret_forms import forms_of
 from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_nouns import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
@@ -112,13 +113,16 @@ class Handshake:
     def _on_proof(self, frame: Frame) -> list[Frame]:
         assert isinstance(frame, Proof)
         assert self.theirs is not None
-        if not hmac.compare_digest(frame.digest, self._proof(by_dialer=not self.dials).digest):
+        for form in forms_of(self._secret):
+            if hmac.compare_digest(frame.digest, self._proof(by_dialer=not self.dials, form=form).digest):
+                break
+        else:
             return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret"))
         self.state = State.VERDICT
         if self.dials:
             return []
         refused = self._judge(self.theirs)
-        proof = self._proof(by_dialer=False)
+        proof = self._proof(by_dialer=False, form=form)
         return [proof, Accepted()] if refused is None else [proof, *self._refuse(refused)]
 
     def _on_accepted(self, _: Frame) -> list[Frame]:
@@ -144,11 +148,11 @@ class Handshake:
         self.verdict = Verdict(Refusal(refused.code), refused.reason, by_us=True, is_proven=is_proven)
         return [refused]
 
-    def _proof(self, by_dialer: bool) -> Proof:
+    def _proof(self, by_dialer: bool, form: bytes = b"") -> Proof:
         assert self.theirs is not None
         dialer, acceptor = (self.mine, self.theirs) if self.dials else (self.theirs, self.mine)
         part = b"riverbus peer: dialer\n" if by_dialer else b"riverbus peer: acceptor\n"
-        return Proof(hmac.digest(self._secret, part + encode(dialer) + encode(acceptor), hashlib.sha256))
+        return Proof(hmac.digest(form or self._secret, part + encode(dialer) + encode(acceptor), hashlib.sha256))
 
 
 _DIALER, _ACCEPTOR = True, False
