@@ -30,7 +30,9 @@ HEAD = b"GET /app/app-key?protocol=7 HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: 
 HALVES = {
     "nothing": b"",
     "half a head": b"POST /apps/1/events HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-le",
-    "half a frame": HEAD + b"sec-websocket-version: 13\r\nsec-websocket-key: x\r\n\r\n\x81\xfe\xff\xff0000" + bytes(50),
+    "half a frame": HEAD
+    + b"sec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n\x81\xfe\xff\xff0000"
+    + bytes(50),
 }
 
 

@@ -63,5 +63,6 @@ def test_a_page_that_signs_in() -> None:
 
 def test_a_request_for_a_websocket_at_an_address_that_is_none() -> None:
     """urlsplit raises for it, with the same end. So it did for such a Host or Origin."""
-    head = b"Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n\r\n"
+    head = b"Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
+    head += b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     replay(EDGES["api"], 1, [b"\x00GET //[/app/key HTTP/1.1\r\nHost: [\r\nOrigin: http://[\r\n" + head])

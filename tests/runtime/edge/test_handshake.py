@@ -37,6 +37,9 @@ async def test_each_variant_of_a_handshake_gets_its_status() -> None:
             ("/app/", "/sse/app/", 101, "upgrade: websocket"),
             ("GET", "POST", 405, "allow: GET"),
             (KEY, "", 400, "Key is missing"),
+            ("AA==", "==", 400, "16 bytes in base64"),
+            ("A==", "!==", 400, "16 bytes in base64"),
+            ("==", "== ", 101, "sec-websocket-accept"),
             ("13", "8", 426, "upgrade: websocket"),
             ("Upgrade: WebSocket\n", "", 426, "proxies must pass"),
         ):

@@ -37,7 +37,7 @@ async def test_every_route_may_follow_a_prefix_whether_it_is_signed_or_not(prefi
                 assert answer.status_code == status, (route, signed)
         async with front.stream(f"{base}/sse/shop/up?since=-1") as lines:
             assert [await anext(lines) for _ in range(4)][-1] == "data: hello"
-        for path, status in (("/up", 200), ("/ready", 200), ("/resume.js", 200), ("/no/such/route", 404)):
+        for path, status in (("/", 200), ("/up", 200), ("/ready", 200), ("/resume.js", 200), ("/no/such/route", 404)):
             if prefix != "/sse" or status == 200:
                 assert (await front.client.get(base + path)).status_code == status, path
 
@@ -84,3 +84,9 @@ async def test_each_app_has_its_own_traffic() -> None:
         assert 0 < shop.pop("received_bytes") < 100
         assert shop == {"connected": 1, "opened": 1, "received_messages": 1, "api_requests": 3, "published_events": 4}
         assert not any(blog.values())
+
+
+async def test_a_route_with_a_trailing_slash_is_not_taken_for_a_prefix() -> None:
+    async with asyncio.timeout(30), edges.serving(SHOP) as front:
+        for path in ("/ready/", "/ws/ready/", "/apps/app-id/channels/", "/ws/apps/app-id/nothing/"):
+            assert (await front.client.get(path)).status_code in (307, 404), path

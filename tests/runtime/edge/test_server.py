@@ -88,7 +88,7 @@ async def test_pages_that_all_come_at_once_are_let_in() -> None:
     """As after the death of a node. Behind a proxy they have one address. All connect before one has said a word."""
     request = (
         b"GET /app/app-key HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
-        b"sec-websocket-version: 13\r\nsec-websocket-key: x\r\n\r\n"
+        b"sec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
     )
     descriptor_budget(2 * CROWD)
     loop = asyncio.get_running_loop()
@@ -111,7 +111,7 @@ async def test_requests_that_are_none_get_an_answer_and_the_node_goes_on() -> No
     upgrade = "GET /app/app-key HTTP/1.1\nhost: 127.0.0.1\nconnection: upgrade\nupgrade: websocket\n"
     async with asyncio.timeout(30), serving() as front:
         assert (await ask(front, upgrade + "\n")).startswith(b"HTTP/1.1 426 ")
-        key = "sec-websocket-version: 13\nsec-websocket-key: x\n"
+        key = "sec-websocket-version: 13\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\n"
         assert b'"code":4001' in await ask(front, upgrade.replace("/app/app-key", "//[") + key + "\n")
         assert (await ask(front, "nonsense\n\n")).startswith(b"HTTP/1.1 400 ")
         long = "x" * limits.HTTP_HEAD_BYTES_MAX
@@ -135,7 +135,7 @@ async def test_a_header_may_have_several_lines() -> None:
         reader, writer = await asyncio.open_connection(*front.address)
         writer.write(
             b"GET /app/app-key HTTP/1.1\r\nhost: localhost\r\nupgrade: websocket\r\nconnection: upgrade\r\n"
-            b"connection: keep-alive\r\nsec-websocket-version: 13\r\nsec-websocket-key: x\r\n"
+            b"connection: keep-alive\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
             b"x-forwarded-for: 10.0.0.1\r\nX-Forwarded-For: 127.0.0.2\r\n\r\n"
         )
         assert (await reader.readline()).startswith(b"HTTP/1.1 101 ")
@@ -291,7 +291,8 @@ async def test_a_node_that_stops_sends_its_pages_away_one_after_the_other_and_ta
 async def test_a_node_that_stops_answers_over_kept_connections_and_ends_them() -> None:
     """Pages are refused in a way that lets them come back: an `EventSource` gives up for good after a status of 503."""
     request = "GET {} HTTP/1.1\r\nhost: localhost\r\n{}\r\n"
-    websocket = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websocket-version: 13\r\nsec-websocket-key: x\r\n"
+    websocket = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websocket-version: 13\r\n"
+    websocket += "sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
     async with asyncio.timeout(30), serving() as front:
         kept = [await asyncio.open_connection(*front.address) for _ in range(4)]
         for reader, writer in kept:

@@ -49,7 +49,7 @@ def routes(engine: Engine, turn: Turn) -> list[Route]:
         return None if app is None or doors.is_foreign(app, dict(request.headers.raw)) else app
 
     async def home(request: Request) -> Response:
-        if built_in(request) is None:
+        if built_in(request) is None or request.scope["root_path"]:  # the chat's own URLs have no prefix
             return health.ok()
         return Response((_STATIC / "chat.html").read_bytes(), media_type="text/html")
 

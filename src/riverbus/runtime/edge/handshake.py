@@ -12,6 +12,7 @@ from websockets.utils import accept_key
 _LISTS = (b"x-forwarded-for", b"sec-websocket-protocol", b"upgrade")  # headers that may take several lines
 _SUBPROTOCOLS = (b"pusher-channels-protocol-7", b"pusher")  # Pusher's Swift library offers the first
 _ORIGIN = re.compile(rb"[!-~]+")
+_KEY = re.compile(rb"[A-Za-z0-9+/]{22}==")
 _CLOSE = b"connection: close"
 _UPGRADE = (b"upgrade: websocket", b"connection: Upgrade")
 
@@ -42,8 +43,8 @@ def websocket_refusal(request: Opening) -> bytes:
         return refusal(request, 405, "a WebSocket handshake is a GET request", b"allow: GET")
     if request.headers.get(b"sec-websocket-version") != b"13":
         return upgrade_required(request, "Sec-WebSocket-Version must be 13")
-    if not request.headers.get(b"sec-websocket-key"):
-        return refusal(request, 400, "Sec-WebSocket-Key is missing")
+    if not _KEY.fullmatch(request.headers.get(b"sec-websocket-key", b"").strip()):
+        return refusal(request, 400, "Sec-WebSocket-Key is missing, or is not 16 bytes in base64")
     return b""
 
 

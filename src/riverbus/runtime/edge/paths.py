@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 
 PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
+_OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 
 
 def split_prefix(path: str, routes: Sequence[re.Pattern[str]]) -> tuple[str, str]:
@@ -18,4 +19,8 @@ def split_prefix(path: str, routes: Sequence[re.Pattern[str]]) -> tuple[str, str
                 return path[:at], rest
         if (at := path.find("/", at + 1)) < 0:
             break
+    if path.endswith("/") and path.count("/") <= PREFIX_SEGMENTS_MAX + 1 and not _OF_AN_APP.search(path):
+        is_route = any(route.fullmatch(path[path.rfind("/", 0, -1) : -1]) for route in routes)  # such as /ready/
+        if not is_route:
+            return path[:-1], "/"
     return "", path

@@ -93,7 +93,7 @@ class EdgeServer:
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
         self.api = Api(engine, turn)
         routes = [*self.api.routes, *health.routes(engine, lambda: self.is_leaving), *demo.routes(engine, turn)]
-        # These may follow a proxy's prefix. With "/", every path that ends in a slash would be found.
+        # These may follow a proxy's prefix. So may "/", which split_prefix tries last.
         self.patterns = [*(route.path_regex for route in routes if route.path != "/"), _STREAM]
         config = uvicorn.Config(
             Starlette(routes=routes, middleware=[_CORS]),
