@@ -56,6 +56,17 @@ def test_omitted_authentication_is_refused(tmp_path, omitted):
         rules_after(tmp_path, GUARDED, {name: value for name, value in GUARDED.items() if name != omitted})
 
 
+@pytest.mark.parametrize("old", [{}, {"history": OLD["history"]}, {"channel": [WIDE]}, {"app": GUARDED["app"]}])
+def test_a_backup_without_guards_needs_a_configuration_if_it_shows_that_it_had_one(tmp_path, old):
+    rules = rules_of(Config(flags=old), 1)
+    write_legacy(tmp_path, Legacy(None, rules.default, rules.channels))
+    for new in (old, {"user": [{"rules": "nopass ~* &* +@all"}]}):
+        assert rules_of(completed(Config(flags=new), tmp_path), 1).default == rules.default
+    if old:
+        with pytest.raises(ConfigError, match="--config"):
+            completed(Config(), tmp_path)
+
+
 def test_a_damaged_record_is_not_ignored(tmp_path):
     (tmp_path / LEGACY_NAME).write_text("{")
     with pytest.raises(ConfigError, match="can't be read"):

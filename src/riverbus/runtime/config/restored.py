@@ -18,6 +18,12 @@ from riverbus.runtime.reload import changed
 
 log = structlog.get_logger("riverbus.node")
 
+_UNKNOWN_GUARDS = (
+    "this data was restored from a cluster that had a configuration, and its backup does not say whether that had "
+    "passwords: pass the old file with --config. To admit everybody, pass one with a [[user]] whose rules are "
+    '"nopass ~* &* +@all"'
+)
+
 
 def guards_of(config: Config) -> tuple[str, ...]:
     """The settings that keep strangers out. None do if Redis clients need neither a password nor a certificate."""
@@ -48,6 +54,8 @@ def completed(config: Config, data: Path) -> Config:
         problem = f"this data was restored from a cluster that had {lacking}, which this configuration lacks"
         raise ConfigError([f"{problem}: pass the old cluster's file with --config. {way_out}"])
     if legacy.guards is None and not _stated_guards(config):
+        if _lacks_old_file(config, legacy):
+            raise ConfigError([_UNKNOWN_GUARDS])
         log.warning("this restored node has no configured users: if the old cluster had any, pass its --config")
     whole = _with_channels(_with_history(config, legacy), legacy)
     if inherited := changed(config, whole):
@@ -57,6 +65,13 @@ def completed(config: Config, data: Path) -> Config:
             file=str(data / LEGACY_NAME),
         )
     return whole
+
+
+def _lacks_old_file(config: Config, legacy: Legacy) -> bool:
+    """History rules are the only trace of a configuration in a backup below level 6."""
+    rules = rules_of(config, 1)
+    states_rules = bool(config.channel or config.history.model_fields_set)
+    return not states_rules and (legacy.history != rules.default or not set(legacy.channels) <= set(rules.channels))
 
 
 def _limits_of(rule: ChannelRule) -> dict[str, int]:
