@@ -34,6 +34,9 @@ def test_an_app_s_channels_begin_with_its_id() -> None:
         ([ONE, {**TWO, "key": "one"}], "ids and keys of their own"),
         ([ONE, {**TWO, "prefix": "1:news"}], "begin alike"),
         ([{**ONE, "id": "a/b"}], "app.0.id"),
+        ([{**ONE, "id": 'a"}'}], "app.0.id"),  # it is a label of metrics
+        ([{**ONE, "id": "a\n"}], "app.0.id"),
+        ([{**ONE, "key": "a\n"}], "app.0.key"),  # it is a header of webhooks
         ([{**ONE, "key": "a/b"}], "app.0.key"),
         ([{**ONE, "secret": ""}], "app.0.secret"),
         ([{**ONE, "prefix": "__riverbus__:"}], "choose another prefix"),
