@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.programs import need_linux
+
 
 def cached_bytes(path: Path) -> int:
     """By mincore(2), which reads nothing."""
@@ -21,6 +23,7 @@ def cached_bytes(path: Path) -> int:
 
 def need_a_disk(directory: Path) -> None:
     """Skips a test if the files of this directory can't leave the page cache, as on tmpfs."""
+    need_linux()
     probe = directory / "probe"
     with probe.open("wb", buffering=0) as file:
         file.write(bytes(mmap.PAGESIZE))

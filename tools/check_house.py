@@ -1,6 +1,7 @@
 """Checks the rules of this repository that no linter knows. `make check` runs it.
 
 - Imports go one way, and pure parts stay pure: see tools/check_imports.py.
+- Calls that differ between systems stay in one module: see tools/check_portable.py.
 - Functions, files and headers have a greatest length.
 - A class name is used once in commands/ and core/.
 - A file exists if a comment, ARCHITECTURE.md, README.md or CONTRIBUTING.md names it.
@@ -17,7 +18,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools import check_imports
+from tools import check_imports, check_portable
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
@@ -35,7 +36,7 @@ def check(root: Path) -> list[str]:
     """All that breaks a rule, one line each."""
     found = modules(root)
     package = [module for module in found if module.is_package_file]
-    problems = [*check_imports.check(package), *repeated_classes(package)]
+    problems = [*check_imports.check(package), *check_portable.check(root, package), *repeated_classes(package)]
     for module in package:
         problems += header(module)
     for module in found:

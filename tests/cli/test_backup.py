@@ -49,6 +49,7 @@ def test_a_backup_goes_through_pipes_into_a_new_node(tmp_path: Path) -> None:
         assert client.xrange("orders") == [(b"5-0", {b"item": b"tea"})]
 
 
+@pytest.mark.linux
 def test_no_file_is_replaced_and_none_is_left_half_written(tmp_path: Path) -> None:
     data = tmp_path / "data"
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
@@ -138,6 +139,7 @@ run()
         "signal.pthread_kill(threading.get_ident(), signal.SIGTERM)",
     ],
 )
+@pytest.mark.linux
 def test_a_command_that_is_told_to_end_leaves_no_half_file(kill: str, tmp_path: Path) -> None:
     """SIGTERM is what a timer's time limit sends."""
     program = [sys.executable, "-c", _ENDED_WHILE_IT_WAITS.replace("KILL", kill), "backup", "save"]

@@ -15,12 +15,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.programs import need_linux
+
 SOURCE = Path(__file__).with_name("preload.c")
 FIELDS = struct.Struct("=6q")  # as struct control in preload.c
 
 
 def built(directory: Path) -> Path:
     """The library, compiled into `directory`."""
+    need_linux()
     compiler = shutil.which("cc")
     if compiler is None:
         pytest.fail("the fault scenarios compile a small library for slow disks and clocks that jump: they need cc")

@@ -7,7 +7,6 @@ a test fails, the end of each node's log is printed with it.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import json
 import shutil
 import signal
@@ -20,13 +19,14 @@ from pathlib import Path
 from typing import Any
 
 import riverbus
+from riverbus import system
 from tests.kit import processes
 from tests.kit.ports import free_ports
 from tests.kit.processes import POLL_S
+from tests.kit.programs import need_linux
 
 READY_S = 30.0
 LOG_TAIL_BYTES = 6000
-PR_SET_PDEATHSIG = 1
 
 KEEP_EVERYTHING = """
 [[channel]]
@@ -35,8 +35,7 @@ history = { count = 10000000, age = "24h", bytes = "2GiB" }
 """
 
 
-def die_with_parent() -> None:
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+die_with_parent = system.parent_death_hook()
 
 
 @dataclass
@@ -156,6 +155,7 @@ class Node:
 
     def rss_bytes(self) -> int:
         assert self.process is not None
+        need_linux()
         for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
             if line.startswith("VmRSS:"):
                 return int(line.split()[1]) * 1024
@@ -163,6 +163,7 @@ class Node:
 
     def descriptors(self) -> int:
         assert self.process is not None
+        need_linux()
         return len(list(Path(f"/proc/{self.process.pid}/fd").iterdir()))
 
 

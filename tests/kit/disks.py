@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.programs import MISSING
+from tests.kit.programs import MISSING, need_linux
 
 
 @contextmanager
 def small_disk(path: Path, size_bytes: int) -> Iterator[Path]:
+    need_linux()
     path.mkdir()
     mount = ["mount", "-t", "tmpfs", "-o", f"size={size_bytes}", "riverbus-test", str(path)]
     done = subprocess.run(mount, capture_output=True, text=True, check=False)

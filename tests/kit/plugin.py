@@ -5,6 +5,7 @@ import asyncio
 import pytest
 import uvloop
 
+from riverbus import system
 from tests.kit import virtual_time
 from tests.kit.programs import MISSING, need
 
@@ -12,6 +13,7 @@ MARKERS = (
     "full: runs in `make test-full`, not in `make test`",
     "long: a long form, which only `pytest -m long` runs",
     "needs(*programs, optional=False): skipped without these programs; implies `full`",
+    "linux: skipped on other systems, and on the portable forms of riverbus.system",
     "uvloop: an async test that runs on uvloop, as a node does",
     "virtual_time: an async test whose clock jumps to the next timer",
 )
@@ -33,6 +35,8 @@ def pytest_itemcollected(item):
 
 
 def pytest_runtest_setup(item):
+    if item.get_closest_marker("linux") and system.sync_data is system.portable.sync_data:
+        pytest.skip("only with the system calls of Linux")
     for marker in item.iter_markers("needs"):
         need(*marker.args, **marker.kwargs)
 

@@ -1,11 +1,17 @@
 """Programs that tests need and `make test` does not install."""
 
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
 MISSING = "not installed: "  # with --require-programs, a skip for this reason is a failure
+
+
+def need_linux():
+    if sys.platform != "linux":
+        pytest.skip("only on Linux")
 
 
 def need(*programs, optional=False):

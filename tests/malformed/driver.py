@@ -27,6 +27,8 @@ from random import Random
 from types import FrameType
 from typing import Protocol
 
+from riverbus.system import resident_bytes
+
 EPISODE_CPU_S = (
     5.0  # some hundred inputs take milliseconds; a garbage collection or a busy machine takes no CPU of ours
 )
@@ -208,11 +210,6 @@ def _directory() -> Path:
 def kind_of(text: str) -> str:
     """A refusal's words without what makes it one of thousands: numbers, and bytes that it quotes."""
     return _PARTICULAR.sub("", text)[:40]
-
-
-def resident_bytes() -> int:
-    with open("/proc/self/statm", "rb") as file:
-        return int(file.read().split()[1]) * 4096
 
 
 class _CpuLimit:

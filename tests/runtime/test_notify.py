@@ -53,6 +53,7 @@ def test_a_node_that_waits_for_the_others_is_ready_for_its_manager_and_says_why_
         assert state == "STOPPING=1"
 
 
+@pytest.mark.linux
 async def test_each_message_has_the_present_state_and_a_reason_cannot_add_a_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

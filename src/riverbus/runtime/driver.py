@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from random import SystemRandom
 
-from riverbus import limits
+from riverbus import limits, system
 from riverbus._native import Log, LogError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
@@ -281,7 +281,7 @@ class Driver:
         self._tick = self.loop.call_at(self._tick_at, self._on_tick)
 
     def _act_on_tick(self, engine: Engine) -> None:
-        if slept_s := self._sleep.look():
+        if (slept_s := self._sleep.look()) and not system.counts_suspension(self.loop):
             engine.clocks.on_slept(slept_s)
         if engine.disk.is_tight:
             self._measure_disk(engine)

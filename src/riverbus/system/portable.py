@@ -191,6 +191,11 @@ def is_thread_asleep(native_id: int) -> bool:
     return False
 
 
+def counts_suspension(loop: object) -> bool:
+    """Whether an event loop's clock runs on while the machine is suspended. libuv's does on macOS."""
+    return sys.platform == "darwin" and type(loop).__module__.startswith("uvloop")
+
+
 def suspended_s() -> float:
     """For how long the machine was suspended since it started. 0 if unknown."""
     if sys.platform == "darwin":

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from riverbus import limits
+from riverbus import limits, system
 from riverbus.runtime.disk import snapshots as snapshots_module
 from riverbus.runtime.disk.snapshots import SnapshotStore, SyncFailed
 from tests.runtime.disk.snapshot_files import answer, names, put, slice_of, slices
@@ -115,7 +115,7 @@ async def test_a_full_disk_fails_the_commit_and_leaves_nothing(tmp_path: Path, m
         assert list(store.read(1, 8)) == slices(5)
 
 
-@pytest.mark.parametrize(("name", "size"), [("fdatasync", 3 * limits.MIB), ("fsync", 1000)])
+@pytest.mark.parametrize(("name", "size"), [("sync_data", 3 * limits.MIB), ("sync", 1000)])
 async def test_a_sync_that_fails_is_for_the_node_to_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, size: int
 ) -> None:
@@ -127,11 +127,11 @@ async def test_a_sync_that_fails_is_for_the_node_to_stop(
     with opened_store(tmp_path) as store:
         heard: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.set_result(context["exception"]))
-        monkeypatch.setattr(os, name, fail)
+        monkeypatch.setattr(system, name, fail)
         file = store.create(1, 8)
         told: list[str | None] = []
         file.write(slice_of(bytes(size)))
-        if name == "fsync":
+        if name == "sync":
             file.commit(told.append)
         async with asyncio.timeout(WAIT_S):
             failure = await heard
@@ -155,7 +155,7 @@ async def test_no_room_at_the_sync_is_a_full_disk(tmp_path: Path, monkeypatch: p
         raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
 
     with opened_store(tmp_path) as store:
-        monkeypatch.setattr(os, "fsync", fail)
+        monkeypatch.setattr(system, "sync", fail)
         file = store.create(1, 8)
         assert "quota" in str(await answer(file.commit))
         assert names(store) == []

@@ -47,11 +47,10 @@ class ClientSocket(asyncio.Protocol):
         tune(client_socket)
         if transport.get_extra_info("sslcontext") is not None:
             self._receipts = TlsReceipts(self.transport, sealed_transport(self.transport))
-        elif system.COUNTS_ACKNOWLEDGED:
-            self._descriptor = client_socket.fileno()
-            self._is_direct = True
-        else:
-            self._receipts = QueueReceipts(self.transport)
+            return
+        self._descriptor = client_socket.fileno()
+        self._receipts = None if system.COUNTS_ACKNOWLEDGED else QueueReceipts(self.transport)
+        self._is_direct = self._receipts is None  # direct writes are not counted
 
     def write(self, data: bytes) -> None:
         transport = self.transport
@@ -63,7 +62,7 @@ class ClientSocket(asyncio.Protocol):
             transport.write(data)
             self._written_bytes += len(data)
             unsent = transport.get_write_buffer_size()
-            self._is_direct = self._descriptor >= 0 and unsent == 0
+            self._is_direct = self._descriptor >= 0 and unsent == 0 and self._receipts is None
             self.on_unsent(unsent)
             return
         try:

@@ -184,7 +184,7 @@ class ClientConnection(ClientSocket):
         if session is None or session.is_closed:
             return False
         self._clients.turn.enter()
-        if self._tls_receipts is None:
+        if self.transport.get_extra_info("sslcontext") is None:
             session.registry.hung_up.on_half_closed(session)
             return True
         self._take_rest(session)
