@@ -146,7 +146,6 @@ async def test_redis_can_go_when_it_is_quiet_and_nobody_is_there(there: Scene) -
         await until(lambda: bool(bridge.report()["redis_can_go"]), "Redis can go")
 
 
-@pytest.mark.needs("openssl")
 async def test_a_redis_with_users_and_tls_that_does_not_list_its_clients(there: Scene) -> None:
     authority = Authority(there.path / "tls")
     certificate, key = authority.issue("redis")

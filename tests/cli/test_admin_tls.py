@@ -17,7 +17,7 @@ from tests.kit.ports import free_port_range
 from tests.kit.processes import free_listeners, riverbus, serving
 from tests.runtime.certificates import Authority
 
-pytestmark = pytest.mark.needs("openssl")
+pytestmark = pytest.mark.full
 
 
 @pytest.fixture(scope="module")

@@ -109,7 +109,7 @@ def test_a_scenario_may_come_from_windows(tmp_path):
     assert run("sim", "--scenario", copy) == run("sim", "--scenario", story)
 
 
-@pytest.mark.needs("openssl")
+@pytest.mark.full
 def test_commands_reach_a_node_with_tls_a_password_and_a_token(tmp_path):
     authority = Authority(tmp_path)
     ca, cert, key = (from_windows(file, file.read_text()) for file in (authority.ca, *authority.issue("node")))

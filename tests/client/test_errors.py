@@ -216,7 +216,6 @@ async def test_a_port_that_says_nothing_is_doubted_after_two_seconds() -> None:
         assert await seconds_until_refused(url, "no answer to the handshake; is this the port for clients") < 3
 
 
-@pytest.mark.needs("openssl")
 async def test_a_certificate_of_somebody_else_is_named_at_once(tmp_path: Path) -> None:
     authority, other = Authority(tmp_path / "one"), Authority(tmp_path / "other", "other")
     certificate, key = authority.issue("server")

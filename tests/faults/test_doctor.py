@@ -28,7 +28,7 @@ from tests.faults.workload import come_too_late
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
 from tests.runtime.certificates import Authority
 
-pytestmark = pytest.mark.needs("openssl")
+pytestmark = pytest.mark.full
 
 SHARDS, PASSWORD = 3, "a-password-of-this-test"
 USERS = f'[[user]]\nname = "default"\npassword = "{PASSWORD}"\nrules = "~* &* +@all"\n'

@@ -1,47 +1,43 @@
-"""Certificates made for a test: an authority of its own, and what it signs (or does not)."""
+"""Certificates for tests, from the code of `riverbus init`."""
 
 from __future__ import annotations
 
 import ssl
-import subprocess
 from pathlib import Path
 
-from tests.kit.programs import need
+from riverbus.runtime.provision.authority import PEER_USAGES, CertificateAuthority, key_pem, new_key
 
-_KEY = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-_NAMES = "subjectAltName=DNS:localhost,IP:127.0.0.1"
+
+def strict_client(ca: Path) -> ssl.SSLContext:
+    """As strict as the default of Python 3.13."""
+    context = ssl.create_default_context(cafile=ca)
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    return context
 
 
 class Authority:
     """`ca` is its certificate. Files are in `folder`."""
 
     def __init__(self, folder: Path, name: str = "ca") -> None:
-        need("openssl")
         folder.mkdir(exist_ok=True)
         self.folder = folder
-        self.name = name
-        self.ca = folder / f"{name}.pem"
-        self._openssl("req", "-x509", *_KEY, "-keyout", f"{name}.key", "-out", self.ca.name, "-days", "2",
-                      "-subj", f"/CN={name}")  # fmt: skip
+        self._authority = CertificateAuthority.create(name)
+        self.ca, _ = self._write(name, self._authority.pem, self._authority.key)
 
-    def issue(self, name: str, days: int = 2, usage: str = "") -> tuple[Path, Path]:
-        """A certificate for this machine's names, and its key. Negative days: it expired so long ago.
-
-        `usage`: its extended key usage, as `serverAuth`. Without one it is good for all.
-        """
-        names = self.folder / "names.ext"
-        names.write_text(_NAMES + (f"\nextendedKeyUsage={usage}" if usage else "") + "\n")
-        self._openssl("req", *_KEY, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", f"/CN={name}")
-        self._openssl("x509", "-req", "-in", f"{name}.csr", "-CA", self.ca.name, "-CAkey", f"{self.name}.key",
-                      "-CAcreateserial", "-out", f"{name}.pem", "-days", str(days), "-extfile", names.name)  # fmt: skip
-        return self.folder / f"{name}.pem", self.folder / f"{name}.key"
+    def issue(self, name: str, days: int = 2, usages=PEER_USAGES) -> tuple[Path, Path]:
+        """A certificate for this machine's names, and its key. With `days=-1` it has expired."""
+        key = new_key()
+        return self._write(name, self._authority.issue(name, key, ["localhost", "127.0.0.1"], days, usages), key)
 
     def client(self, certificate: tuple[Path, Path] | None = None) -> ssl.SSLContext:
         """A client that trusts this authority, with a certificate to show if asked."""
-        context = ssl.create_default_context(cafile=str(self.ca))
+        context = strict_client(self.ca)
         if certificate is not None:
             context.load_cert_chain(*certificate)
         return context
 
-    def _openssl(self, *arguments: str) -> None:
-        subprocess.run(["openssl", *arguments], cwd=self.folder, check=True, capture_output=True)
+    def _write(self, name, certificate, key):
+        certificate_file, key_file = self.folder / f"{name}.pem", self.folder / f"{name}.key"
+        certificate_file.write_bytes(certificate)
+        key_file.write_bytes(key_pem(key))
+        return certificate_file, key_file

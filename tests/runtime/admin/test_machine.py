@@ -93,7 +93,6 @@ async def test_a_node_measures_its_flushes_and_what_it_applies(tmp_path: Path) -
         assert 4 <= float(count) - earlier <= 12
 
 
-@pytest.mark.needs("openssl")
 async def test_a_node_tells_of_its_machine(tmp_path: Path) -> None:
     certificate, key = Authority(tmp_path / "ca").issue("node", days=20)
     tls = {"cert": certificate, "key": key}

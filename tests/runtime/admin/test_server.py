@@ -206,7 +206,6 @@ async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without
         await server.close()
 
 
-@pytest.mark.needs("openssl")
 async def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

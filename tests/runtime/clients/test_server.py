@@ -211,7 +211,6 @@ async def test_closing_the_front_says_what_is_due_and_closes_every_connection() 
             await server.connect()
 
 
-@pytest.mark.needs("openssl")
 async def test_tls_clients_are_served_and_one_without_the_asked_certificate_is_not(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     cert, key = authority.issue("server")

@@ -57,7 +57,6 @@ def test_a_file_beyond_the_limit_is_refused(monkeypatch):
         text_files.read_text(__file__)
 
 
-@pytest.mark.needs("openssl")
 def test_certificates_load_however_they_were_saved_and_joined(tmp_path):
     first, second = Authority(tmp_path), Authority(tmp_path, "second")
     cert, key = first.issue("node")

@@ -115,7 +115,6 @@ async def test_a_request_has_the_urls_password_and_takes_the_proxy_of_the_enviro
     assert direct.startswith(b"POST /hook HTTP/1.1\r\n")
 
 
-@pytest.mark.needs("openssl")
 async def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def reasons(url: str) -> list[str]:
         poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))

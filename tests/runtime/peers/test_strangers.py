@@ -6,6 +6,7 @@ import struct
 from pathlib import Path
 
 import pytest
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from riverbus import limits
 from riverbus.peer_messages import Ask, RaftMessage
@@ -146,7 +147,6 @@ def certificates_of(authority: Authority, certificate: tuple[Path, Path] | None 
     return Certificates("peer.tls", Tls(cert=cert, key=key, ca=authority.ca))
 
 
-@pytest.mark.needs("openssl")
 async def test_links_over_mutual_tls_need_the_certificate_and_the_secret(tmp_path: Path, authority: Authority) -> None:
     async with Cluster(tmp_path, 2) as cluster:
         for node in cluster.nodes.values():
@@ -172,7 +172,6 @@ async def test_links_over_mutual_tls_need_the_certificate_and_the_secret(tmp_pat
         await cluster.until(lambda: cluster.said("refused by a node it has another cluster secret"))
 
 
-@pytest.mark.needs("openssl")
 async def test_a_stranger_who_leaves_during_the_tls_handshake_went_away(tmp_path: Path, authority: Authority) -> None:
     async with Cluster(tmp_path, 2) as cluster:
         cluster[1].certificates = certificates_of(authority)
@@ -192,17 +191,16 @@ async def test_a_stranger_who_leaves_during_the_tls_handshake_went_away(tmp_path
         ("other", "unable to get local issuer certificate"),
     ],
 )
-@pytest.mark.needs("openssl")
 async def test_who_refuses_a_nodes_certificate_says_why_and_takes_a_new_one(
     tmp_path: Path, authority: Authority, shown: str, reason: str
 ) -> None:
     """With TLS 1.3, the node that dials learns only that the connection was closed."""
     if shown == "other":
         certificate = Authority(tmp_path / "other", "other").issue("node")
+    elif shown == "servers":
+        certificate = authority.issue(shown, usages=[ExtendedKeyUsageOID.SERVER_AUTH])
     else:
-        certificate = authority.issue(
-            shown, -1 if shown == "expired" else 2, "serverAuth" if shown == "servers" else ""
-        )
+        certificate = authority.issue(shown, -1 if shown == "expired" else 2)
     async with Cluster(tmp_path, 2) as cluster:
         cluster[1].certificates = certificates_of(authority, certificate)
         cluster[2].certificates = certificates_of(authority)
@@ -218,7 +216,6 @@ async def test_who_refuses_a_nodes_certificate_says_why_and_takes_a_new_one(
 
 
 @pytest.mark.parametrize(("with_tls", "without"), [(1, 2), (2, 1)])
-@pytest.mark.needs("openssl")
 async def test_tls_on_one_side_only_is_named_by_both(tmp_path, authority, with_tls, without):
     async with Cluster(tmp_path, 2) as cluster:
         cluster[with_tls].certificates = certificates_of(authority)

@@ -257,7 +257,7 @@ async def test_the_matrix_on_three_nodes(tmp_path: Path, shards: int) -> None:
 
 
 @pytest.mark.timeout(60)
-@pytest.mark.needs("openssl")
+@pytest.mark.full
 async def test_rediss_and_https_with_certificates_that_change(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "authority")
     cert, key = authority.issue("server")

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import re
 import ssl
-import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 from structlog.testing import capture_logs
 
 from riverbus import certificates
 from riverbus.client.address import parse_url
 from riverbus.runtime.config.users import Tls
+from riverbus.runtime.provision.authority import key_pem, read_key
 from riverbus.runtime.security.tls import Certificates
 from tests.runtime.certificates import Authority
-
-pytestmark = pytest.mark.needs("openssl")
 
 
 @pytest.fixture(scope="module")
@@ -26,11 +26,11 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     authority = Authority(folder)
     authority.issue("good")
     authority.issue("other")
-    for arguments in (
-        ["pkey", "-aes256", "-passout", "pass:secret", "-in", "good.key", "-out", "encrypted.key"],
-        ["genpkey", "-algorithm", "ed25519", "-out", "ed25519.key"],
-    ):
-        subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True)
+    locked = read_key(folder / "good.key").private_bytes(
+        Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"x")
+    )
+    (folder / "encrypted.key").write_bytes(locked)
+    (folder / "ed25519.key").write_bytes(key_pem(Ed25519PrivateKey.generate()))
     (folder / "both.pem").write_bytes((folder / "good.pem").read_bytes() + (folder / "good.key").read_bytes())
     (folder / "text").write_text("neither a certificate nor a key")
     return folder

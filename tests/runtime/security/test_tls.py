@@ -20,7 +20,7 @@ from riverbus.runtime.security.tls import Certificates
 from tests.runtime.certificates import Authority
 from tests.runtime.clients.serving import Front, serving
 
-pytestmark = [pytest.mark.uvloop, pytest.mark.needs("openssl")]
+pytestmark = pytest.mark.uvloop
 
 
 @pytest.fixture(scope="module")
