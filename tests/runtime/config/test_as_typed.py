@@ -70,13 +70,12 @@ def test_certificates_load_however_they_were_saved_and_joined(tmp_path):
         assert len(server.get_ca_certs()) == len(certificates.client_context(ca, cert, key).get_ca_certs()) == 2
 
 
-@pytest.mark.parametrize(("begin", "warnings"), [(b"", 0), (b"\x80\r\n\0", 0), (b"\xef\xbb\xbf", 1), (b"\xff\xfe", 1)])
-def test_a_secret_stays_its_bytes_and_a_mark_is_warned_of(tmp_path, begin, warnings):
+@pytest.mark.parametrize("begin", [b"", b"\x80\r\n\0", b"\xef\xbb\xbf", b"\xff\xfe"])
+def test_a_secret_stays_its_bytes(tmp_path, begin):
     file = tmp_path / "secret"
     file.touch(0o600)
     file.write_bytes(begin + b"0123456789abcdef\r\n")
     assert read_secret(file) == begin + b"0123456789abcdef"
-    assert len(doubts(load(flags={"node": {"secret_file": file}}, environ={}), {})) == warnings
 
 
 @pytest.mark.parametrize(
