@@ -65,6 +65,7 @@ class DiskWatch:
         self.spare_bytes = inf
         self._room: DiskRoom | None = None
         self._tick_bytes = inf  # a leader may still propose so much before the next measurement
+        self.may_propose = True  # if not, writes wait for the next tick
         self._append_bytes = inf  # a follower may still append so much
         self._can_make_room = False
 
@@ -118,11 +119,6 @@ class DiskWatch:
     def is_log_too_large(self) -> bool:
         return self.is_full or (self._room is not None and 2 * self._room.log_bytes >= self.spare_bytes)
 
-    @property
-    def may_propose(self) -> bool:
-        """If not, writes wait for the next tick."""
-        return self._tick_bytes > 0
-
     def admits(self, batch: bytes) -> bool:
         """May a leader accept this batch, which is well-formed? A log that waits for room can store nothing at all."""
         return not self.is_full or (not self._stall and batch_frees_space(batch))
@@ -139,6 +135,7 @@ class DiskWatch:
     def _judge(self) -> None:
         self.why_full = self._stall or self._shortage or (_NO_SNAPSHOT_ROOM if self.spare_bytes < 0 else "")
         self.is_full = bool(self.why_full)
+        self.may_propose = self._tick_bytes > 0
 
     def warnings(self) -> dict[str, str]:
         """A warning, by subject, if identity.json can't be written."""

@@ -234,7 +234,7 @@ class ShardTurns:
         if replica.is_leader:
             target = (replica.node, replica.term)
             while (batch := route.next_batch(target)) is not None:
-                if not self._disk.admits(batch[1]):
+                if self._disk.is_full and not self._disk.admits(batch[1]):
                     route.on_rejected(batch[0], DiskFull.code, "the disk of the shard's leader is full")
                 else:
                     replica.submit(None, batch[0], batch[1])
