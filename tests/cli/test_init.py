@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from riverbus import system
 from riverbus.cli.main import app
 from riverbus.runtime.config.config import load
 from riverbus.runtime.security.accounts import server_context
@@ -135,7 +136,7 @@ def test_nothing_is_overwritten_or_left_half_written(monkeypatch):
     assert "already has a cluster" in init("b", code=2)
     with pytest.raises(FileExistsError):
         init("--add", "b", "c")
-    monkeypatch.setattr(os, "fsync", full_disk)
+    monkeypatch.setattr(system, "sync", full_disk)
     with pytest.raises(OSError, match="full"):
         init("--add", "b")
     assert contents() == before

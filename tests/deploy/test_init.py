@@ -1,12 +1,13 @@
 """Real clusters from `riverbus init`, by the commands that the docs show and that it prints. Only ports are changed."""
 
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -70,7 +71,8 @@ def wait_for_nodes(terminal, base):
     deadline, tls = time.monotonic() + DEADLINE_S, strict_client("riverbus-cluster/client/ca.pem")
     for number, job in enumerate(terminal.jobs):
         while is_starting(base + 4 * number + 2, job.poll(), lambda: f"see the logs in {Path.cwd()}", deadline, tls):
-            time.sleep(POLL_S)
+            with suppress(subprocess.TimeoutExpired):
+                job.wait(POLL_S)
 
 
 def follow_the_docs(terminal, base):
@@ -123,10 +125,13 @@ def test_a_secure_cluster_starts_from_the_docs_and_is_renewed_and_grows(tmp_path
 def test_each_machine_needs_only_its_own_folder(tmp_path):
     hosts = ["bus-1", "bus-2", "bus-3"]
     directory = tmp_path / "cluster"
-    *_, pub, _ = commands_in(riverbus("init", *hosts, "--dir", str(directory)).stdout.decode())
+    *_, pub, doctor = commands_in(riverbus("init", *hosts, "--dir", str(directory)).stdout.decode())
     with network(tmp_path, {name: name for name in [*hosts, "operator"]}) as lan:
         for number, host in enumerate(hosts, 1):
             folder = (directory / f"node-{number}").rename(tmp_path / host)
             lan.start(host, [*image.command(), "--config", "/data/riverbus.toml"], {}, {"/data": folder})
         lan.run("operator", ["python", "-c", WAIT_UNTIL_READY, str(directory / "client/ca.pem"), *hosts])
         assert re.fullmatch(r"\d+-0\n", lan.run("operator", shlex.split(pub)))
+        examination = lan.start("operator", [*shlex.split(doctor), "--json"], {}, {})
+        assert examination.ended() in (0, 1)  # it may warn of this machine
+        assert len(json.loads(examination.log.read_text())["nodes"]) == 3

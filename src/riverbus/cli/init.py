@@ -71,7 +71,7 @@ def _after_creation(directory: Path, members: Sequence[Member], days: int) -> It
     yield from ("", "When all nodes run, try:")
     login = ("--tls-ca", directory / "client/ca.pem", "--password-file", directory / "client/password")
     yield _command("riverbus", "pub", "chat", "hello", "--url", f"rediss://{_addresses(members, 'resp')}", *login)
-    yield _command("riverbus", "doctor", *_admin_options(directory, members, "admin-token"))
+    yield _command("riverbus", "doctor", *_admin_options(directory, members))
     yield ""
     yield f"Browsers use app 1 at wss://{members[0].address('http')}. Its key and secret are in {directory / 'client'}."
 
@@ -81,7 +81,7 @@ def _after_adding(directory: Path, old: Sequence[Member], new: Sequence[Member])
     yield from _starting(directory, new)
     yield from ("", "Then add them to the cluster:")
     ids = [member.id for member in new]
-    yield _command("riverbus", "member", "add", *ids, *_admin_options(directory, old, "operator-token"))
+    yield _command("riverbus", "member", "add", *ids, *_admin_options(directory, old))
 
 
 def _after_renewal(directory: Path, members: Sequence[Member], days: int) -> Iterator[str]:
@@ -113,9 +113,9 @@ def _copy(source: Path, member: Member, target: str = "") -> str:
     return _command("scp", "-rp", source.absolute(), f"{host}:{target}")
 
 
-def _admin_options(directory: Path, members: Sequence[Member], token: str) -> tuple[object, ...]:
-    client = directory / "client"
-    return "--admin", _addresses(members, "admin"), "--tls-ca", client / "ca.pem", "--token-file", client / token
+def _admin_options(directory: Path, members: Sequence[Member]) -> tuple[object, ...]:
+    ca, token = directory / "client/ca.pem", directory / "client/operator-token"
+    return "--admin", _addresses(members, "admin"), "--tls-ca", ca, "--token-file", token
 
 
 def _addresses(members: Sequence[Member], section: str) -> str:

@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 import tomli_w
 
+from riverbus import system
 from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.provision.authority import CertificateAuthority, Key, key_pem, new_key, read_key
@@ -73,6 +74,7 @@ def add(directory: Path, layout: Layout, new: Sequence[Member], days: int) -> No
         raise ValueError("; ".join(error.problems)) from None
     settings = tomllib.loads(read_text(model / "riverbus.toml"))
     node = settings.setdefault("node", {})
+    node.pop("id", None)
     node.pop("cluster", None)
     node["join"] = ",".join(str(member.address("peer")) for member in _present(directory, old))
     node["data"] = "data"
@@ -127,7 +129,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
 
 
 def _node_files(member: Member, layout: Layout, shared: Settings, authority: CertificateAuthority, days: int) -> Folder:
-    settings = shared | {"node": shared["node"] | {"id": member.id}}
+    settings = shared | {"node": {"id": member.id} | shared["node"]}
     for section, port in member.ports.items():
         settings[section] = shared.get(section, {}) | {"listen": str(Address(member.listen, port))}
     for section in ("resp", "peer"):
@@ -163,7 +165,7 @@ def _write(path: Path, content: bytes) -> None:
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        system.sync(file.fileno())
 
 
 def _replace(path: Path, content: bytes) -> None:
