@@ -49,6 +49,43 @@ jobs:
             dist/*-none-any.whl
           if-no-files-found: error
 
+  packages-macos:
+    needs: packages
+    strategy:
+      matrix:
+        runner: [macos-15, macos-15-intel]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    env:
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: {persist-credentials: false}
+      - run: .ci/prepare-macos
+        env:
+          GH_TOKEN: ${{ github.token }}
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: package-any
+          path: source
+      - name: Build the wheel from the source distribution
+        run: |
+          "$PYTHON" -m venv bus
+          bus/bin/pip install --constraint requirements.lock --requirement requirements-run.lock \
+            pytest pytest-asyncio pytest-timeout hypothesis
+          tar -xf source/*.tar.gz -C source --strip-components 1
+          cd source
+          ../bus/bin/maturin build --release --locked --out ../dist
+      - name: Run a node from it
+        run: |
+          bus/bin/pip install dist/*.whl
+          bus/bin/python -m pytest -m 'not full' tests/system
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: package-macos-${{ runner.arch }}
+          path: dist/*.whl
+          if-no-files-found: error
+
   image:
     needs: packages
     strategy:
@@ -87,7 +124,7 @@ jobs:
   # The only job that may write anywhere. It waits for all others.
   publish:
     if: github.ref_type == 'tag'
-    needs: [test, packages, image]
+    needs: [test, packages, packages-macos, image]
     runs-on: ubuntu-24.04
     environment: pypi
     permissions:

@@ -70,6 +70,7 @@ def publish_until_the_end(address: Address) -> int:
                 return answers
 
 
+@pytest.mark.linux
 async def test_a_client_that_is_always_busy_gets_a_reply_to_each_command_and_then_the_end() -> None:
     async with serving() as server:
         clients = [asyncio.create_task(asyncio.to_thread(publish_until_the_end, server.address)) for _ in range(4)]

@@ -26,6 +26,7 @@ pytestmark = pytest.mark.uvloop
 RESET = struct.pack("ii", 1, 0)  # SO_LINGER: closing sends RST
 
 
+@pytest.mark.linux
 def test_the_kernel_knows_what_arrived_also_after_a_reset() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         client = socket.create_connection(listener.getsockname())

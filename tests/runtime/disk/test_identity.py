@@ -15,6 +15,7 @@ from threading import Event
 
 import pytest
 
+from riverbus import system
 from riverbus.core.state.levels import LEVEL, Levels
 from riverbus.core.state.roster import NodeFacts, Roster, founded
 from riverbus.runtime.disk import identity as identity_module
@@ -71,7 +72,7 @@ def test_a_record_without_this_incarnation_is_not_taken(tmp_path: Path) -> None:
     fresh.close()
 
 
-@pytest.mark.parametrize("step", ["write", "fsync", "rename"])
+@pytest.mark.parametrize("step", ["write", "sync", "rename"])
 def test_a_crash_before_the_rename_leaves_the_directory_fresh(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -81,7 +82,7 @@ def test_a_crash_before_the_rename_leaves_the_directory_fresh(
         raise OSError(errno.EIO, "the power is gone")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Path if step == "rename" else os, step, crash)
+        patch.setattr({"write": os, "sync": system, "rename": Path}[step], step, crash)
         with pytest.raises(OSError, match="power"):
             fresh.bootstrap({1: A, 2: B, 3: C})
     assert not fresh.is_bootstrapped
@@ -321,7 +322,7 @@ def test_an_error_of_the_disk_names_the_file(tmp_path: Path, monkeypatch: pytest
         patch.setattr(Path, "read_bytes", fail)
         with pytest.raises(OSError, match=str(tmp_path / FILE_NAME)):
             open_fresh(tmp_path)
-    monkeypatch.setattr(os, "fsync", fail)
+    monkeypatch.setattr(system, "sync", fail)
     with pytest.raises(OSError, match=str(tmp_path / FILE_NAME)):
         identity_module.write_durably(tmp_path / FILE_NAME, b"x")
 
