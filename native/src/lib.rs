@@ -55,6 +55,7 @@ mod removal;
 mod requests;
 mod runs;
 mod sockets;
+mod system;
 mod tally;
 
 use pyo3::prelude::*;

@@ -6,7 +6,6 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Error, Result};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{sync_channel, SyncSender};
@@ -16,12 +15,13 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
+use crate::system;
+
 const STEP_BYTES: u64 = 4 << 20; // holds an fdatasync for 4 ms
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 const FILES_MAX: usize = 64; // that wait for the thread. More are freed at once
 const ROOM_BYTES_MIN: u64 = 2 << 30; // a disk with less gets its room back at once
 const LOOKS_MAX: usize = 20; // whether its readers are done, a pause apart
-const F_SETSIG: i32 = 10;
 
 /// As `std::fs::remove_file`. Whoever has the file open can read it to its end.
 pub fn remove(path: &Path) -> Result<()> {
@@ -79,26 +79,19 @@ fn shorten(file: &File, directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The kernel gives a lease for writing only if no process has opened the file a second time.
 fn wait_until_alone(file: &File) -> Result<()> {
-    // SAFETY: plain system calls on a descriptor that is open as long as `file`.
-    let control = |command: i32, argument: i32| unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } == 0;
     for _ in 0..LOOKS_MAX {
-        // The holder of a lease gets a signal if the file is opened. SIGIO would end the process.
-        if control(F_SETSIG, libc::SIGURG) && control(libc::F_SETLEASE, libc::F_WRLCK) {
-            control(libc::F_SETLEASE, libc::F_UNLCK);
-            return Ok(());
+        match system::is_open_once(file) {
+            Some(true) => return Ok(()),
+            Some(false) => thread::sleep(STEP_PAUSE),
+            None => break,
         }
-        thread::sleep(STEP_PAUSE);
     }
-    Err(Error::other("the file is in use"))
+    Err(Error::other("the file may be in use"))
 }
 
 fn has_room(file: &File) -> bool {
-    // SAFETY: all zeros are a valid `statvfs`, and the descriptor is open as long as `file`.
-    let mut room: libc::statvfs = unsafe { std::mem::zeroed() };
-    let is_known = unsafe { libc::fstatvfs(file.as_raw_fd(), &mut room) } == 0;
-    is_known && room.f_bavail.saturating_mul(room.f_frsize) >= ROOM_BYTES_MIN
+    system::free_bytes(file).is_some_and(|bytes| bytes >= ROOM_BYTES_MIN)
 }
 
 #[cfg(test)]
@@ -123,7 +116,7 @@ mod tests {
     #[test]
     fn a_file_that_nobody_can_read_is_shortened() {
         let (path, file) = large("alone");
-        let expected = if has_room(&file) { 0 } else { SIZE };
+        let expected = if has_room(&file) && system::is_open_once(&file).is_some() { 0 } else { SIZE };
         assert_eq!(size_after_shortening(&path, &file), expected);
     }
 

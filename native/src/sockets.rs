@@ -11,6 +11,8 @@ use std::thread;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+use crate::system;
+
 const STEP: usize = 4; // sockets that a thread takes at once: some 30 us
 const SHARED_MIN: usize = 32; // fewer are written before the other thread is awake
 const LARGE_BYTES: usize = 32 << 10; // to copy so much into a socket takes as long as a step
@@ -42,11 +44,14 @@ impl Work {
             }
             let end = self.pieces.len().min(start + self.step);
             for piece in &self.pieces[start..end] {
-                let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
                 // SAFETY: see above.
-                let sent = unsafe { libc::send(piece.socket, piece.data.cast(), piece.size, flags) };
-                let is_full = sent < 0 && std::io::Error::last_os_error().kind() == std::io::ErrorKind::WouldBlock;
-                piece.sent.store(if is_full { 0 } else { sent }, Ordering::Relaxed);
+                let data = unsafe { std::slice::from_raw_parts(piece.data, piece.size) };
+                let sent = match system::send(piece.socket, data) {
+                    Ok(count) => count as isize,
+                    Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => 0,
+                    Err(_) => -1,
+                };
+                piece.sent.store(sent, Ordering::Relaxed);
             }
             self.done.fetch_add(end - start, Ordering::Release);
         }

@@ -11,7 +11,6 @@
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -22,6 +21,7 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use crate::log::state::{Ending, WriterState};
 use crate::removal;
+use crate::system::{allocate, uncache};
 
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Zeros ahead of small writes, and what a small write is: see `Cursor::prewrite`.
@@ -35,12 +35,6 @@ static ZEROS: [u8; PREWRITTEN_BYTES] = [0; PREWRITTEN_BYTES];
 const CACHED_FILES: usize = 8;
 /// Otherwise a file leaves the page cache in such steps, one step behind its end. No page of the kernel's is larger.
 const UNCACHED_STEP_BYTES: u64 = 2 << 20;
-
-/// The bytes leave the page cache; 0 means all from `start` on. A failure is harmless.
-fn uncache(file: &File, start: u64, bytes: u64) {
-    // SAFETY: plain system call on a descriptor that is open as long as `file`.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), start as i64, bytes as i64, libc::POSIX_FADV_DONTNEED) };
-}
 
 pub struct Files {
     state: Arc<WriterState>,
@@ -251,9 +245,8 @@ impl WriteExt for Cursor {
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
         let state = &self.file.state;
         if !state.is_dead.load(Ordering::SeqCst) && state.withheld().is_none() {
-            // SAFETY: plain system call on a descriptor that is open as long as `self.file`.
-            let is_refused = unsafe { libc::fallocate(self.file.file.as_raw_fd(), 0, offset as i64, size as i64) } != 0;
-            self.allocated = if is_refused { 0 } else { (offset + size) as u64 };
+            let is_allocated = allocate(&self.file.file, offset as u64, size as u64);
+            self.allocated = if is_allocated { (offset + size) as u64 } else { 0 };
         }
         Ok(())
     }
@@ -307,7 +300,7 @@ mod tests {
     #[test]
     fn zeros_ahead_of_writes_harm_nothing() {
         let path = std::env::temp_dir().join(format!("riverbus-files-{}", std::process::id()));
-        let files = Files::new(Arc::new(WriterState::new().expect("an eventfd")));
+        let files = Files::new(Arc::new(WriterState::new().expect("a wakeup")));
         let mut writer = files.new_writer(Arc::new(files.create(&path).expect("a file"))).expect("a writer");
         let allocated = 4 * PREWRITTEN_BYTES;
         writer.allocate(0, allocated).expect("room");

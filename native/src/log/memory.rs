@@ -12,10 +12,11 @@ use protobuf::Message as _;
 use raft::eraftpb::Entry;
 
 use crate::errors::{Error, Result};
-use crate::log::state::{EventFd, WriterState};
+use crate::log::state::{new_wakeup, WriterState};
 use crate::log::store::{Batch, Store};
 use crate::log::torn;
 use crate::random::Random;
+use crate::system::Wakeup;
 
 /// Shared with what was durable at the last crash, until one of them is damaged.
 #[derive(Clone)]
@@ -117,7 +118,7 @@ pub struct Memory {
     /// What was durable at the last crash.
     old: Option<Durable>,
     unsynced: VecDeque<(u64, Batch)>,
-    event: Option<EventFd>,
+    event: Option<Wakeup>,
     syncs: u64,
     cleans: u64,
 }
@@ -174,9 +175,9 @@ impl Store for Memory {
 
     fn fileno(&mut self) -> Result<i32> {
         if self.event.is_none() {
-            self.event = Some(EventFd::new()?);
+            self.event = Some(new_wakeup()?);
         }
-        Ok(self.event.as_ref().map_or(-1, EventFd::fileno))
+        Ok(self.event.as_ref().map_or(-1, Wakeup::fileno))
     }
 
     fn sync(&mut self) -> Option<Arc<WriterState>> {

@@ -1,40 +1,14 @@
 //! What the writer thread, its files and the caller's thread share: how far the log is, and whether it still works.
 
 use std::fs::File;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::errors::{Error, Result};
+use crate::system::Wakeup;
 
-pub struct EventFd(OwnedFd);
-
-impl EventFd {
-    pub fn new() -> Result<EventFd> {
-        // SAFETY: eventfd has no preconditions; the descriptor it returns is ours alone.
-        let fd = unsafe { libc::eventfd(0, libc::EFD_NONBLOCK | libc::EFD_CLOEXEC) };
-        if fd < 0 {
-            return Err(Error::Log(format!("eventfd: {}", std::io::Error::last_os_error())));
-        }
-        // SAFETY: as above.
-        Ok(EventFd(unsafe { OwnedFd::from_raw_fd(fd) }))
-    }
-
-    pub fn fileno(&self) -> i32 {
-        self.0.as_raw_fd()
-    }
-
-    pub fn signal(&self) {
-        let one = 1u64;
-        // SAFETY: writes the eight bytes of `one`; a full counter (EAGAIN) is signalled anyway.
-        unsafe { libc::write(self.fileno(), (&raw const one).cast(), 8) };
-    }
-
-    pub fn drain(&self) {
-        let mut count = 0u64;
-        // SAFETY: reads eight bytes into `count`; EAGAIN if there was no signal.
-        unsafe { libc::read(self.fileno(), (&raw mut count).cast(), 8) };
-    }
+pub fn new_wakeup() -> Result<Wakeup> {
+    Wakeup::new().map_err(|error| Error::Log(format!("can't make the log's wakeup descriptor: {error}")))
 }
 
 #[derive(Default)]
@@ -71,7 +45,7 @@ pub struct Ending {
 pub struct WriterState {
     progress: Mutex<Progress>,
     changed: Condvar,
-    pub event: EventFd,
+    pub event: Wakeup,
     pub counters: Counters,
     /// The changes that recovery wants, in order, until the log was found whole. None: files are changed at once.
     withheld: Mutex<Option<Vec<Ending>>>,
@@ -91,7 +65,7 @@ impl WriterState {
         Ok(WriterState {
             progress: Mutex::new(Progress::default()),
             changed: Condvar::new(),
-            event: EventFd::new()?,
+            event: new_wakeup()?,
             counters: Counters::default(),
             withheld: Mutex::new(None),
             files_in_use: Mutex::new(()),

@@ -61,7 +61,7 @@ pub trait Store: Send {
     /// Ends recovery: what was read is whole. Before this call, the store changes nothing that is stored.
     fn accept(&mut self) -> Result<()>;
     fn submit(&mut self, number: u64, batch: Batch);
-    /// The highest durable batch; drains the eventfd.
+    /// The highest durable batch; drains the wakeup.
     fn completed(&mut self) -> Result<u64>;
     fn fileno(&mut self) -> Result<i32>;
     /// Makes all submitted batches durable; with a state to wait on, it happens in the background.

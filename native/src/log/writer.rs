@@ -1,6 +1,6 @@
 //! The writer thread: one at a time, in order, coalescing what has queued up; it never takes the GIL.
 //!
-//! After each completed write: marker (no fsync), completed number, eventfd. A write that failed poisons the log for
+//! After each completed write: marker (no fsync), completed number, wakeup. A write that failed poisons the log for
 //! good: the state of the file is not known then, and an fsync that failed must never be tried again (its second
 //! success means nothing). A full disk is no failure: files.rs waits inside the write until there is room.
 
