@@ -15,7 +15,7 @@ from typing import NamedTuple
 # The first release that knows each level:
 RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2"}
 LEVEL = max(RELEASES)  # the highest that this release knows
-LEVEL_MIN = 1  # from the first tagged release on: LEVEL - 1
+LEVEL_MIN = 1  # every release opens what any earlier one has stored
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
 PAGES = 2  # from this level on, the log has the members of channels, and hooks for webhooks
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
