@@ -69,15 +69,15 @@ def _rows(one: Pairs, three: Pairs, many: int, some: int) -> list[Row]:
         return pairs.fill(row, key)
 
     rows = [
-        row(one, "memory", "memory of an idle subscribed page", "KiB", 10, 8),
-        row(one, "last", f"one event to {many:,} pages: the last has it", "ms", 250, 120, _PING),
-        row(one, "stream", f"{RATE:,} events/s to {some:,} pages, p99", "ms", 150, 50),
-        row(three, "back", f"{many:,} pages subscribed again after a kill -9", "s", 12, 6, _PING, _TOLD),
+        row(one, "memory", "memory of an idle WebSocket", "KiB", 10, 8),
+        row(one, "last", f"one event to {many:,} browsers: the last has it", "ms", 250, 120, _PING),
+        row(one, "stream", f"{RATE:,} events/s to {some:,} browsers, p99", "ms", 150, 50),
+        row(three, "back", f"{many:,} browsers subscribed again after a kill -9", "s", 12, 6, _PING, _TOLD),
         row(three, "rate", f"POST /events, 3 nodes, {BACKENDS} connections", "requests/s", 1500, 3000),
         row(three, "post", f"POST /events at {RATE:,}/s, p99", "ms", 50, 20),
     ]
     if any(three.ours.get(_TOLD, [])):
-        rows[3].error = "pages were told that others had come or gone"
+        rows[3].error = "browsers were told that others had come or gone"
     return rows
 
 

@@ -1,4 +1,4 @@
-"""Lets a Python backend talk to pages that use pusher-js or Laravel Echo: it sends events, and lets pages subscribe.
+"""Lets a Python backend talk to browsers that use pusher-js or Laravel Echo: it sends events, and lets them subscribe.
 
     app = App("the app's key", "its secret", prefix="1:")
     async with riverbus.connect(url) as bus:
@@ -50,10 +50,10 @@ class App:
         key: str | None = None,
         traceparent: str | None = None,
     ) -> MessageId:
-        """Send an event to all pages of a channel, but for the one with this `socket_id`. `data` is text, or JSON.
+        """Send an event to all browsers of a channel, but for the one with this `socket_id`. `data` is text, or JSON.
 
-        The id and the errors are those of `bus.publish`, as is `key`. Pages are told the `traceparent`. Raises
-        ValueError for a name that pages would not take, and for an encrypted channel whose data has no `nonce` and
+        The id and the errors are those of `bus.publish`, as is `key`. Browsers are told the `traceparent`. Raises
+        ValueError for a name that browsers would not take, and for an encrypted channel whose data has no `nonce` and
         `ciphertext`.
         """
         if not is_target(channel):
@@ -66,10 +66,10 @@ class App:
         return await bus.publish(self._prefix + channel, msgspec.json.encode(message), key)
 
     def authorize(self, socket_id: str, channel: str, member: Mapping[str, Any] | None = None) -> dict[str, str]:
-        """What the page may show to subscribe, once the program has decided that its user may. Send it as JSON.
+        """What the browser may show to subscribe, once the program has decided that its user may. Send it as JSON.
 
         In a presence channel, `member` is who the others see: {"user_id": ..., "user_info": ...}. Raises ValueError
-        if the page has sent something else than a socket id and a channel.
+        if the browser has sent something else than a socket id and a channel.
         """
         _check(socket_id, channel)
         answer = {}
