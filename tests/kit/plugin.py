@@ -5,9 +5,8 @@ import asyncio
 import pytest
 import uvloop
 
-from riverbus import system
 from tests.kit import virtual_time
-from tests.kit.programs import MISSING, need
+from tests.kit.programs import MISSING, need, need_linux
 
 MARKERS = (
     "full: runs in `make test-full`, not in `make test`",
@@ -35,8 +34,8 @@ def pytest_itemcollected(item):
 
 
 def pytest_runtest_setup(item):
-    if item.get_closest_marker("linux") and system.sync_data is system.portable.sync_data:
-        pytest.skip("only with the system calls of Linux")
+    if item.get_closest_marker("linux"):
+        need_linux()
     for marker in item.iter_markers("needs"):
         need(*marker.args, **marker.kwargs)
 

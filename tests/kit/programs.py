@@ -1,17 +1,19 @@
 """Programs that tests need and `make test` does not install."""
 
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
+
+from riverbus import system
 
 MISSING = "not installed: "  # with --require-programs, a skip for this reason is a failure
 
 
 def need_linux():
-    if sys.platform != "linux":
-        pytest.skip("only on Linux")
+    """Skips the test on other systems, and on the portable forms."""
+    if system.sync_data is system.portable.sync_data:
+        pytest.skip("only with the system calls of Linux")
 
 
 def need(*programs, optional=False):
