@@ -12,6 +12,7 @@ pytest_plugins = ["pytester"]
 
 PLUGIN = "riverbus.contrib.pytest_plugin"  # also the entry point's name: asked for and found, it is loaded once
 ARGUMENTS = ["-p", PLUGIN, "-p", "no:cacheprovider", "--strict-markers", "-W", "error", "-q"]
+ARGUMENTS += ["-p", "no:asyncio"]  # the fixtures must work without it
 
 
 def run(pytester: pytest.Pytester, text: str, *arguments: str) -> pytest.RunResult:
