@@ -18,6 +18,7 @@ import pytest
 
 import riverbus
 from riverbus.cli import admin_client
+from riverbus.cli.options import TlsFiles
 from riverbus.console import signs
 from riverbus.runtime.admin.checkup import examined
 from tests.faults.preload import Control, built
@@ -56,7 +57,8 @@ LASTING = {
 
 async def until_named(asked: Node, troubles: dict[str, str]) -> None:
     """Each of them at some time, with these words."""
-    cluster, missing, said = admin_client.Cluster(asked.data), dict(troubles), {}
+    credentials = admin_client.Credentials(TlsFiles(None, None, None), None, None)
+    cluster, missing, said = admin_client.Cluster(credentials, asked.data), dict(troubles), {}
 
     async def are_named() -> bool:
         # `about` blocks, and this loop runs the proxies between the nodes.
