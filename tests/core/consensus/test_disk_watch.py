@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch
 from riverbus.limits import DISK_HANGS_S, MIB
+from riverbus.peer_messages import RaftMessage
 
 
 def test_a_log_that_waits_for_room_means_a_full_disk_and_not_one_that_hangs() -> None:
@@ -41,3 +42,14 @@ def test_writes_between_two_measurements_are_paced_and_counted() -> None:
     assert (disk.may_propose, disk.is_full) == (False, False)
     disk.on_logged(11 * MIB)
     assert disk.is_full
+
+
+def test_a_follower_out_of_room_waits_for_deleted_files_before_it_takes_entries_again():
+    # eraftpb.Message: an append from node 1 to node 2 in term 1, with one entry of 2,048 bytes
+    append = RaftMessage(0, bytes.fromhex("0803 1002 1801 2001 3a8310 228010") + bytes(2048))
+    disk, taken = DiskWatch(), []
+    for now, free_mib in ((0.0, 20), (0.1, 2), (3.0, 2), (6.0, 2)):
+        disk.on_room(DiskRoom(48 * MIB, free_mib * MIB, MIB, 20 * MIB, {0: 8 * MIB}, 8 * MIB), [8 * MIB])
+        disk.on_reclaiming(now, is_under_way=False)
+        taken.append(disk.takes(append))
+    assert taken == [True, False, False, True]

@@ -26,6 +26,7 @@ _TIGHT_BYTES = GIB  # less than this could be written within a second
 _MARGIN_BYTES_MAX = 32 * MIB
 _TICK_SHARE = 1 / 12  # of the spare space may be logged in one tick
 _SMALL_BYTES = 256 * KIB  # ... but at least this much. It is also all that a snapshot leaves of a full disk
+_ROOM_WAIT_S = 5.0  # a follower waits so long for files that are being deleted, or for a snapshot's next try
 _MSG_APPEND = 3  # eraftpb.MessageType
 _NO_SNAPSHOT_ROOM = "the log's disk is full (the next snapshot needs what is free)"
 
@@ -67,6 +68,7 @@ class DiskWatch:
         self._tick_bytes = inf  # a leader may still propose so much before the next measurement
         self.may_propose = True  # if not, writes wait for the next tick
         self._append_bytes = inf  # a follower may still append so much
+        self._had_room_at = -inf
         self._can_make_room = False
 
     def on_tick(self, now: float, flushed: int, completed: int, stall: str | None) -> None:
@@ -92,9 +94,11 @@ class DiskWatch:
         self._tick_bytes = max(self.spare_bytes * _TICK_SHARE, _SMALL_BYTES)
         self._judge()
 
-    def on_reclaiming(self, is_under_way: bool) -> None:
+    def on_reclaiming(self, now: float, is_under_way: bool) -> None:
         """A follower that can't make room takes all entries: the next one may free space."""
-        self._can_make_room = is_under_way or self._append_bytes > 0
+        if self._append_bytes > 0:
+            self._had_room_at = now
+        self._can_make_room = is_under_way or now - self._had_room_at < _ROOM_WAIT_S
 
     def on_logged(self, size: int) -> None:
         """Call it while `is_tight`."""

@@ -42,7 +42,7 @@ class Reclaiming:
         is_due = is_wanted or self._disk.is_log_too_large
         if is_due or self._is_busy:
             self._is_busy = self._go_on(now) or (is_due and self._begin(now))
-        self._disk.on_reclaiming(self._is_busy)
+        self._disk.on_reclaiming(now, self._is_busy)
 
     def _begin(self, now: float) -> bool:
         shrunk_bytes = sum(max(0, -self._growth_bytes(shard)) for shard in self._shards)
