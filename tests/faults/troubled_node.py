@@ -15,7 +15,7 @@ import time
 from xxhash import xxh3_128_digest
 
 import riverbus
-from riverbus import limits
+from riverbus import limits, system
 from riverbus.cli.main import main
 from riverbus.core.delivery import traffic
 from riverbus.core.state import machine as state
@@ -45,9 +45,8 @@ if __name__ == "__main__":
         vars(riverbus).update(__version__="99.0")
         vars(sys).update(version=sys.version.replace("conda", ""))
         sysconfig.get_config_vars()["CONFIG_ARGS"] = "'--prefix=/opt/python'"
-        vars(machine).update(
-            _processor_ticks=ticks_with_steal, _free_bytes=lambda _: int(2**30 * (20 - time.monotonic() + STARTED))
-        )
+        vars(system).update(processor_ticks=ticks_with_steal)
+        vars(machine).update(_free_bytes=lambda _: int(2**30 * (20 - time.monotonic() + STARTED)))
         vars(state).update(xxh3_128_digest=lambda data: xxh3_128_digest(data, seed=1))
         signal.signal(signal.SIGUSR1, hold_the_loop)
     main()
