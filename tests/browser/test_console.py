@@ -119,11 +119,14 @@ async def keep(tab: Tab, name: str) -> None:
         await asyncio.to_thread(save, await tab.picture(), Path(PICTURES) / f"{name}-{theme}.png")
 
 
-async def watch_a_node_die(tab: Tab) -> None:
+async def watch_a_node_die(tab: Tab, bus: riverbus.Bus) -> None:
     await tab.until(shows("All 3 nodes are up."))
     await tab.run(ANSWER_LATE)
     await tab.run(click("Send messages"))
-    await tab.run(click("Channels", "nav"))  # it goes on in another view
+    await tab.run(click("Groups", "nav"))
+    async with asyncio.timeout(30), bus.subscribe("trial") as messages:
+        await anext(messages)  # it goes on in another view
+    await tab.run(click("Channels", "nav"))  # only now: a busy node's list is seldom refreshed
     await tab.until(shows("trial", ".channels"))
     await tab.run(click("Cluster", "nav"))
     await tab.until("document.querySelector('.nodes')?.innerText.match(/leads|follows/g)?.length === 3")
@@ -286,7 +289,7 @@ async def test_the_trial_finds_all_messages_while_a_node_is_killed(tmp_path: Pat
             listeners(cluster.url),
         ):
             talking = asyncio.create_task(talk(bus))
-            await watch_a_node_die(tab)
+            await watch_a_node_die(tab, bus)
             assert tab.errors == []
             talking.cancel()
 
