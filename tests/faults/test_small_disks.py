@@ -49,6 +49,19 @@ async def publish(node, mib):
     return errors
 
 
+async def fill_with_data(node):
+    """The first refusals end when the logs are cut. This goes on until they last."""
+    refused = 0
+
+    async def stays_full():
+        nonlocal refused
+        errors = [error for error in await publish(node, 1) if error.startswith("MISCONF")]
+        refused = refused + 1 if len(errors) == 4 * len(CHANNELS) else 0
+        return refused == 50
+
+    await until(stays_full, "all publishes are refused", 90)
+
+
 @pytest.mark.parametrize(
     ("sizes_mib", "shards", "kept_mib", "reserve_mib", "has_dead_follower"),
     [
@@ -83,7 +96,7 @@ async def test_the_log_is_cut_in_time(tmp_path, sizes_mib, shards, kept_mib, res
 )
 async def test_disks_full_of_data_recover_once_it_is_removed_after_a_restart(tmp_path, shards, commands):
     async with on_disks(tmp_path, (64, 64, 64), shards, kept_mib=400) as cluster:
-        assert any(error.startswith("MISCONF") for error in await publish(cluster.nodes[0], 100))
+        await fill_with_data(cluster.nodes[0])
         for node in cluster.nodes:
             await node.kill()
         for at, node in enumerate(cluster.nodes):
