@@ -13,7 +13,6 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NoReturn
 
-from riverbus import system
 from riverbus.text_files import read_text
 
 File = str | Path
@@ -67,6 +66,8 @@ def _for_openssl(path: File) -> Iterator[File]:
     if os.path.isfile(path) and Path(path).read_bytes().replace(b"\r\n", b"\n") == pem:
         yield path
         return
+    from riverbus import system  # a client needs it for nothing else
+
     with system.private_file(pem) as copy:
         yield copy
 
