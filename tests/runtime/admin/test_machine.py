@@ -62,7 +62,7 @@ def test_a_python_without_optimisations_is_known_by_its_configuration(
 
 async def test_steal_is_seen_however_long_the_node_has_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ticks = ((100 * number, 0, 30 * number) for number in itertools.count(1))
-    monkeypatch.setattr("riverbus.runtime.admin.machine._processor_ticks", ticks.__next__)
+    monkeypatch.setattr("riverbus.system.processor_ticks", ticks.__next__)
 
     flags = {"node": {"data": tmp_path}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
     node = Node(load(flags=flags, environ={}))
