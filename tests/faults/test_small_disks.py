@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from contextlib import ExitStack, asynccontextmanager
 
 import pytest
@@ -130,3 +131,16 @@ async def test_a_node_recovers_that_starts_with_a_long_log_on_a_full_disk(tmp_pa
         async with client_of(node) as client:
             await client.execute_command(command)
         await publish_until(node, is_wanted=True)
+
+
+async def test_the_log_does_not_preallocate_the_last_free_bytes(tmp_path):
+    """It preallocates in steps of 2 MiB. Without a free byte, no snapshot could ever make room."""
+    async with on_disks(tmp_path, (64,), shards=1, kept_mib=8) as cluster:
+        (node,) = cluster.nodes
+        await publish(node, 4)
+        await node.stop()
+        fill(tmp_path / "disk0" / "ballast", 2 * MIB)
+        await node.start()
+        await until_alive(cluster)
+        await until(lambda: is_only_full(cluster), "the node has written to its log")
+        assert shutil.disk_usage(node.data).free > MIB

@@ -21,9 +21,11 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use crate::log::state::{Ending, WriterState};
 use crate::removal;
-use crate::system::{allocate, uncache};
+use crate::system::{allocate, free_bytes, uncache};
 
 const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// Preallocation leaves so much of the disk: without room for a snapshot, the log could never be cut.
+const UNALLOCATED_BYTES: u64 = 8 << 20;
 /// Zeros ahead of small writes, and what a small write is: see `Cursor::prewrite`.
 const PREWRITTEN_BYTES: usize = 1 << 20;
 /// Room for so many writes like the present one: its fdatasync waits for the zeros, and a MiB takes milliseconds.
@@ -245,7 +247,8 @@ impl WriteExt for Cursor {
     fn allocate(&mut self, offset: usize, size: usize) -> Result<()> {
         let state = &self.file.state;
         if !state.is_dead.load(Ordering::SeqCst) && state.withheld().is_none() {
-            let is_allocated = allocate(&self.file.file, offset as u64, size as u64);
+            let is_tight = free_bytes(&self.file.file).is_some_and(|free| free < size as u64 + UNALLOCATED_BYTES);
+            let is_allocated = !is_tight && allocate(&self.file.file, offset as u64, size as u64);
             self.allocated = if is_allocated { (offset + size) as u64 } else { 0 };
         }
         Ok(())
