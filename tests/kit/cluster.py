@@ -15,7 +15,10 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from http.client import HTTPResponse, IncompleteRead
+from io import BytesIO
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import riverbus
@@ -123,12 +126,7 @@ class Node:
                 answer = await reader.read()
             finally:
                 writer.close()
-        head, _, body = answer.partition(b"\r\n\r\n")
-        if not head:
-            raise ConnectionError("no answer")
-        if b"transfer-encoding: chunked" in head.lower():
-            body = _unchunked(body)
-        return int(head.split(b" ", 2)[1]), body
+        return parse_response(answer)
 
     async def is_ready(self) -> bool:
         return await asyncio.to_thread(processes.is_ready, self.admin_port)
@@ -297,13 +295,13 @@ async def until(condition: Callable[[], bool | Awaitable[bool]], what: str, time
         await asyncio.sleep(POLL_S)
 
 
-def _unchunked(body: bytes) -> bytes:
-    found = []
-    while body:
-        size, _, rest = body.partition(b"\r\n")
-        length = int(size, 16)
-        found.append(rest[:length])
-        body = rest[length + 2 :]
-        if not length:
-            break
-    return b"".join(found)
+def parse_response(answer: bytes) -> tuple[int, bytes]:
+    """Status and body. Raises ConnectionError if it is cut short: a node may be killed between head and body."""
+    if b"\r\n\r\n" not in answer:
+        raise ConnectionError("no answer")
+    response = HTTPResponse(SimpleNamespace(makefile=lambda _: BytesIO(answer)))
+    try:
+        response.begin()
+        return response.status, response.read()
+    except IncompleteRead as error:
+        raise ConnectionError("the answer was cut short") from error
