@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 # The first release that knows each level:
-RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2"}
+RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2", 7: "0.2"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
@@ -27,6 +27,7 @@ LARGEST_FIRST = 6  # from this level on, a lack of memory cuts the largest chann
 FITTED_BUDGET = 6  # from this level on, nodes say how much they can retain, and the default budget follows that
 STREAM_ORIGINS = 6  # from this level on, a stream remembers whether it began as a channel or with XADD
 KNOWN_GUARDS = 6  # from this level on, backups and data directories say which settings kept strangers out
+DERIVED_NODES = 7  # from this level on, a trim with `~` derives the size of a node from the stream
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

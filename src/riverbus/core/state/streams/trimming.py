@@ -1,6 +1,6 @@
 """Takes entries out of a stream, as Redis does: XTRIM, XDEL, XDELEX, and the trimming of XADD.
 
-`~` trims whole nodes of `node_entries` entries, counted in the order in which entries were added. After deletions from
+`~` trims whole nodes (nodes.py), which are counted in the order in which entries were added. After deletions from
 the middle, the nodes of Redis hold fewer entries than these, so Redis may trim a little more. As in Redis 8.2, groups
 are ignored (KEEPREF), or forget the entries that go (DELREF), or keep the entries that they still need (ACKED).
 """
@@ -18,6 +18,8 @@ from riverbus.core.state.channels.deletion import delete_messages
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import PENDING_COST
+from riverbus.core.state.levels import DERIVED_NODES
+from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import Found, find
 from riverbus.messages import ID_MIN, MessageId, Reply
 
@@ -28,7 +30,7 @@ _TRIM_LIMIT_MAX = 1_000_000
 def trim(space: Keyspace, found: Found, how: Trim) -> int:
     """Returns how many entries it removed."""
     channel = found.channel
-    count = _count_to_trim(channel, how, found.key.node_base)
+    count = _count_to_trim(channel, how, found.key.node_base, space.level)
     if not count:
         return 0
     if how.references == "keepref" or not found.key.groups:
@@ -59,7 +61,7 @@ def _given_back(space: Keyspace, messages: int, size: int, memory: int) -> None:
     store.explicit_bytes -= memory
 
 
-def _count_to_trim(channel: Channel, how: Trim, node_base: int) -> int:
+def _count_to_trim(channel: Channel, how: Trim, node_base: int, level: int) -> int:
     if how.maxlen is not None:
         excess = channel.length - how.maxlen
     else:
@@ -72,7 +74,8 @@ def _count_to_trim(channel: Channel, how: Trim, node_base: int) -> int:
     limit = how.limit
     if limit is None:
         limit = min(TRIM_NODES * how.node_entries, _TRIM_LIMIT_MAX) or _TRIM_LIMIT_MAX
-    return channel.in_whole_nodes(excess, limit, node_base, how.node_entries)
+    node = entries_of_node(channel, how.node_entries) if level >= DERIVED_NODES else how.node_entries
+    return channel.in_whole_nodes(excess, limit, node_base, node)
 
 
 def count_below(channel: Channel, id_: MessageId) -> int:
