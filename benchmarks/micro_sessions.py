@@ -19,6 +19,7 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.state.entries import Run
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.status import Status
 from riverbus.core.timers import Timer
 from riverbus.messages import Kind, MessageId
 from riverbus.sim.open_access import OpenAccess
@@ -115,8 +116,8 @@ class Waiting:
         """Of a turn that is asked for: whoever measures has it by itself."""
         return Timer(at, 0, callback)
 
-    def status(self) -> dict[str, object]:
-        return {}
+    def status(self) -> Status:
+        return Status()
 
     def access(self) -> Access:
         return OpenAccess({})

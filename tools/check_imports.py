@@ -41,7 +41,7 @@ EXCEPTIONS = {("riverbus.client.embedded", "runtime"), ("riverbus.client.embedde
 # The parts of two folders, from the ground up. A part may import itself and the parts of the lines before it.
 ORDERS = {
     "riverbus.core": (
-        "counters glob known_scripts refusals slots steps timers",
+        "counters glob known_scripts refusals slots status steps timers",
         "glob_group",
         "glob_index",
         "access",
@@ -53,7 +53,7 @@ ORDERS = {
         "sessions",
         "handlers edge",
         "upkeep",
-        "status changes explain",
+        "health changes explain",
         "regrouping rows",
         "leaving",
         "places",

@@ -19,12 +19,14 @@ from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
 from riverbus.core.consensus.route import said
 from riverbus.core.handlers.table import HANDLERS
+from riverbus.core.health import data_status, sessions_status
 from riverbus.core.ports import Done, NodeAddress, Published, PublishedInMemory, Topology, Written
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import BatchBuilder, RunResult, encode_entry
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine, WriteResult
 from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.status import Status
 from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import ROWS, noun_of
@@ -229,9 +231,15 @@ class FakeNode:
         heapq.heappush(self.timers, (at, self.timer_count, timer))
         return timer
 
-    def status(self) -> dict[str, object]:
-        nodes, erased = 1 + len(self.peers), self.has_erased_on_disk
-        return {"node": 1, "nodes": nodes, "ready": True, "shards": [], "erased_on_disk": erased}
+    def status(self) -> Status:
+        return Status(
+            node=1,
+            nodes=1 + len(self.peers),
+            ready=True,
+            erased_on_disk=self.has_erased_on_disk,
+            sessions=sessions_status(self.registry),
+            data=data_status(self.machines),
+        )
 
     def access(self) -> FakeAccess:
         return self.accounts

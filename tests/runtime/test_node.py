@@ -32,14 +32,14 @@ async def test_a_node_that_can_commit_and_does_not_listen_yet_is_not_ready(
         async with asyncio.timeout(10):
             while node.engine is None or node.engine.unready():  # noqa: ASYNC110 - it tells nobody
                 await asyncio.sleep(0)
-        seen.extend((bool(node.unready()), node.status()["state"]))
+        seen.extend((bool(node.unready()), node.status().state))
         return await listen(clients, address, certificates)
 
     monkeypatch.setattr(ClientServer, "listen", late)
     try:
         await node.start()
         assert seen == [True, "starting"]
-        assert (node.unready(), node.status()["state"]) == ([], "running")
+        assert (node.unready(), node.status().state) == ([], "running")
         async with asyncio.timeout(10):
             told = await node.about("status", {})
         assert list(told["nodes"]) == ["1"]

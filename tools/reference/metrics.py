@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any
-
 from prometheus_client.parser import text_string_to_metric_families
 
 from riverbus.core.counters import Counters
+from riverbus.core.status import SessionsStatus, ShardStatus, Status
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.turn import Histogram
 from tools.reference.markdown import code, table
@@ -30,16 +28,14 @@ def page() -> str:
     return f"{_HEAD}\n\n{table(('metric', 'type', 'labels', 'meaning'), sorted(rows))}"
 
 
-def _status() -> dict[str, Any]:
-    status = _fields(metrics.NODE) | {"version": "0", "cluster_id": "0", "node": 1, "voters": [1, 2]}
-    status["shards"] = [_fields(metrics.SHARDS) | {"shard": 0, "role": "leader"}]
-    status["sessions"] = _fields(metrics.SESSIONS)
-    status["apps"] = {"1": _fields(metrics.APPS)}
-    status["log"] = _fields(metrics.LOG)
-    for each in metrics.LABELLED:
-        (status[each.part] if each.part else status)[each.field] = {"any": 0}
-    return status
-
-
-def _fields(rows: Iterable[metrics.Row]) -> dict[str, Any]:
-    return {row.field: 0 for row in rows}
+def _status() -> Status:
+    some = {"any": 0}
+    return Status(
+        cluster_id="0",
+        voters=[1],
+        shards=[ShardStatus()],
+        sessions=SessionsStatus(subscriptions=some, commands=some, api_answers=some, dropped=some),
+        apps={"1": {row.field: 0 for row in metrics.APPS}},
+        log={row.field: 0 for row in metrics.LOG},
+        history_cut=some,
+    )

@@ -6,6 +6,7 @@ import ssl
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 from rich.console import Group
 from rich.panel import Panel
@@ -16,6 +17,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Credentials, Place, ask, credential_options, reasons_of
 from riverbus.cli.options import with_options
 from riverbus.core.state.roster import name_of
+from riverbus.core.status import ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
 
 ADMIN_DEFAULT = "127.0.0.1:9601"
@@ -52,13 +54,14 @@ def status(
     if json and not (problems and len(found) == 1):
         output.print_json(found[0] if len(found) == 1 else found)
     else:
-        for place, state in zip(cluster.places, map(_with_names, found), strict=True):
+        for place, state in zip(cluster.places, found, strict=True):
             if "error" in state:
                 continue
+            node = msgspec.convert(state, Status)
             if output.is_terminal():
-                output.console().print(_panel(place, state))
+                output.console().print(_panel(place, node))
             else:
-                _print_lines(state)
+                _print_lines(node)
     if problems:
         output.fail(*problems)
 
@@ -74,44 +77,37 @@ def _status_of(address: Place, token: str | None, tls: ssl.SSLContext | None) ->
         state = reasons_of(code, state)[0]
     if code != 200 or not isinstance(state, dict) or not isinstance(ready, dict):
         return {"admin": str(address), "error": f"{address} answers {code}: {state}"}
+    try:
+        msgspec.convert(state, Status)
+    except msgspec.ValidationError as error:
+        return {"admin": str(address), "error": f"{address} answers with no node's status: {error}"}
     return {**state, "admin": str(address), "reasons": ready.get("reasons", [])}
 
 
-def _with_names(state: dict[str, Any]) -> dict[str, Any]:
-    """Replaces the peer numbers of nodes by the names that people read, such as `3.1`."""
-    shards = [{**shard, "leader": name_of(shard["leader"])} for shard in state.get("shards", [])]
-    return {**state, "node": name_of(state["node"]) if "node" in state else "?", "shards": shards}
-
-
-def _panel(address: Place, state: dict[str, Any]) -> Panel:
-    is_ready = bool(state.get("ready"))
-    lines = [Text("ready", style="green") if is_ready else Text("not ready", style="bold red")]
-    lines += [Text(f"  {reason}", style="red") for reason in state["reasons"]]
-    lines += [Text(f"  {warning}", style="yellow") for warning in state.get("warnings", [])]
-    sessions = state.get("sessions", {})
-    clients = sessions.get("connected", 0) + sessions.get("browsers", 0)
-    up = [state["node"], *state.get("peers_up", [])]
-    lines.append(Text(f"nodes in reach: {len(up)} of {len(state.get('voters', up))}; clients: {clients}"))
+def _panel(address: Place, node: Status) -> Panel:
+    lines = [Text("ready", style="green") if node.ready else Text("not ready", style="bold red")]
+    lines += [Text(f"  {reason}", style="red") for reason in node.reasons]
+    lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
+    clients = node.sessions.connected + node.sessions.browsers
+    lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
     table = Table(box=None, pad_edge=False)
     for column in _COLUMNS:
         table.add_column(column, justify="left" if column == "role" else "right")
-    for shard in state.get("shards", []):
-        style = "bold" if shard["role"] == "leader" else None
-        table.add_row(*(_cell(column, shard) for column in _COLUMNS), style=style)
-    return Panel(Group(*lines, table), title=Text(f"node {state['node']} at {address}"), title_align="left")
+    for shard in node.shards:
+        table.add_row(*_cells(shard)[:-1], format_bytes(shard.bytes), style="bold" if shard.is_leader else None)
+    return Panel(Group(*lines, table), title=Text(f"node {name_of(node.node)} at {address}"), title_align="left")
 
 
-def _cell(column: str, shard: dict[str, Any]) -> str:
-    value = shard.get(column, "")
-    return format_bytes(value) if column == "bytes" and isinstance(value, int) else str(value)
+def _cells(shard: ShardStatus) -> list[str]:
+    return [name_of(shard.leader) if column == "leader" else str(getattr(shard, column)) for column in _COLUMNS]
 
 
-def _print_lines(state: dict[str, Any]) -> None:
+def _print_lines(node: Status) -> None:
     """One line for each shard, with tabs between the fields, for cut and awk. The first field is the node's id."""
-    for shard in state.get("shards", []):
-        fields = [state["node"], *(shard.get(column, "") for column in _COLUMNS)]
-        output.write_fields(*fields)
-    if not state.get("ready"):
-        output.errors.print(f"node {state['node']} is not ready: {'; '.join(state['reasons'])}")
-    for warning in state.get("warnings", []):
-        output.errors.print(f"node {state['node']}: {warning}")
+    name = name_of(node.node)
+    for shard in node.shards:
+        output.write_fields(name, *_cells(shard))
+    if not node.ready:
+        output.errors.print(f"node {name} is not ready: {'; '.join(node.reasons)}")
+    for warning in node.warnings:
+        output.errors.print(f"node {name}: {warning}")

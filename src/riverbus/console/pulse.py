@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from riverbus.console.channels import number_of
-from riverbus.core.counters import PUBLISHES
+from riverbus.core.delivery.topics import Given
+from riverbus.core.status import Status
 from riverbus.limits import PULSE_SECONDS
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.topics import Given
-    from riverbus.core.sessions.registry import Registry
 
 
 class Second(msgspec.Struct):
@@ -28,41 +23,17 @@ class Second(msgspec.Struct):
     flush_ms: float | None  # of the log, to the disk
 
 
-class _Totals(msgspec.Struct):
-    published: int = 0
-    delivered: int = 0
-    dropped: int = 0
-    answers: int = 0
-    answer_us: float = 0.0
-    flushes: int = 0
-    flush_ns: int = 0
-    failures: int = 0  # of publishes: their times are among those of the answers
-
-
 class Pulse:
     """Call `look` about once a second."""
 
     def __init__(self) -> None:
         self._seconds: deque[Second] = deque(maxlen=PULSE_SECONDS)
-        self._before: tuple[float, _Totals] | None = None
+        self._before: tuple[float, Status] | None = None
 
-    def look(self, registry: Registry, log: Mapping[str, int]) -> None:
-        """`log`: the statistics of the node's log."""
-        counters, now = registry.counters, registry.backend.time()
-        publishes = counters.acknowledgements
-        totals = _Totals(
-            counters.published_messages,
-            counters.delivered_messages,
-            sum(counters.dropped.values()),
-            sum(publishes.counts),
-            publishes.usec,
-            log.get("syncs", 0),
-            log.get("sync_ns_total", 0),
-            sum(counters.failed.get(name, 0) for name in PUBLISHES),
-        )
-        if self._before is not None and now > self._before[0]:
-            self._seconds.append(_between(*self._before, now, totals, registry.backend.wall_ms()))
-        self._before = now, totals
+    def look(self, status: Status, now: float, wall_ms: int) -> None:
+        if self._before is not None and (passed := now - self._before[0]) > 0:
+            self._seconds.append(between(self._before[1], status, passed, wall_ms))
+        self._before = now, status
 
     def tell(self, given: Given) -> list[Second]:
         """A list of `Second`, the oldest first. `seconds`: only the newest so many."""
@@ -70,15 +41,17 @@ class Pulse:
         return list(self._seconds)[max(0, len(self._seconds) - count) :]
 
 
-def _between(was: float, before: _Totals, now: float, totals: _Totals, wall_ms: int) -> Second:
-    passed = now - was
-    answers, flushes = totals.answers - before.answers, totals.flushes - before.flushes
-    is_acknowledged = answers and totals.failures == before.failures
+def between(before: Status, after: Status, seconds: float, wall_ms: int = 0) -> Second:
+    """The average second between two statuses."""
+    old, new = before.sessions, after.sessions
+    replies = new.publish_replies - old.publish_replies
+    flushes, flush_ns = (after.log.get(name, 0) - before.log.get(name, 0) for name in ("syncs", "sync_ns_total"))
+    is_acknowledged = replies and new.publish_failures == old.publish_failures
     return Second(
         wall_ms,
-        round((totals.published - before.published) / passed, 1),
-        round((totals.delivered - before.delivered) / passed, 1),
-        round((totals.dropped - before.dropped) / passed, 1),
-        round((totals.answer_us - before.answer_us) / answers / 1e3, 3) if is_acknowledged else None,
-        round((totals.flush_ns - before.flush_ns) / flushes / 1e6, 3) if flushes else None,
+        round((new.published_messages - old.published_messages) / seconds, 1),
+        round((new.delivered_messages - old.delivered_messages) / seconds, 1),
+        round((sum(new.dropped.values()) - sum(old.dropped.values())) / seconds, 1),
+        round((new.publish_usec - old.publish_usec) / replies / 1e3, 3) if is_acknowledged else None,
+        round(flush_ns / flushes / 1e6, 3) if flushes else None,
     )

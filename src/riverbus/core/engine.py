@@ -34,6 +34,7 @@ from riverbus.core.delivery.relay import Relayer
 from riverbus.core.edge.edge import Edge
 from riverbus.core.explain.explain import Explain
 from riverbus.core.handlers.table import HANDLERS
+from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.leaving import Leaving
 from riverbus.core.places import Places
 from riverbus.core.ports import Done, Links, Published, PublishedBundle, PublishedInMemory, Snapshots, Topology, Written
@@ -46,7 +47,7 @@ from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
 from riverbus.core.state.roster import Roster, name_of
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.state.work import work_of
-from riverbus.core.status import node_status, snapshot_warnings, unready_reasons
+from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
 from riverbus.messages import BusError, DiskFull, NotAccepted
@@ -522,7 +523,7 @@ class Engine:
     def access(self) -> Access:
         return self._access
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> Status:
         return node_status(self)
 
     def unready(self) -> list[str]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from riverbus.commands import Command, Eval, Publish, ScriptLoad
+from riverbus.core.status import Status
 from riverbus.messages import BusError, ErrorReply, MessageId, Reply
 from riverbus.peer_messages import PeerMessage
 
@@ -333,8 +334,6 @@ class Backend(Protocol):
         """Run `callback` in the first turn at or after `at`; when that is now, in the next turn."""
         ...
 
-    def status(self) -> dict[str, object]:
-        """The node's status, for INFO's own section. That shows only plain values: numbers, booleans and text."""
-        ...
+    def status(self) -> Status: ...
 
     def access(self) -> Access: ...

@@ -1,154 +1,112 @@
-"""What a node reports about its shards: the fields that `riverbus status` shows, and the reasons that /readyz gives."""
+"""A node's status. /status, metrics, INFO, `riverbus doctor`, `top`, the console and the log all read it.
+
+health.py gathers it. The field names are those of the JSON, so they are public. Every field has a default, so that the
+status of an earlier release decodes too. Counts of events are totals since the node's start.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Protocol
-
-from riverbus._native import LEADER, Log
-from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import missing_majority
-from riverbus.core.consensus.shard import Settings, Shard
-from riverbus.core.ports import Links
-from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.roster import name_of
-from riverbus.core.state.rules import Rules
-from riverbus.core.upkeep import Upkeep
-
-_ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
-_LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
+from msgspec import Struct, field
 
 
-class Reporting(Protocol):
-    """The engine, as its status needs it."""
+class ShardStatus(Struct):
+    shard: int = 0
+    role: str = "follower"
+    leader: int = 0
+    term: int = 0
+    commit: int = 0
+    applied: int = 0
+    first: int = 0
+    last: int = 0
+    snapshot: int = 0
+    snapshots_taken: int = 0
+    snapshots_failed: int = 0
+    snapshots_installed: int = 0
+    snapshot_failure: str | None = None
+    hash: str = ""  # of the state at `applied`: equal on all replicas at equal indexes
+    channels: int = 0
+    messages: int = 0
+    bytes: int = 0
+    pending_bytes: int = 0
+    unknown_outcomes: int = 0
 
-    settings: Settings
-    members: Members
-    links: Links
-    log: Log
-    shards: list[Shard]
-    registry: Registry
-    clocks: Clocks
-    upkeep: Upkeep
-    bad_messages: int
-    last_bad_message: str | None
-    disk: DiskWatch
-
-    def unready(self) -> list[str]: ...
-
-    def warnings(self) -> dict[str, str]: ...
-
-
-def node_status(engine: Reporting) -> dict[str, object]:
-    """All that `riverbus status` and /status show."""
-    peers = engine.members.peers
-    return {
-        "node": engine.settings.node,
-        "nodes": 1 + len(peers),
-        "voters": list(engine.members.voters),
-        "peers_up": [peer for peer in peers if engine.links.is_up(peer)],
-        "shards": [shard_status(shard) for shard in engine.shards],
-        "sessions": engine.registry.status(),
-        "log": engine.log.statistics(),
-        "log_stalled": engine.log.stalled(),
-        "bad_messages": engine.bad_messages,
-        "last_bad_message": engine.last_bad_message,
-        "disk_full": engine.disk.is_full,
-        "ready": not engine.unready(),
-        "clock_ahead_ms": engine.clocks.ahead_ms(engine.settings.node),
-        "time_ahead_ms": engine.clocks.time_ahead_ms(),
-        "erased_on_disk": bool(engine.upkeep.cleaning.waiting),
-        "history_cut": engine.upkeep.retention.cut,
-        "warnings": list(engine.warnings().values()),
-    }
+    @property
+    def is_leader(self) -> bool:
+        return self.role == "leader"
 
 
-def shard_status(shard: Shard) -> dict[str, object]:
-    """One shard as this node sees it. `hash` is of the state at `applied`: equal on all replicas at equal indexes."""
-    replica = shard.replica
-    raft = replica.raft.status()
-    return {
-        "shard": shard.number,
-        "role": _ROLES.get(replica.role, str(replica.role)),
-        "leader": replica.leader,
-        "term": replica.term,
-        "commit": raft["commit"],
-        "applied": replica.applied_index,
-        "first": raft["first"],
-        "last": raft["last"],
-        "snapshot": shard.keeper.last_index,
-        "snapshots_taken": shard.keeper.taken,
-        "snapshots_failed": shard.keeper.failed + shard.install.failed,
-        "snapshots_installed": shard.install.installed,
-        "snapshot_failure": shard.keeper.last_failure or shard.install.last_failure,
-        "hash": replica.running_hash.hex(),
-        "channels": replica.machine.channel_count,
-        "messages": replica.machine.retained_messages,
-        "bytes": replica.machine.retained_bytes,
-        "pending_bytes": shard.route.pending_bytes,
-        "unknown_outcomes": shard.route.unknown_outcomes,
-    }
+class DataStatus(Struct):
+    """The data of all shards together."""
+
+    memory_bytes: int = 0
+    memory_bytes_max: int = 0
+    keys: dict[int, tuple[int, int]] = {}  # by database that has any: all keys, and those that expire
 
 
-def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
-    """A warning, by subject, if this node can't write snapshots."""
-    failures = [shard.keeper.last_failure for shard in shards if shard.keeper.last_failure]
-    if not failures:
-        return {}
-    reason = failures[0].rpartition(": ")[2]  # before it stands the snapshot's number, which changes with each try
-    return {"snapshots": f"snapshots can't be written, so the log grows: {reason}"}
+class SessionsStatus(Struct):
+    connected: int = 0
+    browsers: int = 0
+    opened: int = 0
+    rejected: int = 0
+    blocked_reads: int = 0
+    durable: dict[str, object] = {}
+    subscriptions: dict[str, int] = {}
+    memory_bytes: int = 0
+    memory_bytes_max: int = 0
+    held_back: int = 0
+    published_messages: int = 0
+    delivered_messages: int = 0
+    publish_replies: int = 0
+    publish_usec: float = 0.0  # the sum of their latencies
+    publish_failures: int = 0  # since CONFIG RESETSTAT
+    early_answers: int = 0
+    error_replies: int = 0
+    commands: dict[str, int] = {}
+    api_answers: dict[str, int] = {}
+    dropped: dict[str, int] = {}
 
 
-def unready_reasons(
-    settings: Settings, shards: Sequence[Shard], links: Links, rules: Rules | None, is_budget_fitted: bool = False
-) -> list[str]:
-    """Why this node cannot serve writes now; empty when it can. `rules`: those that shards should have, if any."""
-    reasons: list[str] = []
-    if missing := missing_majority([s.replica for s in shards], settings.members, links):
-        reasons.append(f"no majority: nodes {_names(missing)} are out of reach")
-    leaderless = [s.number for s in shards if not s.replica.leader]
-    if leaderless:
-        reasons.append(f"no leader in contact for shards {leaderless}")
-    uncommitted = [s.number for s in shards if s.replica.leader and not s.replica.has_committed_in_term]
-    if uncommitted:
-        reasons.append(f"nothing committed yet in the current term of shards {uncommitted}")
-    unlinked = sorted(
-        {
-            s.replica.leader
-            for s in shards
-            if s.replica.leader not in (0, settings.node) and not links.is_up(s.replica.leader)
-        }
-    )
-    if unlinked:
-        reasons.append(f"no link to leading nodes {_names(unlinked)}")
-    leading = {shard.number: shard.replica.machine.rules for shard in shards if shard.replica.is_leader}
-    if rules is not None and is_budget_fitted:  # it may move at any time
-        leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
-    ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
-    if ruleless:
-        reasons.append(f"the channel rules of shards {ruleless} are not agreed yet")
-    installing = [s.number for s in shards if s.install.is_under_way]
-    if installing:
-        reasons.append(f"receiving a snapshot of shards {installing}")
-    returning = [s.number for s in shards if s.recovery.is_under_way]
-    if returning:
-        reasons.append(f"may have forgotten what it had in memory, and asks the leaders of shards {returning}")
-    lagging = [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX]
-    if lagging:
-        reasons.append(f"catching up in shards {lagging}")
-    return reasons
+class BasicStatus(Struct):
+    """All that a node reports while it starts or stops."""
+
+    state: str = "running"
+    version: str = ""
+    process: int = 0
+    node: int = 0
+    voters: list[int] = []
+    peers_up: list[int] = []
+    is_founded: bool = True
+    ready: bool = False
+    reasons: list[str] = []  # why it is not ready
+    warnings: list[str] = []
+
+    @property
+    def warning_count(self) -> int:
+        return len(self.warnings)
 
 
-def _names(peers: Sequence[int]) -> str:
-    return f"[{', '.join(map(name_of, peers))}]"
+class Status(BasicStatus):
+    cluster_id: str | None = None
+    nodes: int = 1
+    shards: list[ShardStatus] = []
+    data: DataStatus = field(default_factory=DataStatus)
+    sessions: SessionsStatus = field(default_factory=SessionsStatus)
+    apps: dict[str, dict[str, int]] = {}  # by id: the fields of `AppTraffic`
+    log: dict[str, int] = {}  # `Log.statistics`
+    log_stalled: str | None = None
+    bad_messages: int = 0
+    last_bad_message: str | None = None
+    disk_full: bool = False
+    why_disk_full: str = ""
+    clock_ahead_ms: int = 0
+    time_ahead_ms: int = 0
+    erased_on_disk: bool = False
+    history_cut: dict[str, int] = {}
+    warnings_by_subject: dict[str, str] = {}
+    stalls: int = 0
+    backup_at: int = 0  # in Unix seconds
+    replicas_differ: bool = False
 
-
-def _lag(shard: Shard) -> int:
-    commit = shard.replica.raft.status()["commit"]
-    assert isinstance(commit, int)
-    return commit - shard.replica.applied_index
-
-
-assert LEADER == 2, "the names of roles above are in the order of raft-rs' StateRole"
+    @property
+    def led_shards(self) -> set[int]:
+        return {shard.shard for shard in self.shards if shard.is_leader}

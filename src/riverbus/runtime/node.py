@@ -35,6 +35,7 @@ from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
 from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.roster import NodeFacts, Roster
+from riverbus.core.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime.admin import logs
 from riverbus.runtime.admin.doors import Door
@@ -102,11 +103,10 @@ class Node(Driver):
         self._takes_clients = False
         self._leaving: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
-        self._was_full = False
         self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds
         self._warnings = WarningLog(self.loop.time)
-        self._watch = Watch(self.loop.time, self.unready)
+        self._watch = Watch(lambda: shutil.disk_usage(config.node.data).free)
         self._pulse = Pulse()
         self._patrol = Patrol(self.loop.time)
         self._manager = ServiceManager(self.loop, self.unready)
@@ -361,22 +361,17 @@ class Node(Driver):
     def _look_around(self, engine: Engine) -> None:
         """Once a second, tell the log what has changed."""
         super()._look_around(engine)
-        was_full, self._was_full = self._was_full, engine.disk.is_full
-        if self._was_full and not was_full:
-            free_bytes = shutil.disk_usage(self.config.node.data).free
-            log.error("the disk is full: publishes are refused", reason=engine.disk.why_full, free_bytes=free_bytes)
-        elif was_full and not self._was_full:
-            log.info("the disk has room again: publishes are taken")
         if self.place is not None:
             self.place.look(engine)
         if engine.regrouping.is_removed and self._retiring is None:
             self._retiring = self.loop.create_task(self._retire(engine), name="retiring")
             self._retiring.add_done_callback(partial(report_failure, self.loop))
-        self._warnings.look(engine.warnings())
         self._note_guards()
-        self._watch.look(engine)
-        self._pulse.look(engine.registry, engine.log.statistics())
-        self._machine.look(engine)
+        status, now = self._engine_status(engine), engine.time()
+        self._warnings.look(status.warnings_by_subject)
+        self._watch.look(status, now, engine.registry.users.log, engine.registry.counters.last_dropped)
+        self._pulse.look(status, now, engine.wall_ms())
+        self._machine.look(status, engine.flushed_batch)
         self._patrol.look(engine)
 
     # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
@@ -404,30 +399,29 @@ class Node(Driver):
 
     # --- the admin endpoints ask (StatusSource) -----------------------------------------------------------------------
 
-    def status(self) -> dict[str, object]:
-        """`state` is starting (other fields are missing then), running or stopping."""
-        about = {"version": riverbus.__version__, "process": os.getpid()}
+    def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
-            return {"state": "running", **about, **self._own_status(self.engine), **self.engine.status()}
+            return self._engine_status(self.engine)
         config, links = self.config, self.links
-        return {
-            "state": "stopping" if self._stopped.done() else "starting",
-            **about,
-            "node": config.node.id,
-            "voters": list(config.members),
-            "peers_up": [peer for peer in config.members if links is not None and links.is_up(peer)],
-            "is_founded": links is not None and links.identity.is_bootstrapped,
-            "ready": False,
-        }
+        return BasicStatus(
+            state="stopping" if self._stopped.done() else "starting",
+            version=riverbus.__version__,
+            process=os.getpid(),
+            node=config.node.id,
+            voters=list(config.members),
+            peers_up=[peer for peer in config.members if links is not None and links.is_up(peer)],
+            is_founded=links is not None and links.identity.is_bootstrapped,
+            reasons=self.unready(),
+        )
 
-    def _own_status(self, engine: Engine) -> dict[str, object]:
-        return {
-            "apps": engine.edge.status(),
-            "stalls": self.stalls.count,
-            "cluster_id": None if self.links is None else self.links.identity.cluster_id,
-            "backup_at": self._backup_at,
-            "replicas_differ": REPLICAS in engine.noticed,
-        }
+    def _engine_status(self, engine: Engine) -> Status:
+        status = engine.status()
+        status.version, status.process = riverbus.__version__, os.getpid()
+        status.cluster_id = None if self.links is None else self.links.identity.cluster_id
+        status.reasons = self.unready()
+        status.stalls, status.backup_at = self.stalls.count, self._backup_at
+        status.replicas_differ = REPLICAS in engine.noticed
+        return status
 
     def unready(self) -> list[str]:
         if self.engine is None or not self._takes_clients:
@@ -466,7 +460,9 @@ class Node(Driver):
         self._opened.callback(tracing.close)
         for step, tell in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
             registry.topics.add(f"trace {step}", tell)
-        registry.topics.add("machine", lambda _: self._machine.tell(engine, self.config, self.unready(), links))
+        registry.topics.add(
+            "machine", lambda _: self._machine.tell(self._engine_status(engine), engine, self.config, links)
+        )
         add_topics(registry)
 
     def _seen(self) -> Seen:

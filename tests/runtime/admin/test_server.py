@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import httpx
+import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -15,6 +16,7 @@ from riverbus import limits
 from riverbus._native import Log
 from riverbus.core.changes import Edit
 from riverbus.core.state.roster import NodeFacts, Refusal
+from riverbus.core.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime import http_server
 from riverbus.runtime.admin import metrics
@@ -32,7 +34,7 @@ from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.uvloop
 
-STATUS: dict[str, object] = {
+FIELDS = {
     "node": 1,
     "version": "0.1.0",
     "voters": [1, 2, 3],
@@ -46,6 +48,7 @@ STATUS: dict[str, object] = {
     "sessions": {"connected": 4, "published_messages": 12, "dropped": {"window_passed": 3, "replies_unread": 0}},
     "log": {"syncs": 5, "sync_ns_total": 2_500_000_000, "unheard_of": 1},
 }
+STATUS = msgspec.convert(FIELDS, Status)
 
 
 class Source:
@@ -53,7 +56,7 @@ class Source:
         self.reasons: list[str] = []
         self.warned: list[str] = []
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> Status:
         return STATUS
 
     def unready(self) -> list[str]:
@@ -118,7 +121,7 @@ async def test_readyz_says_no_with_its_reasons_and_yes_without() -> None:
 
 async def test_status_is_the_nodes_own_as_json() -> None:
     async with admin_server() as (_, client, _):
-        assert (await client.get("/status")).json() == STATUS
+        assert (await client.get("/status")).json() == msgspec.to_builtins(STATUS)
 
 
 async def test_unknown_paths_and_methods_are_errors_that_say_what_there_is() -> None:
@@ -291,17 +294,19 @@ def test_metrics_are_the_status_in_base_units_with_bounded_labels() -> None:
 
 
 def test_a_node_that_has_not_started_has_metrics_too() -> None:
-    assert b"process_open_fds" in Metrics(dict, {}).render()
+    text = Metrics(BasicStatus, {}).render()
+    assert b"process_open_fds" in text
+    assert b"riverbus_node_ready 0" in text
+    assert b"riverbus_clients" not in text
 
 
 def test_a_node_fills_every_metric(tmp_path: Path) -> None:
-    own = {"stalls": 0, "backup_at": 0, "replicas_differ": False}  # what the runtime adds to the status of its engine
     node = Node(age_ms=60_000, snapshot_log_s=1000.0)
     node.engine.registry.counters.commands["ping"] = 1
     log = Log.open(str(tmp_path))
     counters = node.engine.registry.counters
     text = (
-        Metrics(lambda: {**own, **node.engine.status(), "log": log.statistics()}, {}, lambda: counters)
+        Metrics(lambda: msgspec.structs.replace(node.engine.status(), log=log.statistics()), {}, lambda: counters)
         .render()
         .decode()
     )

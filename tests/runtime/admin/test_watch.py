@@ -2,35 +2,37 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
+from copy import deepcopy
 
 import structlog
 
 from riverbus.core.access.log import DenialLog
 from riverbus.core.counters import REPLIES_UNREAD, WINDOW_PASSED, Counters
+from riverbus.core.status import ShardStatus, Status
 from riverbus.runtime.admin.watch import GIVEN_UP, REFUSALS_SHOWN, Watch
 
 
 def test_changes_of_a_node_are_lines_of_its_log() -> None:
-    replicas = [SimpleNamespace(is_leader=True), SimpleNamespace(is_leader=False)]
-    shards = [SimpleNamespace(number=number, replica=replica) for number, replica in enumerate(replicas)]
     counters, refused = Counters(), DenialLog()
-    registry = SimpleNamespace(users=SimpleNamespace(log=refused), counters=counters)
-    engine: Any = SimpleNamespace(shards=shards, registry=registry, last_bad_message=None)
-    now, reasons = [100.0], ["no majority: nodes [2, 3] are out of reach"]
-    watch = Watch(lambda: now[0], lambda: reasons)
+    status = Status(shards=[ShardStatus(0, "leader"), ShardStatus(1)], reasons=["no majority"])
+    status.sessions.dropped = counters.dropped
+    watch = Watch(lambda: 0)
 
     def said() -> list[str]:
         with structlog.testing.capture_logs() as lines:
-            watch.look(engine)
+            watch.look(deepcopy(status), 100.0, refused, counters.last_dropped)
         return [line["event"] for line in lines]
 
     assert said() == ["this node cannot take writes", "this node leads more shards"]
     assert said() == []
 
-    reasons.clear()
-    replicas[0].is_leader = False
+    status.disk_full = True
+    assert (said(), said()) == (["the disk is full: publishes are refused"], [])
+    status.disk_full = False
+    assert said() == ["the disk has room again: publishes are taken"]
+
+    status.reasons.clear()
+    status.shards[0].role = "follower"
     counters.drop(REPLIES_UNREAD, "reports at 10.0.0.9:4000")
     counters.drop(REPLIES_UNREAD, "reports at 10.0.0.9:4001")
     counters.drop(WINDOW_PASSED, "10.0.0.9:4002")
@@ -49,15 +51,13 @@ def test_changes_of_a_node_are_lines_of_its_log() -> None:
 
 def test_an_attack_on_a_password_is_a_line_a_second_with_the_number_of_attempts() -> None:
     refused = DenialLog()
-    registry = SimpleNamespace(users=SimpleNamespace(log=refused), counters=Counters())
-    engine: Any = SimpleNamespace(shards=[], registry=registry, last_bad_message=None)
-    watch = Watch(lambda: 0.0, list)
+    watch = Watch(lambda: 0)
 
     def counts(users: list[str]) -> list[int]:
         for user in users:
             refused.add("auth", "toplevel", b"AUTH", user, "id=3 addr=10.0.0.9:4003", 1.0, 1)
         with structlog.testing.capture_logs() as lines:
-            watch.look(engine)
+            watch.look(Status(), 0.0, refused, {})
         return [line["count"] for line in lines]
 
     assert counts(["admin"] * 300) == [300]

@@ -179,7 +179,7 @@ async def test_the_status_has_the_cluster_and_the_time_of_the_last_whole_backup(
     async with started_node(tmp_path) as node:
         async with aclosing(await node.backup()) as parts:
             await anext(parts)
-        assert node.status()["backup_at"] == 0
+        assert node.status().backup_at == 0
         header = BackupReader(io.BytesIO(await read(node))).header
-        assert node.status()["backup_at"] == pytest.approx(time.time(), abs=30)
-        assert node.status()["cluster_id"] == header.cluster
+        assert node.status().backup_at == pytest.approx(time.time(), abs=30)
+        assert node.status().cluster_id == header.cluster

@@ -179,7 +179,7 @@ async def test_who_does_not_know_the_secret_is_refused_before_the_body_is_read()
         assert (answer.status_code, "body_md5" in answer.text) == (401, True)
         engine = served.cluster.nodes[1].engine
         assert engine is not None
-        assert engine.registry.status()["api_answers"] == {"401": 3, "403": 1, "404": 2}
+        assert engine.status().sessions.api_answers == {"401": 3, "403": 1, "404": 2}
         assert engine.registry.counters.dropped["api_unsigned"] == 3
 
 

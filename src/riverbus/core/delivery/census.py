@@ -125,7 +125,7 @@ def answer(registry: Delivery, question: Question) -> Generator[None, None, Name
         case Holds(applied):
             return Counts([int(_holds(registry, applied))])
         case Cleaned(applied):
-            return Counts([int(_holds(registry, applied) and not registry.backend.status()["erased_on_disk"])])
+            return Counts([int(_holds(registry, applied) and not registry.backend.status().erased_on_disk)])
         case Channels(pattern, shard):
             return _bounded((yield from _matching(fanout.names(shard), pattern)))
         case Subscribed(pattern):

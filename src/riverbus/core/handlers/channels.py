@@ -129,9 +129,7 @@ def erased(session: Session, _: BusErased) -> Reply:
             pending.resolve(not_known - clean)
 
     status = backend.status()
-    nodes = status["nodes"]
-    assert isinstance(nodes, int)
-    not_known = nodes if status["erased_on_disk"] else nodes - 1
+    not_known = status.nodes if status.erased_on_disk else status.nodes - 1
     applied = [machine.applied_index for machine in backend.machines]
     backend.ask_peers(census.encode(census.Cleaned(applied)), on_answers)
     return NOTHING

@@ -12,12 +12,16 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.counters import CLIENTS_MEMORY
 from riverbus.core.glob import Glob
+from riverbus.core.status import Status
 from riverbus.messages import Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
 REDIS_VERSION = "7.2.5"  # the bus behaves like this version; clients look at it to know what they may send
+_OF_STATUS = (
+    "node nodes log_stalled bad_messages last_bad_message disk_full ready clock_ahead_ms time_ahead_ms erased_on_disk"
+)
 
 Fields = Mapping[str, object]
 
@@ -25,7 +29,7 @@ Fields = Mapping[str, object]
 # --- INFO -------------------------------------------------------------------------------------------------------------
 
 
-def _server(registry: Registry, _: Fields) -> Fields:
+def _server(registry: Registry, _: Status) -> Fields:
     """Only the world knows the version, the process and the port. It gives them as settings of CONFIG GET."""
     config = registry.backend.access().config()
     uptime_s = registry.uptime_s
@@ -44,9 +48,9 @@ def _server(registry: Registry, _: Fields) -> Fields:
     }
 
 
-def _clients(registry: Registry, _: Fields) -> Fields:
+def _clients(registry: Registry, status: Status) -> Fields:
     return {
-        "connected_clients": len(registry.by_id),
+        "connected_clients": status.sessions.connected,
         "cluster_connections": 0,
         "maxclients": registry.backend.access().config().get("maxclients", limits.SESSIONS_MAX),
         "blocked_clients": sum(each.blocked_read is not None for each in registry.by_id.values()),
@@ -57,15 +61,11 @@ def _clients(registry: Registry, _: Fields) -> Fields:
     }
 
 
-def _budget(registry: Registry) -> str:
-    return str(sum(machine.rules.shard_bytes_max for machine in registry.backend.machines))
-
-
-def _memory(registry: Registry, _: Fields) -> Fields:
+def _memory(registry: Registry, status: Status) -> Fields:
     """The memory that the shards hold and may hold, and the memory of the process."""
-    used = sum(machine.memory_bytes for machine in registry.backend.machines)
+    used, maximum = status.data.memory_bytes, status.data.memory_bytes_max
     config = registry.backend.access().config()
-    resident, maximum = config.get("process-memory", str(used)), _budget(registry)
+    resident = config.get("process-memory", str(used))
     return {
         "used_memory": used,
         "used_memory_human": _human(used),
@@ -74,21 +74,21 @@ def _memory(registry: Registry, _: Fields) -> Fields:
         "used_memory_peak": config.get("process-memory-peak", resident),
         "mem_fragmentation_ratio": f"{int(resident) / max(used, 1):.2f}",
         "maxmemory": maximum,
-        "maxmemory_human": _human(int(maximum)),
+        "maxmemory_human": _human(maximum),
         "maxmemory_policy": "noeviction",
-        "mem_clients_normal": registry.holdings.bytes,
+        "mem_clients_normal": status.sessions.memory_bytes,
     }
 
 
 def memory_stats(registry: Registry) -> Reply:
     """The fields of Redis' MEMORY STATS for what there is here."""
-    machines = registry.backend.machines
-    used, keys = sum(machine.memory_bytes for machine in machines), sum(machine.key_count for machine in machines)
+    status = registry.backend.status()
+    used = status.data.memory_bytes
     resident = int(registry.backend.access().config().get("process-memory", str(used)))
     return {
         "total.allocated": used,
-        "clients.normal": registry.holdings.bytes,
-        "keys.count": keys,
+        "clients.normal": status.sessions.memory_bytes,
+        "keys.count": sum(keys for keys, _ in status.data.keys.values()),
         "dataset.bytes": used,
         "allocator.resident": resident,
     }
@@ -104,24 +104,20 @@ def _human(size: int) -> str:
     return f"{size}B" if unit == "B" else f"{value:.2f}{unit}"
 
 
-def _persistence(_: Registry, __: Fields) -> Fields:
-    return {"loading": 0, "async_loading": 0, "rdb_bgsave_in_progress": 0, "aof_enabled": 1}
-
-
-def _stats(registry: Registry, _: Fields) -> Fields:
-    counters, sizes = registry.counters, registry.fanout.sizes()
+def _stats(registry: Registry, status: Status) -> Fields:
+    counters, sizes = registry.counters, status.sessions.subscriptions
     connections_before, expired_before, _, _ = counters.before_reset
     counters.measure_rate(registry.backend.time())
     return {
-        "total_connections_received": counters.connections_opened - connections_before,
+        "total_connections_received": status.sessions.opened - connections_before,
         "total_commands_processed": sum(counters.commands_since_reset.values()),
         "instantaneous_ops_per_sec": round(counters.commands_per_second),
         "total_net_input_bytes": counters.bytes_read,
         "total_net_output_bytes": counters.bytes_written,
-        "rejected_connections": registry.rejected,
+        "rejected_connections": status.sessions.rejected,
         "expired_keys": counters.expired_keys - expired_before,
         "evicted_keys": 0,
-        "evicted_clients": counters.dropped[CLIENTS_MEMORY],
+        "evicted_clients": status.sessions.dropped[CLIENTS_MEMORY],
         "pubsub_channels": sizes["channel"],
         "pubsub_patterns": sizes["pattern"],
         "pubsubshard_channels": sizes["shard"],
@@ -129,43 +125,28 @@ def _stats(registry: Registry, _: Fields) -> Fields:
     }
 
 
-def _cpu(registry: Registry, _: Fields) -> Fields:
+def _cpu(registry: Registry, _: Status) -> Fields:
     config = registry.backend.access().config()
     return {f"used_cpu_{part}": config.get(f"process-cpu-{part}", "0") for part in ("sys", "user")}
 
 
-def _replication(_: Registry, __: Fields) -> Fields:
-    """Every node takes writes, so to a client each is a master; replication is Raft's, and not to be seen here."""
-    return {"role": "master", "connected_slaves": 0, "master_failover_state": "no-failover", "master_repl_offset": 0}
+def _keyspace(_: Registry, status: Status) -> Fields:
+    return {f"db{db}": f"keys={keys},expires={expiring},avg_ttl=0" for db, (keys, expiring) in status.data.keys.items()}
 
 
-def _cluster(_: Registry, __: Fields) -> Fields:
-    return {"cluster_enabled": 0}
-
-
-def _keyspace(registry: Registry, __: Fields) -> Fields:
-    found = {}
-    for database in range(limits.DATABASES):
-        counts = [machine.key_counts(database) for machine in registry.backend.machines]
-        if keys := sum([count for count, _ in counts]):
-            expiring = sum([count for _, count in counts])
-            found[f"db{database}"] = f"keys={keys},expires={expiring},avg_ttl=0"
-    return found
-
-
-def _riverbus(registry: Registry, status: Fields) -> Fields:
-    counters = registry.counters
-    fields: dict[str, object] = {
-        "published_messages": counters.published_messages,
-        "delivered_messages": counters.delivered_messages,
-        "bus_subscriptions": registry.fanout.sizes()["bus"],
+def _riverbus(_: Registry, status: Status) -> Fields:
+    sessions = status.sessions
+    plain = {name: value for name in _OF_STATUS.split() if (value := getattr(status, name)) is not None}
+    return {
+        "published_messages": sessions.published_messages,
+        "delivered_messages": sessions.delivered_messages,
+        "bus_subscriptions": sessions.subscriptions["bus"],
+        **{f"dropped_{reason}": count for reason, count in sessions.dropped.items()},
+        **{name: int(value) if isinstance(value, bool) else value for name, value in plain.items()},
     }
-    fields |= {f"dropped_{reason}": count for reason, count in counters.dropped.items()}
-    plain = {key: value for key, value in status.items() if isinstance(value, str | int | float)}
-    return fields | {key: int(value) if isinstance(value, bool) else value for key, value in plain.items()}
 
 
-def _commandstats(registry: Registry, _: Fields) -> Fields:
+def _commandstats(registry: Registry, _: Status) -> Fields:
     """`usec` is the time until a command is answered, which for a write is that of the disks."""
     counters, calls = registry.counters, registry.counters.commands_since_reset
     fields: dict[str, object] = {}
@@ -179,7 +160,7 @@ def _commandstats(registry: Registry, _: Fields) -> Fields:
     return fields
 
 
-def _latencystats(registry: Registry, _: Fields) -> Fields:
+def _latencystats(registry: Registry, _: Status) -> Fields:
     return {
         f"latency_percentiles_usec_{name}": ",".join(f"p{part:g}={latency.percentile(part)}" for part in (50, 99, 99.9))
         for name, latency in registry.counters.latencies.items()
@@ -200,20 +181,26 @@ def latency_histogram(registry: Registry, names: tuple[bytes, ...]) -> Reply:
     return found
 
 
-def _errorstats(registry: Registry, _: Fields) -> Fields:
+def _errorstats(registry: Registry, _: Status) -> Fields:
     return {f"errorstat_{code}": f"count={count}" for code, count in registry.counters.errors_since_reset.items()}
 
 
-_SECTIONS: dict[str, Callable[[Registry, Fields], Fields]] = {
+_SECTIONS: dict[str, Callable[[Registry, Status], Fields] | Fields] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
-    "Persistence": _persistence,
+    "Persistence": {"loading": 0, "async_loading": 0, "rdb_bgsave_in_progress": 0, "aof_enabled": 1},
     "Stats": _stats,
-    "Replication": _replication,
+    # Every node takes writes, so to a client each is a master.
+    "Replication": {
+        "role": "master",
+        "connected_slaves": 0,
+        "master_failover_state": "no-failover",
+        "master_repl_offset": 0,
+    },
     "CPU": _cpu,
     "Errorstats": _errorstats,
-    "Cluster": _cluster,
+    "Cluster": {"cluster_enabled": 0},
     "Keyspace": _keyspace,
     "Riverbus": _riverbus,
     "Commandstats": _commandstats,
@@ -227,11 +214,12 @@ def info_text(registry: Registry, wanted: tuple[bytes, ...]) -> str:
     """The sections named (lower case), or those that INFO shows by default."""
     status = registry.backend.status()
     parts = []
-    for title, fields_of in _SECTIONS.items():
+    for title, section in _SECTIONS.items():
         name = title.lower().encode()
         is_default = name not in _NOT_DEFAULT and (not wanted or b"default" in wanted)
         if is_default or name in wanted or not _ALL.isdisjoint(wanted):
-            lines = [f"{key}:{value}" for key, value in fields_of(registry, status).items()]
+            fields = section(registry, status) if callable(section) else section
+            lines = [f"{key}:{value}" for key, value in fields.items()]
             parts.append("\r\n".join([f"# {title}", *lines, ""]))
     return "\r\n".join(parts)
 
@@ -256,7 +244,8 @@ _INFO_ONLY = ("process-os", "process-run-id")
 def settings_of(registry: Registry) -> dict[str, str]:
     """All that CONFIG GET shows."""
     own = {name: value for name, value in registry.backend.access().config().items() if name not in _INFO_ONLY}
-    return {**_REDIS_CONFIG, **own, "maxmemory": _budget(registry), **registry.settings.shown}
+    own["maxmemory"] = str(registry.backend.status().data.memory_bytes_max)
+    return {**_REDIS_CONFIG, **own, **registry.settings.shown}
 
 
 def config_matching(settings: Mapping[str, str], patterns: tuple[bytes, ...]) -> dict[bytes, bytes]:

@@ -307,27 +307,6 @@ class Registry(Delivery):
         names = dict.fromkeys([*self.fanout.names(shard=False), *self.fanout.names(shard=True)])
         return [name for name in names if self.backend.shard_of(name) == shard]
 
-    def status(self) -> dict[str, object]:
-        return {
-            "connected": len(self.by_id),
-            "browsers": len(self.pages),
-            "opened": self.counters.connections_opened,
-            "rejected": self.rejected,
-            "blocked_reads": self.blocked.count,
-            "durable": self.durable.status(),
-            "subscriptions": self.fanout.sizes(),
-            "memory_bytes": self.holdings.bytes,
-            "memory_bytes_max": self.holdings.budget_bytes,
-            "held_back": self.holdings.held_back_count,
-            "published_messages": self.counters.published_messages,
-            "delivered_messages": self.counters.delivered_messages,
-            "early_answers": self.counters.early_answers,
-            "error_replies": self.counters.error_replies,
-            "commands": dict(self.counters.commands),
-            "api_answers": dict(self.counters.api_answers),
-            "dropped": dict(self.counters.dropped),
-        }
-
     def invariants(self) -> None:
         self.fanout.invariants()
         self.blocked.invariants()

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from riverbus.runtime.admin import metrics
-from riverbus.runtime.admin.metrics import Labelled, Row
+from riverbus.runtime.admin.metrics import Row
 
 _SCHEMA = 39  # the schema version of Grafana 11
 _WIDTH, _HEIGHT = 8, 7  # three in a line
@@ -89,7 +89,7 @@ FIRST = (
         "The loop is late, p99", ((quantile(0.99, "riverbus_loop_lag_seconds", "le, instance"), "{{instance}}"),), "s"
     ),
 )
-ROWS: dict[str, Sequence[Row | Labelled]] = {
+ROWS: dict[str, Sequence[Row]] = {
     "Node": (*metrics.NODE, metrics.PEERS, *metrics.HISTOGRAMS, *metrics.LATENCIES),
     "Clients and messages": (*metrics.SESSIONS, *metrics.LABELLED),
     "Apps": metrics.APPS,
@@ -99,10 +99,10 @@ ROWS: dict[str, Sequence[Row | Labelled]] = {
 _HISTOGRAMS = frozenset(row.name for row in (*metrics.HISTOGRAMS, *metrics.LATENCIES))
 
 
-def panel_of(row: Row | Labelled) -> Panel:
+def panel_of(row: Row) -> Panel:
     """A panel for any metric: its rate if it is a total, the slowest of a hundred if it is a histogram."""
     name = row.name
-    labels = "{{instance}}" + (f" {{{{{row.label}}}}}" if isinstance(row, Labelled) else "")
+    labels = "{{instance}}" + (f" {{{{{row.label}}}}}" if row.label else "")
     if row in metrics.SHARDS:
         labels += " {{shard}}"
     elif row in metrics.APPS:

@@ -20,13 +20,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-import riverbus
 from riverbus import system
 from riverbus.console.facts import Held, Machine, Pace
+from riverbus.console.pulse import between
 from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.reach import margin
 from riverbus.core.engine import Engine
 from riverbus.core.state.roster import name_of
+from riverbus.core.status import Status
 from riverbus.runtime.admin.members import lacking
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_bytes
@@ -51,14 +52,9 @@ class _Sample(NamedTuple):
     ticks: int  # the ticks of all processors of the machine
     idle: int
     stolen: int
-    published: int
-    delivered: int
-    syncs: int
-    sync_ns: int
     flushed: int  # the last batch that was given to the disk
-    applied: tuple[int, ...]  # by shard: the last entry that this node has applied
     lag_s: float  # the worst since the sample before
-    leads: int
+    status: Status
 
 
 class _Slow(NamedTuple):
@@ -78,41 +74,25 @@ class MachineWatch:
         self._started_at = time.monotonic()
         self._slow: _Slow | None = None
 
-    def look(self, engine: Engine) -> None:
+    def look(self, status: Status, flushed_batch: int) -> None:
         """Call it once a second."""
         now = time.monotonic()
         if not self._looks % _TICKS_EVERY:
             self._ticks = system.processor_ticks()
         self._looks += 1
-        counters, log = engine.registry.counters, engine.log.statistics()
-        self._samples.append(
-            _Sample(
-                now,
-                time.process_time(),
-                time.thread_time(),
-                *self._ticks,
-                counters.published_messages,
-                counters.delivered_messages,
-                log["syncs"],
-                log["sync_ns_total"],
-                engine.flushed_batch,
-                tuple([shard.replica.applied_index for shard in engine.shards]),
-                self._stalls.take_worst_s(),
-                sum([shard.replica.is_leader for shard in engine.shards]),
-            )
-        )
+        times = now, time.process_time(), time.thread_time()
+        self._samples.append(_Sample(*times, *self._ticks, flushed_batch, self._stalls.take_worst_s(), status))
         if not self._free or now - self._free[-1][0] >= _DISK_EVERY_S:
             self._free.append((now, _free_bytes(self._data)))
 
-    def tell(self, engine: Engine, config: Config, unready: Sequence[str], links: PeerLinks) -> Machine:
+    def tell(self, status: Status, engine: Engine, config: Config, links: PeerLinks) -> Machine:
         """The topic `machine`."""
-        now, disk, row = time.monotonic(), os.statvfs(self._data), engine.members.roster[engine.settings.node]
+        now, disk, row = time.monotonic(), os.statvfs(self._data), engine.members.roster[status.node]
         slow = self._look_slowly(engine, config)
-        present = sum([shard.replica.is_leader for shard in engine.shards])
-        leads = [present, *[sample.leads for sample in self._samples]]
+        leads = [len(each.led_shards) for each in (status, *(sample.status for sample in self._samples))]
         return Machine(
-            node=name_of(engine.settings.node),
-            release=riverbus.__version__,
+            node=name_of(status.node),
+            release=status.version,
             python=platform.python_version(),
             is_optimised=is_optimised(sysconfig.get_config_var("CONFIG_ARGS") or "", sys.version),
             up_s=int(now - self._started_at),
@@ -125,7 +105,7 @@ class MachineWatch:
             files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             disk_free_bytes=disk.f_bavail * disk.f_frsize,
             disk_bytes=disk.f_blocks * disk.f_frsize,
-            why_disk_full=engine.disk.why_full,
+            why_disk_full=status.why_disk_full,
             disk_full_s=full_in_s(self._free, config.limits.disk_reserve),
             flush_waits_s=self._flush_waits_s(engine),
             held=[
@@ -133,9 +113,9 @@ class MachineWatch:
                 for stall in self._stalls.recent
                 if now - stall.at < _HELD_S
             ],
-            unready=list(unready),
-            warnings=engine.warnings(),
-            unlinked=[name_of(peer) for peer in engine.members.peers if not engine.links.is_up(peer)],
+            unready=status.reasons,
+            warnings=status.warnings_by_subject,
+            unlinked=[name_of(peer) for peer in engine.members.peers if peer not in status.peers_up],
             falling_silent=[name_of(peer) for peer in links.falling_silent()],
             refused_certificates=links.refused_certificates(),
             refused_members=links.refused_members(),
@@ -143,10 +123,10 @@ class MachineWatch:
             margin=max(0, margin([shard.replica for shard in engine.shards], engine.members, links)),
             behind_s=self._behind_s(engine),
             is_to_lead=row.wish == "voter" and not row.is_drained and row.peer not in engine.members.roster.away,
-            clients=len(engine.registry.by_id),
-            pages=len(engine.registry.pages),
-            dropped={reason: count for reason, count in engine.registry.counters.dropped.items() if count},
-            leads=present,
+            clients=status.sessions.connected,
+            pages=status.sessions.browsers,
+            dropped={reason: count for reason, count in status.sessions.dropped.items() if count},
+            leads=leads[0],
             leads_least=min(leads),
             leads_most=max(leads),
             certificates={name: round(ends - time.time()) for name, ends in slow.certificates.items()},
@@ -161,17 +141,18 @@ class MachineWatch:
             return Pace()
         first, last = samples[0], samples[-1]
         passed = last.at - first.at
-        ticks, syncs = last.ticks - first.ticks, last.syncs - first.syncs
+        ticks, syncs = last.ticks - first.ticks, last.status.log["syncs"] - first.status.log["syncs"]
+        rates = between(first.status, last.status, passed)
         return Pace(
             seconds=round(passed, 1),
             processors=round((last.process_s - first.process_s) / passed, 3),
             loop=round((last.loop_s - first.loop_s) / passed, 3),
             idle=round((last.idle - first.idle) / ticks, 3) if ticks else 1.0,
             stolen=round((last.stolen - first.stolen) / ticks, 3) if ticks else 0.0,
-            published=round((last.published - first.published) / passed, 1),
-            delivered=round((last.delivered - first.delivered) / passed, 1),
+            published=rates.published,
+            delivered=rates.delivered,
             flushes=round(syncs / passed, 1),
-            flush_ms=round((last.sync_ns - first.sync_ns) / syncs / 1e6, 2) if syncs else 0.0,
+            flush_ms=round(rates.flush_ms or 0.0, 2),
             lag_ms=round(max(sample.lag_s for sample in samples[1:]) * 1000, 1),
         )
 
@@ -191,7 +172,7 @@ class MachineWatch:
             for peer, progress in read_group(shard.replica.raft).progress.items():
                 if peer == engine.settings.node or progress.state == "snapshot" or not engine.links.is_up(peer):
                     continue
-                applied = [(each.at, each.applied[shard.number]) for each in self._samples]
+                applied = [(each.at, each.status.shards[shard.number].applied) for each in self._samples]
                 if (since := lacks_since(applied, progress.matched)) is not None:
                     behind_s = round(time.monotonic() - since, 1)
                     found[name_of(peer)] = max(found.get(name_of(peer), 0.0), behind_s)

@@ -6,8 +6,9 @@ base units. Labels have few values, such as a shard, a peer or a reason, but nev
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from operator import attrgetter
+from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -21,16 +22,18 @@ from prometheus_client.registry import Collector
 
 from riverbus.core.counters import Counters, Latency
 from riverbus.core.state.roster import name_of
+from riverbus.core.status import BasicStatus, Status
 from riverbus.runtime.turn import Histogram
 
 
 class Row(NamedTuple):
-    """A metric for one number of the status. It is a counter if its name ends in _total."""
+    """A metric for one field of the status. It is a counter if its name ends in _total."""
 
     field: str
     name: str
     help: str
     scale: float = 1.0  # converts the field to base units
+    label: str = ""  # if the field is a dictionary: the label that has its keys
 
 
 NODE = (
@@ -128,83 +131,56 @@ LATENCIES = (
 )
 
 
-class Labelled(NamedTuple):
-    """A metric for a dictionary of the status: a label has its keys."""
-
-    part: str  # the part of the status that has the field; "" for the status itself
-    field: str
-    label: str
-    name: str
-    help: str
-
-
 LABELLED = (
-    Labelled("sessions", "subscriptions", "space", "riverbus_subscriptions", "subscriptions of this node's clients"),
-    Labelled("sessions", "commands", "command", "riverbus_commands_total", "commands carried out, by name"),
-    Labelled("sessions", "api_answers", "status", "riverbus_api_answers_total", "answers of the HTTP API for backends"),
-    Labelled("sessions", "dropped", "reason", "riverbus_dropped_total", "messages and connections given up, by reason"),
-    Labelled(
-        "",
+    Row("sessions.subscriptions", "riverbus_subscriptions", "subscriptions of this node's clients", label="space"),
+    Row("sessions.commands", "riverbus_commands_total", "commands carried out, by name", label="command"),
+    Row("sessions.api_answers", "riverbus_api_answers_total", "answers of the HTTP API for backends", label="status"),
+    Row("sessions.dropped", "riverbus_dropped_total", "messages and connections given up, by reason", label="reason"),
+    Row(
         "history_cut",
-        "reason",
         "riverbus_history_cut_total",
         "messages dropped from history: by a channel's rule (count, bytes, age), or for want of memory",
+        label="reason",
     ),
 )
 _BITS = range(7, 23)  # bounds of latencies: 2**7 us to 4 s
 
 
-class Metrics:
+class Metrics(Collector):
     """`render` returns the answer to /metrics."""
 
     def __init__(
         self,
-        status: Callable[[], Mapping[str, Any]],
+        status: Callable[[], BasicStatus],
         histograms: Mapping[str, Histogram],
         counters: Callable[[], Counters | None] = lambda: None,
     ) -> None:
         """`histograms` has the fields of HISTOGRAMS, and `counters` those of LATENCIES, once the node runs."""
+        self._status = status
+        self._histograms = histograms
+        self._counters = counters
         self._registry = CollectorRegistry()
-        self._registry.register(_StatusCollector(status, histograms, counters))
+        self._registry.register(self)
         ProcessCollector(registry=self._registry)
 
     def render(self) -> bytes:
         return generate_latest(self._registry)
 
-
-class _StatusCollector(Collector):
-    def __init__(
-        self,
-        status: Callable[[], Mapping[str, Any]],
-        histograms: Mapping[str, Histogram],
-        counters: Callable[[], Counters | None],
-    ) -> None:
-        self._status = status
-        self._histograms = histograms
-        self._counters = counters
-
-    def describe(self) -> Iterable[Metric]:
-        return []  # otherwise the registry would call `collect` now, before the node runs
-
     def collect(self) -> Iterable[Metric]:
         status = self._status()
-        if "version" in status:
-            yield InfoMetricFamily("riverbus_build", "the version that runs", {"version": str(status["version"])})
-        if cluster_id := status.get("cluster_id"):
-            yield InfoMetricFamily("riverbus_cluster", "the cluster that this node belongs to", {"id": cluster_id})
-        yield from _families(NODE, [({}, {**status, "warning_count": len(status.get("warnings", ()))})])
-        shards = [
-            ({"shard": str(shard["shard"])}, {**shard, "is_leader": shard["role"] == "leader"})
-            for shard in status.get("shards", ())
-        ]
-        yield from _families(SHARDS, shards)
-        sessions = status.get("sessions", {})
-        yield from _families(SESSIONS, [({}, sessions)])
-        yield from _families(APPS, [({"app_id": app}, traffic) for app, traffic in status.get("apps", {}).items()])
-        yield from _peers(status)
-        for each in LABELLED:
-            yield from _labelled(each, status.get(each.part, {}) if each.part else status)
-        yield from _families(LOG, [({}, status.get("log", {}))])
+        yield InfoMetricFamily("riverbus_build", "the version that runs", {"version": status.version})
+        yield from _families(NODE, {"": status})
+        links = {name_of(peer): peer in status.peers_up for peer in status.voters if peer != status.node}
+        yield from _family(PEERS, links, "peer")
+        if isinstance(status, Status):
+            if cluster_id := status.cluster_id:
+                yield InfoMetricFamily("riverbus_cluster", "the cluster that this node belongs to", {"id": cluster_id})
+            yield from _families(SHARDS, {str(shard.shard): shard for shard in status.shards}, "shard")
+            yield from _families(SESSIONS, {"": status.sessions})
+            yield from _families(APPS, status.apps, "app_id")
+            yield from _families(LOG, {"": status.log})
+            for row in LABELLED:
+                yield from _family(row, attrgetter(row.field)(status), row.label)
         for row in HISTOGRAMS:
             if (histogram := self._histograms.get(row.field)) is not None:
                 yield _histogram(row, histogram)
@@ -213,38 +189,24 @@ class _StatusCollector(Collector):
                 yield _histogram(row, _in_seconds(getattr(counters, row.field)))
 
 
-def _families(rows: Iterable[Row], samples: Sequence[tuple[dict[str, str], Mapping[str, Any]]]) -> Iterable[Metric]:
-    """A metric for each row whose field is in the samples. A sample has labels and fields."""
+def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "") -> Iterable[Metric]:
+    """A metric for each row. `parts` has a part of the status for each value of the label."""
     for row in rows:
-        found = [(labels, fields[row.field]) for labels, fields in samples if fields.get(row.field) is not None]
-        if not found:
-            continue
-        family = _family(row.name, row.help, list(found[0][0]))
-        for labels, value in found:
-            family.add_metric(list(labels.values()), float(value) * row.scale)
-        yield family
+        values = {
+            key: part.get(row.field) if isinstance(part, dict) else getattr(part, row.field, None)
+            for key, part in parts.items()
+        }
+        yield from _family(row, values, label)
 
 
-def _family(name: str, text: str, labels: list[str]) -> CounterMetricFamily | GaugeMetricFamily:
-    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-    return kind(name, text, labels=labels)
-
-
-def _labelled(each: Labelled, fields: Mapping[str, Any]) -> Iterable[Metric]:
-    if values := fields.get(each.field):
-        family = _family(each.name, each.help, [each.label])
-        for key, value in sorted(values.items()):
-            family.add_metric([key], float(value))
-        yield family
-
-
-def _peers(status: Mapping[str, Any]) -> Iterable[Metric]:
-    others = [voter for voter in status.get("voters", ()) if voter != status.get("node")]
-    if others:
-        family = GaugeMetricFamily(PEERS.name, PEERS.help, labels=["peer"])
-        for peer in others:
-            family.add_metric([name_of(peer)], float(peer in status.get("peers_up", ())))
-        yield family
+def _family(row: Row, values: Mapping[str, float | None], label: str) -> Iterable[Metric]:
+    """The row's metric, unless it has no value."""
+    kind = CounterMetricFamily if row.name.endswith("_total") else GaugeMetricFamily
+    family = kind(row.name, row.help, labels=[label] if label else [])
+    for key, value in values.items():
+        if value is not None:
+            family.add_metric([key], value * row.scale)
+    return [family] if family.samples else []
 
 
 def _in_seconds(latency: Latency) -> Histogram:

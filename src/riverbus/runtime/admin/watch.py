@@ -1,20 +1,18 @@
 """Logs what has changed at a node. docs/reference/log-events.md explains each line.
 
-It looks at the node's counters once a second. So no hot path has to log, and many clients can't fill the log: there is
+It compares the node's status once a second. So no hot path has to log, and many clients can't fill the log: there is
 at most one line a second for each kind of event.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
 
 import structlog
 
 from riverbus.core import counters
-
-if TYPE_CHECKING:
-    from riverbus.core.engine import Engine
+from riverbus.core.access.log import DenialLog
+from riverbus.core.status import Status
 
 log = structlog.get_logger("riverbus.node")
 
@@ -43,47 +41,42 @@ _FORGOTTEN = "a commit index beyond the log"  # a leader names no entry that the
 
 
 class Watch:
-    """`reasons` returns why the node can't take writes, or an empty list."""
-
-    def __init__(self, time: Callable[[], float], reasons: Callable[[], list[str]]) -> None:
-        self._time = time
-        self._reasons = reasons
-        self._unready_since: float | None = None
-        self._led: frozenset[int] = frozenset()
+    def __init__(self, free_bytes: Callable[[], int]) -> None:
+        self._free_bytes = free_bytes
+        self._before = Status()
+        self._unready_since = 0.0
         self._refused: dict[int, int] = {}  # by the number of the entry in ACL LOG: how often
         self._refused_total = 0
-        self._dropped: dict[str, int] = {}
         self._has_forgotten = False
 
-    def look(self, engine: Engine) -> None:
-        self._look_at_readiness()
-        if not self._has_forgotten and str(engine.last_bad_message).endswith(_FORGOTTEN):
+    def look(self, status: Status, now: float, denials: DenialLog, last_dropped: Mapping[str, str]) -> None:
+        """`denials` and `last_dropped` name clients, which the status does not."""
+        before, self._before = self._before, status
+        if status.disk_full and not before.disk_full:
+            reason = status.why_disk_full
+            log.error("the disk is full: publishes are refused", reason=reason, free_bytes=self._free_bytes())
+        elif before.disk_full and not status.disk_full:
+            log.info("the disk has room again: publishes are taken")
+        if status.reasons and not before.reasons:
+            self._unready_since = now
+            log.warning("this node cannot take writes", reasons=status.reasons)
+        elif before.reasons and not status.reasons:
+            log.info("this node takes writes again", after_s=round(now - self._unready_since, 1))
+        if not self._has_forgotten and str(status.last_bad_message).endswith(_FORGOTTEN):
             self._has_forgotten = True
             log.error("this node has forgotten what it had confirmed: is its data directory an old copy?")
-        self._look_at_leadership(engine)
-        self._look_at_refusals(engine)
-        self._look_at_clients(engine)
-
-    def _look_at_readiness(self) -> None:
-        reasons, now = self._reasons(), self._time()
-        if reasons and self._unready_since is None:
-            self._unready_since = now
-            log.warning("this node cannot take writes", reasons=reasons)
-        elif not reasons and self._unready_since is not None:
-            log.info("this node takes writes again", after_s=round(now - self._unready_since, 1))
-            self._unready_since = None
-
-    def _look_at_leadership(self, engine: Engine) -> None:
-        led = frozenset(shard.number for shard in engine.shards if shard.replica.is_leader)
-        if gained := sorted(led - self._led):
+        led = status.led_shards
+        if gained := sorted(led - before.led_shards):
             log.info("this node leads more shards", shards=gained, leads=len(led))
-        if lost := sorted(self._led - led):
+        if lost := sorted(before.led_shards - led):
             log.info("this node leads fewer shards", shards=lost, leads=len(led))
-        self._led = led
+        self._log_refusals(denials)
+        for reason, event in GIVEN_UP.items():
+            if more := status.sessions.dropped.get(reason, 0) - before.sessions.dropped.get(reason, 0):
+                log.warning(event, count=more, client=last_dropped.get(reason), reason=reason)
 
-    def _look_at_refusals(self, engine: Engine) -> None:
+    def _log_refusals(self, denials: DenialLog) -> None:
         """ACL LOG adds what is refused again to the entry of the first time."""
-        denials = engine.registry.users.log
         if denials.total == self._refused_total:
             return
         more, self._refused_total = denials.total - self._refused_total, denials.total
@@ -98,10 +91,3 @@ class Watch:
             log.warning(event, count=count, user=entry.user, address=address, object=object_)
         if more:
             log.warning("more was refused: see ACL LOG", count=more)
-
-    def _look_at_clients(self, engine: Engine) -> None:
-        counted = engine.registry.counters
-        for reason, event in GIVEN_UP.items():
-            if (more := counted.dropped[reason] - self._dropped.get(reason, 0)) > 0:
-                log.warning(event, count=more, client=counted.last_dropped.get(reason), reason=reason)
-        self._dropped = dict(counted.dropped)

@@ -10,9 +10,9 @@ import pytest
 from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.reach import leader_fault
 from riverbus.core.consensus.shard import Settings
+from riverbus.core.health import unready_reasons
 from riverbus.core.state.roster import NodeFacts, peer_of
 from riverbus.core.state.rules import Rules
-from riverbus.core.status import unready_reasons
 from tests.core.delivery.links import FakeLinks
 
 
