@@ -187,7 +187,7 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=TURN.pairs, help="after each start; at least 2")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="for the other's nodes")
     options = parser.parse_intermixed_args()
-    if not any(options.checkout.glob("src/riverbus/_native*.so")):
+    if not Checkout(options.checkout).is_built:
         parser.error(f"{options.checkout} is no checkout with its native part: run `make setup` there")
     if options.starts < 1 or options.pairs < 2 or not set(options.loads) <= set(known):
         parser.error(f"it takes a start and two pairs or more, of these loads: {', '.join(known)}")

@@ -94,6 +94,10 @@ class Row:
             return "floor"
         return "aim" if self.aim_ours is None or (self.ours or 0.0) >= self.aim_ours else "floor"
 
+    def fails(self, budget: Budget) -> bool:
+        """A quick run's figures are noise, so only its errors count."""
+        return self.verdict == "error" or (self.verdict == "below floor" and not budget.is_quick)
+
     def take(self, ours: Sequence[float], peer: Sequence[float]) -> Row:
         """Fill in medians and the median of the pairs' ratios."""
         self.samples_ours, self.samples_peer = list(ours), list(peer)

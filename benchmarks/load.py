@@ -1,4 +1,4 @@
-"""The load generators' face: native/load.c, groups.c and pages.c, compiled at first use.
+"""The load generators' face: native/load.c, groups.c, pages.c and traffic.c, compiled at first use.
 
 They are C because they share two cores with the servers: load.c takes a fifth to two thirds of one where redis-server
 takes all of another. It leaves servers to peers.py and the meaning of its figures to the benchmarks.
@@ -7,11 +7,13 @@ takes all of another. It leaves servers to peers.py and the meaning of its figur
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from benchmarks.harness import STOP_SECONDS_MAX, BenchmarkError, Budget, busy_seconds, compiled
@@ -84,19 +86,19 @@ def consume(budget: Budget, **options: Option) -> float:
     return float(result["acked"] / result["seconds"])
 
 
-class Pages:
-    """native/pages.c, which says what its commands are. A command is done between `begin` and `end`."""
+class Interactive:
+    """A generator that takes commands, which its source describes. A command is done between `begin` and `end`."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
 
     def begin(self, *command: Option) -> None:
         assert self._process.stdin is not None
-        self._process.stdin.write(" ".join(map(_text, command)) + "\n")
-        self._process.stdin.flush()
+        with suppress(BrokenPipeError):  # it has failed, and `end` says why
+            os.write(self._process.stdin.fileno(), " ".join(map(_text, command)).encode() + b"\n")
 
     def end(self) -> dict[str, Any]:
-        """What the pages have seen; times by `times_of`. Raises BenchmarkError if the run is void."""
+        """The command's result; times by `times_of`. Raises BenchmarkError if the run is void."""
         assert self._process.stdout is not None
         answer = self._process.stdout.readline()
         if not answer.endswith("}\n"):
@@ -111,16 +113,19 @@ class Pages:
 
 
 @contextmanager
-def pages(**options: Option) -> Iterator[Pages]:
-    """Pages, a backend and a Redis client for the length of a `with`. `options` are those of native/pages.c."""
+def interactive(program: str, **options: Option) -> Iterator[Interactive]:
+    """native/PROGRAM.c with these options, for the length of a `with`."""
     with subprocess.Popen(
-        _command("pages", options), text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        _command(program, options), text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     ) as process:
         try:
-            yield Pages(process)
+            yield Interactive(process)
         finally:
             process.kill()
             process.wait(STOP_SECONDS_MAX)
+
+
+pages = partial(interactive, "pages")  # WebSocket clients, a backend and a Redis client
 
 
 def _command(program: str, options: dict[str, Option]) -> list[str]:

@@ -23,7 +23,7 @@ from hashlib import md5
 from pathlib import Path
 
 from benchmarks.harness import BenchmarkError, Budget, Pairs, Row, interleave, scratch_directory
-from benchmarks.load import Option, Pages, Times, pages, times_of
+from benchmarks.load import Interactive, Option, Times, pages, times_of
 from benchmarks.peers import CENTRIFUGO, Cluster, centrifugo, riverbus_node, riverbus_nodes
 from riverbus.runtime.config.apps import BUILT_IN
 
@@ -113,7 +113,7 @@ def _resident_bytes(process: int) -> int:
 
 def _measured_on_three(many: int, channels: int, seconds: float, gone_seconds: int) -> dict[str, float]:
     with riverbus_nodes() as nodes, ExitStack() as stack:
-        result = _posted(nodes, _pusher_request, seconds)
+        result = _posted(nodes, seconds)
         presence: dict[str, Option] = {"presence": 1, "channels": channels, "channel": "presence-bench"}
         ping: dict[str, Option] = {"ping_ports": [nodes[1].leader]}  # by the idle one: it must not wait for itself
         crowd = stack.enter_context(pages(pages=many, ports=[nodes[0].pages], **presence))
@@ -131,16 +131,22 @@ def _measured_on_three(many: int, channels: int, seconds: float, gone_seconds: i
 
 def _measured_on_two(many: int, channels: int, seconds: float) -> dict[str, float]:
     with centrifugo() as first, centrifugo() as second:
-        result = _posted([second], _centrifugo_request, seconds)
+        result = _posted([second], seconds)
         with pages(protocol=first.protocol, pages=many, channels=channels, ports=[first.pages]) as crowd:
             crowd.do("open")
             result["back"] = _killed(crowd, first, many, [second])
     return result
 
 
-def _posted(nodes: list[Cluster], request: Request, seconds: float) -> dict[str, float]:
+def backends_of(node: Cluster, ports: list[int]) -> AbstractContextManager[Interactive]:
+    """Connections that post events to these ports, by the HTTP API of the node's kind."""
+    request = _centrifugo_request if node.protocol == "centrifugo" else _pusher_request
+    return _pages_of(node, request, SOME, posters=BACKENDS, post_ports=ports)
+
+
+def _posted(nodes: list[Cluster], seconds: float) -> dict[str, float]:
     """How many requests a second are answered, and how soon when there are fewer. No page is subscribed."""
-    with _pages_of(nodes[0], request, SOME, posters=BACKENDS, post_ports=[node.pages for node in nodes]) as backends:
+    with backends_of(nodes[0], [node.pages for node in nodes]) as backends:
         backends.do("publish", 0, 0, seconds / 3)
         closed = backends.do("publish", 0, 0, seconds)
         return {
@@ -151,13 +157,13 @@ def _posted(nodes: list[Cluster], request: Request, seconds: float) -> dict[str,
 
 def posting_rate(node: Cluster, ports: list[int], budget: Budget) -> float:
     """Requests a second that these ports of Riverbus answer. For against.py."""
-    with _pages_of(node, _pusher_request, SOME, posters=BACKENDS, post_ports=ports) as backends:
+    with backends_of(node, ports) as backends:
         backends.do("publish", 0, 0, budget.warmup_seconds)
         closed = backends.do("publish", 0, 0, budget.seconds)
     return float(closed["sent"] / closed["seconds"])
 
 
-def _killed(crowd: Pages, node: Cluster, many: int, others: list[Cluster]) -> float:
+def _killed(crowd: Interactive, node: Cluster, many: int, others: list[Cluster]) -> float:
     """Seconds until all pages are subscribed at other nodes."""
     crowd.begin("return", many, [other.pages for other in others])
     os.kill(node.pid, signal.SIGKILL)
@@ -174,7 +180,7 @@ def _times(result: dict[str, object], key: str) -> Times:
 
 
 @contextmanager
-def _pages_of(node: Cluster, request: Request, count: int, **options: Option) -> Iterator[Pages]:
+def _pages_of(node: Cluster, request: Request, count: int, **options: Option) -> Iterator[Interactive]:
     """Pages and a backend that has so many events to send."""
     requests = [request(number) for number in range(count)]
     assert {len(each) for each in requests} == {len(requests[0])}

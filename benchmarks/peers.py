@@ -112,8 +112,11 @@ def bare_relay(name: str, payload_bytes: int) -> Iterator[Cluster]:
 
 
 @contextlib.contextmanager
-def nats_cluster(name: str = NATS_SYNCED) -> Iterator[Cluster]:
-    """Three servers, and a stream of three replicas for CHANNEL and CHANNEL.0, CHANNEL.1, ..."""
+def nats_cluster(name: str = NATS_SYNCED, republishes: bool = False) -> Iterator[Cluster]:
+    """Three servers, and a stream of three replicas for CHANNEL and CHANNEL.0, CHANNEL.1, ...
+
+    If it republishes, subscribers of DELIVERED.0 get what it has stored of CHANNEL.0, and so on.
+    """
     program = find_program("nats-server", "make peers")
     with scratch_directory() as directory, contextlib.ExitStack() as stack:
         base = free_ports(6)
@@ -136,6 +139,8 @@ def nats_cluster(name: str = NATS_SYNCED) -> Iterator[Cluster]:
             "max_bytes": -1,
             "duplicate_window": 120 * 10**9,
         }
+        if republishes:
+            stream["republish"] = {"src": f"{CHANNEL}.*", "dest": DELIVERED + ".{{wildcard(1)}}"}
         process, log = started[0]
         wait_until(lambda: _is_made(ports[0], "STREAM.CREATE.BENCH", stream), "nats-server", process, log)
         leader = ports[_stream_leader(ports[0])]
@@ -217,6 +222,10 @@ class Checkout:
     tree: Path = TREE
     variables: tuple[str, ...] = ()
 
+    @property
+    def is_built(self) -> bool:
+        return any(self.tree.glob("src/riverbus/_native*.so"))
+
     def command(self, *arguments: str) -> list[str]:
         """Its `riverbus`, with the Python and the packages of this environment."""
         environment = ("env", f"PYTHONPATH={self.tree / 'src'}", *self.variables)
@@ -272,13 +281,13 @@ def riverbus_node(config: str = "", checkout: Checkout = THIS) -> Iterator[Clust
 
 
 @contextlib.contextmanager
-def riverbus_nodes(config: str = "", checkout: Checkout = THIS) -> Iterator[list[Cluster]]:
-    """Three nodes of one cluster, each with ports of its own, so that one of them can be killed."""
+def riverbus_nodes(config: str = "", checkout: Checkout = THIS, shards: int = 1) -> Iterator[list[Cluster]]:
+    """Three nodes of one cluster, each with its own process id and ports. The first leads shard 0."""
     with scratch_directory() as directory, contextlib.ExitStack() as stack:
         base = free_ports(12)
         (directory / "secret").write_text("a secret of this measurement only\n")
         (directory / "secret").chmod(0o600)
-        configured = _configured(directory, config)
+        configured = [*_configured(directory, config), "--shards", str(shards)]
         members = ",".join(f"{node + 1}=127.0.0.1:{base + 4 * node + 3}" for node in range(3))
         nodes = []
         for node in range(3):

@@ -121,6 +121,7 @@ def save(rows: Sequence[Row], directory: Path) -> None:
 
 
 NAMES = (
+    "applications",
     "publish_pipelined",
     "publish_many",
     "publish_channels",

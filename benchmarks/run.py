@@ -48,8 +48,7 @@ def main(arguments: list[str] | None = None) -> int:
         if rows and directory is not None:
             report.save(rows, directory)
             console.print(f"written to {directory}")
-    failing = {"error"} if options.quick else {"error", "below floor"}
-    return 1 if any(row.verdict in failing for row in rows) else 0
+    return 1 if any(row.fails(budget) for row in rows) else 0
 
 
 if __name__ == "__main__":

@@ -14,16 +14,15 @@
 #include <arpa/inet.h>
 #include <netinet/tcp.h>
 #include <poll.h>
-#include <stdarg.h>
 #include <stdbool.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "common.h"
 #include "samples.h"
 #include "wire.h"
 
 #define CONSUMERS_MAX 64
-#define PORTS_MAX 16
 #define COUNT_MAX 1000
 #define FILL_WINDOW 1024 /* of the filling beforehand, which is not measured */
 #define ID_BYTES_MAX 48
@@ -49,15 +48,6 @@ static struct connection publisher, consumers[CONSUMERS_MAX];
 static struct bytes payload, add;
 static char *adds; /* FILL_WINDOW times `add` */
 static uint64_t sent, added, acked, now, starved;
-
-static void die(const char *format, ...) {
-    va_list arguments;
-    va_start(arguments, format);
-    vfprintf(stderr, format, arguments);
-    va_end(arguments);
-    fputc('\n', stderr);
-    exit(1);
-}
 
 static void open_connection(struct connection *connection, int port, long number) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};

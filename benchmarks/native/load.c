@@ -15,30 +15,24 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
-#include <stdarg.h>
 #include <stdbool.h>
 #include <sys/epoll.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "common.h"
 #include "samples.h"
 #include "wire.h"
 
 #define IN_BYTES (1 << 20)
 #define OUT_BYTES_MAX (256u << 20)
 #define DRAIN_NS 5000000000u
-#define PORTS_MAX 16
 #define CHANNELS_MAX 1000
 #define CHANNEL_DIGITS 3 /* of each channel's number, so that all deliveries have one size */
 #define TIMES_MAX (1u << 22) /* requests in flight on one connection, at most; a power of two */
 
 enum role { PUBLISHER, SUBSCRIBER, PINGER };
-
-struct ports {
-    int numbers[PORTS_MAX];
-    int count;
-};
 
 static struct {
     bool nats, stamps, rotates, adds; /* adds: XADD instead of PUBLISH */
@@ -75,15 +69,6 @@ static uint64_t sent_total, acked_total, delivered_bytes_total, delivered_total,
 static char first_error[200];
 static char scratch[IN_BYTES];
 static int poller;
-
-static void die(const char *format, ...) {
-    va_list arguments;
-    va_start(arguments, format);
-    vfprintf(stderr, format, arguments);
-    va_end(arguments);
-    fputc('\n', stderr);
-    exit(1);
-}
 
 static bool is_measured(uint64_t due) { return due >= warm_ns && due < end_ns; }
 
@@ -404,13 +389,6 @@ static uint64_t run(uint64_t *acked, uint64_t *delivered_bytes) {
     *delivered_bytes = delivered_bytes_total - bytes_before;
     for (uint64_t until = now + DRAIN_NS; now < until && !is_drained();) turn(now + 20000000u);
     return measured_ns;
-}
-
-static struct ports parse_ports(const char *text) {
-    struct ports ports = {{0}, 0};
-    for (char *rest = (char *)text; *rest && ports.count < PORTS_MAX; rest += *rest == ',')
-        ports.numbers[ports.count++] = (int)strtol(rest, &rest, 10);
-    return ports;
 }
 
 static void parse(const char *argument) {

@@ -16,17 +16,15 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
-#include <stdarg.h>
 #include <stdbool.h>
 #include <sys/epoll.h>
-#include <sys/resource.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "common.h"
 #include "hmac.h"
 #include "samples.h"
 
-#define PORTS_MAX 16
 #define PATIENCE_NS 60000000000u /* for a command to be done */
 #define DRAIN_NS 10000000000u    /* for the last events to arrive */
 #define AGAIN_NS 1000000000u     /* a page whose try has failed waits so long, as pusher-js does */
@@ -34,11 +32,6 @@
 #define PINGS_MAX (1u << 16) /* in flight, at most */
 #define MARK_SIZE 10         /* #00000000# */
 #define NAP_NS 500000u       /* real pages are elsewhere: a server should not have to wake this process for each of them */
-
-struct ports {
-    int numbers[PORTS_MAX];
-    int count;
-};
 
 static struct {
     bool centrifugo, presence; /* presence: each page is a user of its own */
@@ -83,15 +76,6 @@ static uint64_t request_count, next_request, delivered, *event_due;
 static uint32_t *event_pages; /* how many pages have it */
 static struct samples ack_times, deliver_times, last_times, return_times, pong_times;
 static char scratch[1 << 20];
-
-static void die(const char *format, ...) {
-    va_list arguments;
-    va_start(arguments, format);
-    vfprintf(stderr, format, arguments);
-    va_end(arguments);
-    fputc('\n', stderr);
-    exit(1);
-}
 
 /* --- connections ---------------------------------------------------------------------------------------------------- */
 
@@ -337,13 +321,6 @@ static void turn(uint64_t wake_ns) {
     }
 }
 
-static struct ports parse_ports(const char *text) {
-    struct ports ports = {{0}, 0};
-    for (char *rest = (char *)text; *rest && ports.count < PORTS_MAX; rest += *rest == ',')
-        ports.numbers[ports.count++] = (int)strtol(rest, &rest, 10);
-    return ports;
-}
-
 /* Until all pages are subscribed, and `count` of them were not meanwhile. */
 static void gather(long count) {
     uint64_t until = now + PATIENCE_NS;
@@ -438,10 +415,7 @@ static void read_requests(void) {
 
 int main(int count, char **arguments) {
     for (int at = 1; at < count; at++) parse(arguments[at]);
-    struct rlimit files;
-    getrlimit(RLIMIT_NOFILE, &files);
-    files.rlim_cur = files.rlim_max;
-    setrlimit(RLIMIT_NOFILE, &files);
+    raise_file_limit();
     poller = epoll_create1(0);
     now = now_ns();
     pages = calloc((size_t)options.pages + 1, sizeof *pages);

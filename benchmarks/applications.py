@@ -1,0 +1,188 @@
+"""`python -m benchmarks.applications [ROW ...]`: how fast are the commands that realtime applications send?
+
+tokens, scripts and rooms have 51 writers with one request in flight, 5,000 names picked at random, a reader for each
+name on its own connection, and payloads of 200 B. Every message must reach its reader exactly once.
+
+Beside each rate stands what a message costs: the CPU time of all server processes, and the Python calls on the nodes'
+main threads. Calls are counted by cProfile without builtins, in a short pass after the timed one.
+
+This command writes no files; `benchmarks.run applications` does. Exit code 1: a row has an error or is below its floor.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import statistics
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from rich.console import Console
+from rich.table import Table
+
+from benchmarks import application_loads as loads
+from benchmarks import peers, report
+from benchmarks.costs import Profiler, cpu_seconds, print_profile
+from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
+from benchmarks.peers import CENTRIFUGO, NATS, REDIS, THIS, Checkout, Cluster
+
+BUDGET = replace(FULL, seconds=2.5, warmup_seconds=1.0)
+PROFILE_SECONDS = 1.0
+CALLS = "Python calls"
+_CPU = ("CPU us", "user us", "generator us")  # per message, in the order of CpuSeconds
+_RATE = "rate"
+_DURABLE_REDIS = f"{REDIS}, fsync always"
+_VOLATILE_REDIS = f"{REDIS}, no disk"
+_ONE_SHARD = "1 shard"
+
+Start = Callable[[Checkout], AbstractContextManager[list[Cluster]]]
+
+
+@contextmanager
+def _listed(server: AbstractContextManager[Cluster]) -> Iterator[list[Cluster]]:
+    with server as started:
+        yield [started]
+
+
+@contextmanager
+def _redis(is_durable: bool) -> Iterator[list[Cluster]]:
+    with peers.redis_server(is_durable=is_durable) as port:
+        pid = peers.resp_call(port, "INFO", "server").partition("process_id:")[2].split()[0]
+        yield [Cluster("resp", port, [], int(pid))]
+
+
+def _one_node(checkout: Checkout) -> AbstractContextManager[list[Cluster]]:
+    return _listed(peers.riverbus_node(checkout=checkout))
+
+
+_three_nodes = partial(peers.riverbus_nodes, "")
+_eight_shards = partial(_three_nodes, shards=8)
+_PEERS: dict[str, Start] = {
+    _DURABLE_REDIS: lambda _: _redis(is_durable=True),
+    _VOLATILE_REDIS: lambda _: _redis(is_durable=False),
+    NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
+    CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
+    _ONE_SHARD: _three_nodes,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    text: str
+    load: loads.Load
+    floor: float
+    aim: float
+    peer: str = _DURABLE_REDIS
+    start: Start = _one_node
+
+
+CASES = {
+    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.6, 1),
+    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.2, 0.5),
+    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.55, 0.8, _VOLATILE_REDIS),
+    "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 1.4, 2, NATS, _three_nodes),
+    "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.6, 0.8, _ONE_SHARD, _eight_shards),
+    "set": Case("SET EX, 50 clients, one by one", loads.SET, 0.5, 0.8),
+    "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.25, 0.5),
+    "minid": Case("XADD MINID to 5,000 streams, 50 clients, pipelines of 64", loads.MINID, 0.4, 1),
+    "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.5, 1, start=_three_nodes),
+    "events": Case("3 nodes, POST /events", loads.events, 0.3, 0.6, CENTRIFUGO, _three_nodes),
+}
+
+
+def measure(budget: Budget) -> list[Row]:
+    return [compare(case, budget) for case in CASES.values()]
+
+
+def compare(
+    case: Case, budget: Budget, checkout: Checkout = THIS, *, has_peer: bool = True, shows_profile: bool = False
+) -> Row:
+    """The row of one case. Its details are the costs per message. Without its peer, it is not judged."""
+    costs: dict[str, object] = {}
+
+    def ours() -> dict[str, float]:
+        with scratch_directory() as directory:
+            profiler = Profiler(directory)
+            with case.start(profiler.attached_to(checkout)) as nodes, case.load(nodes, budget) as run:
+                figures = _timed(run, budget)
+                if CALLS not in costs:
+                    with profiler.recording([node.pid for node in nodes]) as functions:
+                        messages = run(min(budget.seconds, PROFILE_SECONDS)).messages
+                    costs[CALLS] = sum(function.calls for function in functions) / messages
+                    if shows_profile:
+                        print_profile(functions, messages)
+        return figures
+
+    def peer(name: str) -> dict[str, float]:
+        with _PEERS[name](checkout) as servers, case.load(servers, budget) as run:
+            return _timed(run, budget)
+
+    pairs = interleave(ours, peer, [case.peer] if has_peer else [], budget)
+    for prefix, samples in (("", pairs.ours), ("peer's ", pairs.peers.setdefault(case.peer, Samples()))):
+        costs |= {prefix + name: statistics.median(samples[name]) for name in _CPU if name in samples}
+    row = pairs.fill(Row("applications", case.text, "messages/s", case.peer, details=costs), _RATE)
+    return replace(row, floor=case.floor, aim=case.aim) if has_peer else replace(row, peer_name="")
+
+
+def _timed(run: loads.Run, budget: Budget) -> dict[str, float]:
+    run(budget.warmup_seconds)
+    before = cpu_seconds()
+    result = run(budget.seconds)
+    spent = zip(_CPU, before, cpu_seconds(), strict=True)
+    return {_RATE: result.rate} | {name: (end - start) * 1e6 / result.messages for name, start, end in spent}
+
+
+def _costs_table(rows: dict[str, Row]) -> Table:
+    columns = dict.fromkeys(name for row in rows.values() for name in row.details)
+    table = Table("per message", show_edge=False)
+    for column in columns:
+        table.add_column(column, justify="right")
+    for name, row in rows.items():
+        table.add_row(name, *(f"{row.details[column]:,.1f}" if column in row.details else "-" for column in columns))
+    return table
+
+
+def _parse(arguments: list[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="benchmarks.applications", description=__doc__)
+    parser.add_argument("rows", nargs="*", metavar="ROW", default=list(CASES), help=", ".join(CASES))
+    parser.add_argument("--seconds", type=float, default=BUDGET.seconds, help="of each sample (%(default)s)")
+    parser.add_argument("--pairs", type=int, default=BUDGET.pairs, help="samples of each system (%(default)s)")
+    parser.add_argument("--checkout", type=Path, default=THIS.tree, help="run the nodes of this built checkout")
+    parser.add_argument("--no-peer", action="store_true", help="measure only Riverbus")
+    parser.add_argument("--profile", action="store_true", help="print the nodes' profile for each row")
+    parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
+    options = parser.parse_intermixed_args(arguments)
+    if unknown := [name for name in options.rows if name not in CASES]:
+        parser.error(f"no row is called {', '.join(unknown)}; there are {', '.join(CASES)}")
+    if options.pairs < 1 or not 0 < options.seconds <= 60:
+        parser.error("--pairs must be at least 1, and --seconds above 0 and at most 60")
+    if not Checkout(options.checkout).is_built:
+        parser.error(f"{options.checkout} is not a built checkout: run `make setup` there")
+    return options
+
+
+def main(arguments: list[str] | None = None) -> int:
+    options = _parse(arguments)
+    budget = QUICK if options.quick else replace(BUDGET, pairs=options.pairs, seconds=options.seconds)
+    checkout = Checkout(options.checkout.resolve())
+    console = Console(width=None if sys.stdout.isatty() else 180)
+    rows: dict[str, Row] = {}
+    try:
+        for name in options.rows:
+            console.print(f"measuring {name}")
+            rows[name] = compare(
+                CASES[name], budget, checkout, has_peer=not options.no_peer, shows_profile=options.profile
+            )
+    finally:
+        report.show(list(rows.values()), console)
+        console.print("", _costs_table(rows))
+    return 1 if any(row.fails(budget) for row in rows.values()) else 0
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave every `with`: the servers stop
+    sys.exit(main())

@@ -1,0 +1,106 @@
+"""What running servers spend on a load: CPU time from /proc, and Python calls from cProfile."""
+
+from __future__ import annotations
+
+import os
+import pstats
+import signal
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.harness import NATIVE, START_SECONDS_MAX, BenchmarkError
+from benchmarks.peers import Checkout
+
+_HOOK = Path(__file__).parent / "profiler"
+_GENERATORS = {source.stem for source in NATIVE.glob("*.c")}
+_LINES_SHOWN = 40
+
+
+class CpuSeconds(NamedTuple):
+    servers: float
+    servers_user: float
+    generators: float
+
+
+def cpu_seconds() -> CpuSeconds:
+    """Of this process's descendants, which include script sandboxes. Use differences while the servers run."""
+    tick = 1 / os.sysconf("SC_CLK_TCK")
+    children = defaultdict(list)
+    for pid in filter(str.isdigit, (entry.name for entry in Path("/proc").iterdir())):
+        with suppress(OSError):  # it has just ended
+            name, _, rest = Path(f"/proc/{pid}/stat").read_text(errors="replace").partition("(")[2].rpartition(")")
+            fields = rest.split()
+            children[fields[1]].append((pid, name, int(fields[11]) * tick, int(fields[12]) * tick))
+    servers = servers_user = 0.0
+    generators = os.times().children_user + os.times().children_system  # those that have ended
+    remaining = children[str(os.getpid())]
+    while remaining:
+        pid, name, user, system = remaining.pop()
+        remaining += children[pid]
+        if name in _GENERATORS:
+            generators += user + system
+        else:
+            servers += user + system
+            servers_user += user
+    return CpuSeconds(servers, servers_user, generators)
+
+
+class Function(NamedTuple):
+    file: str
+    name: str
+    calls: int
+    own_seconds: float  # includes the builtins and native code that it calls
+    total_seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Profiler:
+    """Profiles running nodes, once each, by way of profiler/sitecustomize.py."""
+
+    directory: Path
+
+    def attached_to(self, checkout: Checkout) -> Checkout:
+        """The checkout whose nodes can be profiled."""
+        hook = (f"PYTHONPATH={_HOOK}:{checkout.tree / 'src'}", f"BENCHMARK_PROFILES={self.directory}")
+        return replace(checkout, variables=(*checkout.variables, *hook))
+
+    @contextmanager
+    def recording(self, pids: Sequence[int]) -> Iterator[list[Function]]:
+        """The list is filled at the end of the `with`, with sums over the nodes."""
+        functions: list[Function] = []
+        self._signal(pids, signal.SIGUSR1, "started")
+        yield functions
+        profile = pstats.Stats(*map(str, self._signal(pids, signal.SIGUSR2, "prof")))
+        for (file, line, name), (_, calls, own, total, _) in profile.stats.items():  # type: ignore[attr-defined]
+            functions.append(Function(file.rpartition("/riverbus/")[2], f"{line} {name}", calls, own, total))
+
+    def _signal(self, pids: Sequence[int], number: signal.Signals, suffix: str) -> list[Path]:
+        """Waits for the files by which the nodes confirm it."""
+        for pid in pids:
+            os.kill(pid, number)
+        files = [self.directory / f"{pid}.{suffix}" for pid in pids]
+        until = time.monotonic() + START_SECONDS_MAX
+        while not all(file.exists() for file in files):
+            if time.monotonic() > until:
+                raise BenchmarkError(f"a node's profiler did not respond to {number.name}")
+            time.sleep(0.01)
+        return files
+
+
+def print_profile(functions: Sequence[Function], messages: int) -> None:
+    """The functions that take the most time, and the files with the most calls. All figures are per message."""
+    print(f"{'calls':>8} {'own us':>8} {'total us':>8}  per message, of {messages:,}; wall time under cProfile")
+    for each in sorted(functions, key=lambda each: -each.own_seconds)[:_LINES_SHOWN]:
+        figures = (each.calls, each.own_seconds * 1e6, each.total_seconds * 1e6)
+        print(*(f"{figure / messages:8.2f}" for figure in figures), f" {each.file}:{each.name}")
+    by_file: Counter[str] = Counter()
+    for each in functions:
+        by_file[each.file] += each.calls
+    print(f"\n{'calls':>8}  by file")
+    for file, calls in by_file.most_common(_LINES_SHOWN):
+        print(f"{calls / messages:8.2f}  {file}")

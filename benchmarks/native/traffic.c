@@ -1,0 +1,278 @@
+/* Writers that send any request to names picked at random, and a reader for each name on its own connection.
+ *
+ * Arguments are key=value, see `options`. `request` is the bytes of one message's commands. Markers in it are overwritten
+ * by as many digits: the name's number, the writer's number, and a serial number with which the payload begins.
+ * A writer sends `pipeline` requests and reads all their replies before it sends again.
+ *
+ * Each line on stdin is a number of seconds. The writers work for that long, then everything outstanding is awaited, and
+ * a line of JSON gives the messages and the time, including that wait. An error reply, or a message that is lost, repeated,
+ * changed or delivered to another name's reader, voids the run: exit code 1, with the reason on stderr.
+ */
+#define _GNU_SOURCE
+#include <arpa/inet.h>
+#include <netinet/tcp.h>
+#include <stdbool.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "common.h"
+#include "samples.h"
+#include "wire.h"
+
+#define NAME_MARKER "@@@@"
+#define WRITER_MARKER "^^^^"
+#define SERIAL_MARKER "#########"
+#define SERIAL_DIGITS (sizeof SERIAL_MARKER - 1)
+#define NUMBERS_MAX 10000       /* of names and of writers: what their markers can hold */
+#define MESSAGES_MAX 200000000u /* in the life of the process */
+#define CONNECTING_MAX 100      /* fewer than a server's listen backlog holds */
+#define EVENTS_MAX 256
+
+static struct {
+    bool nats, xread;   /* xread: readers block in XREAD; otherwise they subscribe */
+    struct ports ports; /* connections are dealt over them in turn */
+    long writers, names, pipeline, replies; /* replies: to one request */
+    double patience;                        /* seconds, for connecting and for the last messages */
+    const char *request, *payload;
+    const char *source; /* what readers read, followed by the name's number; NULL: there are no readers */
+} options = {.writers = 1, .names = 1, .pipeline = 1, .replies = 1, .patience = 30};
+
+struct connection {
+    int fd;
+    bool is_reader, is_ready;
+    long number, awaited; /* awaited: a writer's outstanding replies */
+    char *rest;           /* what was read and is not a whole reply yet */
+    size_t rest_size;
+};
+
+static int poller;
+static long connecting, busy_writers;
+static uint64_t now, writing_until, sent, undelivered;
+static uint16_t *recipients; /* by serial number: 1 + the reader's number, or 0 once it has the message */
+static size_t request_size, payload_size;
+static char *outgoing, incoming[1 << 22];
+
+static void transmit(struct connection *connection, const char *data, size_t size) {
+    if (send(connection->fd, data, size, MSG_NOSIGNAL) != (ssize_t)size) die("send: %m");
+}
+
+__attribute__((format(printf, 2, 3))) static void transmit_text(struct connection *connection, const char *format, ...) {
+    char text[1024];
+    va_list arguments;
+    va_start(arguments, format);
+    int size = vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    if (size >= (int)sizeof text) die("too long: %s", text);
+    transmit(connection, text, (size_t)size);
+}
+
+/* --- writers ---------------------------------------------------------------------------------------------------------- */
+
+static void fill_in(char *request, const char *marker, uint64_t number) {
+    size_t digits = strlen(marker);
+    for (char *at = request; (at = strstr(at, marker)) != NULL; at += digits) {
+        uint64_t rest = number;
+        for (size_t digit = digits; digit > 0; digit--, rest /= 10) at[digit - 1] = (char)('0' + rest % 10);
+    }
+}
+
+static void write_pipeline(struct connection *writer) {
+    char *request = outgoing;
+    for (long count = 0; count < options.pipeline; count++, sent++, request += request_size) {
+        uint64_t name = (uint64_t)(random() % options.names);
+        if (sent == MESSAGES_MAX) die("more than %u messages", MESSAGES_MAX);
+        memcpy(request, options.request, request_size + 1);
+        fill_in(request, NAME_MARKER, name);
+        fill_in(request, WRITER_MARKER, (uint64_t)writer->number);
+        fill_in(request, SERIAL_MARKER, sent);
+        if (options.source != NULL) recipients[sent] = (uint16_t)(name + 1), undelivered++;
+    }
+    writer->awaited = options.pipeline * options.replies;
+    busy_writers++;
+    transmit(writer, outgoing, (size_t)(request - outgoing));
+}
+
+static void on_reply(struct connection *writer) {
+    if (writer->awaited == 0) die("a reply without a request");
+    if (--writer->awaited > 0) return;
+    busy_writers--;
+    if (now < writing_until) write_pipeline(writer);
+}
+
+/* --- readers ---------------------------------------------------------------------------------------------------------- */
+
+static void on_message(struct connection *reader, const char *payload, size_t size) {
+    if (size != payload_size || memcmp(payload + SERIAL_DIGITS, options.payload + SERIAL_DIGITS, size - SERIAL_DIGITS) != 0)
+        die("not what was sent: %.*s", (int)size, payload);
+    uint64_t serial = strtoull(payload, NULL, 10);
+    if (serial >= sent || recipients[serial] != reader->number + 1) die("message %lu came twice or to the wrong reader", serial);
+    recipients[serial] = 0;
+    undelivered--;
+}
+
+static void read_after(struct connection *reader, struct bytes id) {
+    transmit_text(reader, "*6\r\n$5\r\nXREAD\r\n$5\r\nBLOCK\r\n$1\r\n0\r\n$7\r\nSTREAMS\r\n$%zu\r\n%s%04ld\r\n$%zu\r\n%.*s\r\n",
+                  strlen(options.source) + 4, options.source, reader->number, id.size, (int)id.size, id.data);
+}
+
+static void on_ready(struct connection *connection) {
+    connection->is_ready = true;
+    connecting--;
+    if (connection->is_reader && options.xread) read_after(connection, (struct bytes){"0-0", 3});
+}
+
+/* --- protocols: each handles one reply and returns its size, or 0 while it is incomplete ------------------------------- */
+
+static size_t take_resp(struct connection *connection, char *data, size_t size) {
+    static struct bytes strings[sizeof incoming / 6]; /* the reply's bulk strings, however they are nested */
+    size_t count = 0, at = 0;
+    for (long values = 1; values > 0; values--) {
+        char *line = data + at, *end = memchr(line, '\n', size - at);
+        if (end == NULL) return 0;
+        if (*line == '-') die("refused: %.*s", (int)(end - line - 1), line);
+        long length = *line == '*' || *line == '$' ? atol(line + 1) : 0;
+        if (length < 0) die("a null reply");
+        at = (size_t)(end + 1 - data);
+        if (*line == '*') values += length;
+        if (*line != '$') continue;
+        if ((at += (size_t)length + 2) > size) return 0;
+        strings[count++] = (struct bytes){end + 1, (size_t)length};
+    }
+    if (!connection->is_ready) {
+        on_ready(connection);
+    } else if (!connection->is_reader) {
+        on_reply(connection);
+    } else if (!options.xread && count == 3) { /* "message", the channel, the payload */
+        on_message(connection, strings[2].data, strings[2].size);
+    } else if (options.xread && count > 1 && count % 3 == 1) { /* the stream, then each entry's id, field and value */
+        for (size_t value = 3; value < count; value += 3) on_message(connection, strings[value].data, strings[value].size);
+        read_after(connection, strings[count - 3]);
+    } else {
+        die("not a message: %.*s", (int)at, data);
+    }
+    return at;
+}
+
+static size_t take_nats(struct connection *connection, char *data, size_t size) {
+    struct frame frame = nats_frame(data, size);
+    if (frame.kind == FRAME_ERROR) die("refused: %.*s", (int)frame.size, data);
+    if (frame.kind == FRAME_PING) transmit_text(connection, "PONG\r\n");
+    if (frame.kind == FRAME_OTHER && memcmp(data, "PONG", 4) == 0) on_ready(connection);
+    if (frame.kind != FRAME_MESSAGE) return frame.size;
+    if (connection->is_reader) on_message(connection, frame.payload, frame.payload_size);
+    else if (memmem(frame.payload, frame.payload_size, "\"error\"", 7)) die("refused: %.*s", (int)frame.size, data);
+    else on_reply(connection);
+    return frame.size;
+}
+
+/* --- connections ------------------------------------------------------------------------------------------------------ */
+
+static void receive(struct connection *connection) {
+    size_t size = connection->rest_size, used = 0, taken;
+    if (size == sizeof incoming) die("a reply of more than %zu bytes", size);
+    if (size > 0) memcpy(incoming, connection->rest, size);
+    ssize_t got = recv(connection->fd, incoming + size, sizeof incoming - size, 0);
+    if (got <= 0) die("the server closed a connection");
+    size += (size_t)got;
+    while ((taken = (options.nats ? take_nats : take_resp)(connection, incoming + used, size - used)) > 0) used += taken;
+    connection->rest_size = size - used;
+    if (used < size) connection->rest = memcpy(realloc(connection->rest, size - used), incoming + used, size - used);
+}
+
+static void turn(uint64_t waiting_since) {
+    struct epoll_event events[EVENTS_MAX];
+    int count = epoll_wait(poller, events, EVENTS_MAX, 100);
+    now = now_ns();
+    if (now > waiting_since + (uint64_t)(options.patience * 1e9))
+        die("%lu messages never arrived, and %ld connections got no reply", undelivered, busy_writers + connecting);
+    for (int at = 0; at < count; at++) receive(events[at].data.ptr);
+}
+
+/* Sends what the server answers once the connection is ready for use. */
+static void handshake(struct connection *connection) {
+    const char *source = connection->is_reader ? options.source : "_INBOX.";
+    if (options.nats)
+        transmit_text(connection, NATS_CONNECT "SUB %s%04ld 1\r\nPING\r\n", source, connection->number);
+    else if (connection->is_reader && !options.xread)
+        transmit_text(connection, "*2\r\n$9\r\nSUBSCRIBE\r\n$%zu\r\n%s%04ld\r\n", strlen(source) + 4, source, connection->number);
+    else
+        transmit_text(connection, "*1\r\n$4\r\nPING\r\n");
+    connecting++;
+}
+
+static int dial(int port) {
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
+    address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    int fd = socket(AF_INET, SOCK_STREAM, 0), one = 1;
+    if (fd < 0) die("socket: %m");
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &(struct timeval){.tv_sec = (time_t)options.patience + 1}, sizeof(struct timeval));
+    /* Close by reset: thousands of sockets in TIME_WAIT would use up the local ports. */
+    setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
+    if (connect(fd, (struct sockaddr *)&address, sizeof address) != 0) die("connect: %m");
+    return fd;
+}
+
+static struct connection *connect_all(long count, bool are_readers) {
+    struct connection *all = calloc((size_t)count, sizeof *all);
+    uint64_t began = now_ns();
+    for (long number = 0; number < count; number++) {
+        int fd = dial(options.ports.numbers[number % options.ports.count]);
+        all[number] = (struct connection){.fd = fd, .is_reader = are_readers, .number = number};
+        epoll_ctl(poller, EPOLL_CTL_ADD, fd, &(struct epoll_event){.events = EPOLLIN, .data.ptr = &all[number]});
+        handshake(&all[number]);
+        while (connecting >= CONNECTING_MAX) turn(began);
+    }
+    while (connecting > 0) turn(began);
+    return all;
+}
+
+/* --- the run ---------------------------------------------------------------------------------------------------------- */
+
+static void run(struct connection *writers, double seconds) {
+    uint64_t began = now = now_ns(), sent_before = sent;
+    writing_until = began + (uint64_t)(seconds * 1e9);
+    for (long number = 0; number < options.writers; number++) write_pipeline(&writers[number]);
+    while (busy_writers > 0 || undelivered > 0) turn(writing_until);
+    printf("{\"sent\": %lu, \"seconds\": %.6f}\n", sent - sent_before, (double)(now_ns() - began) / 1e9);
+    fflush(stdout);
+}
+
+static void parse(const char *argument) {
+    const char *value = strchr(argument, '=');
+    if (value == NULL) die("not key=value: %s", argument);
+    size_t size = (size_t)(value++ - argument);
+#define KEY(name) (size == strlen(name) && memcmp(argument, name, size) == 0)
+    if (KEY("protocol")) options.nats = strcmp(value, "nats") == 0;
+    else if (KEY("ports")) options.ports = parse_ports(value);
+    else if (KEY("writers")) options.writers = atol(value);
+    else if (KEY("names")) options.names = atol(value);
+    else if (KEY("pipeline")) options.pipeline = atol(value);
+    else if (KEY("replies")) options.replies = atol(value);
+    else if (KEY("patience")) options.patience = atof(value);
+    else if (KEY("request")) options.request = value, request_size = strlen(value);
+    else if (KEY("payload")) options.payload = value, payload_size = strlen(value);
+    else if (KEY("subscribe")) options.source = value;
+    else if (KEY("xread")) options.source = value, options.xread = true;
+    else die("no such option: %s", argument);
+#undef KEY
+}
+
+int main(int count, char **arguments) {
+    for (int at = 1; at < count; at++) parse(arguments[at]);
+    if (options.ports.count == 0 || request_size == 0 || payload_size < SERIAL_DIGITS) die("ports, request and payload are needed");
+    if (options.names < 1 || options.names > NUMBERS_MAX || options.writers < 1 || options.writers > NUMBERS_MAX)
+        die("names and writers: 1 to %d", NUMBERS_MAX);
+    if (options.pipeline < 1 || options.replies < 1) die("pipeline and replies: at least 1");
+    raise_file_limit();
+    poller = epoll_create1(0);
+    outgoing = malloc(request_size * (size_t)options.pipeline + 1);
+    recipients = calloc(MESSAGES_MAX, sizeof *recipients); /* only the pages in use take memory */
+    if (outgoing == NULL || recipients == NULL) die("out of memory");
+    if (options.source != NULL) connect_all(options.names, true);
+    struct connection *writers = connect_all(options.writers, false);
+    if (options.nats) usleep(500000); /* NATS confirms a subscription before its other servers know of it */
+    for (double seconds; scanf("%lf", &seconds) == 1;) run(writers, seconds);
+    return 0;
+}
