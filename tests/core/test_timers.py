@@ -51,3 +51,12 @@ def test_a_callback_may_cancel_another_that_is_due_and_schedule_a_new_one() -> N
     timers.now = 1
     timers.fire()
     assert fired == ["new"]
+
+
+def test_cancelled_timers_do_not_pile_up_behind_one_that_waits() -> None:
+    timers = Timers()
+    timers.schedule(1, print)
+    for _ in range(10_000):
+        timers.schedule(2, print).cancel()
+    assert len(timers._heap) < 2000
+    assert timers.next_at() == 1

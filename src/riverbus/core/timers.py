@@ -9,22 +9,20 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
+import msgspec
 
-class Timer:
+_PURGE_MIN = 1024
+
+
+class Timer(msgspec.Struct, order=True):
     """One scheduled callback; `cancel` is idempotent and may be called from within a callback."""
 
-    __slots__ = ("at", "callback", "order")
-
-    def __init__(self, at: float, order: int, callback: Callable[[], None]) -> None:
-        self.at = at
-        self.order = order
-        self.callback: Callable[[], None] | None = callback
+    at: float
+    order: int  # unique, so callbacks are never compared
+    callback: Callable[[], None] | None
 
     def cancel(self) -> None:
         self.callback = None
-
-    def __lt__(self, other: Timer) -> bool:
-        return (self.at, self.order) < (other.at, other.order)
 
 
 class Timers:
@@ -35,8 +33,13 @@ class Timers:
         self.wall_ms = 0  # what this machine's clock shows, which may be wrong: Unix milliseconds
         self._heap: list[Timer] = []
         self._count = 0
+        self._purge_at = _PURGE_MIN
 
     def schedule(self, at: float, callback: Callable[[], None]) -> Timer:
+        if len(self._heap) >= self._purge_at:  # most timeouts are cancelled long before they are due
+            self._heap = [timer for timer in self._heap if timer.callback is not None]
+            heapq.heapify(self._heap)
+            self._purge_at = _PURGE_MIN + 2 * len(self._heap)
         self._count += 1
         timer = Timer(at, self._count, callback)
         heapq.heappush(self._heap, timer)

@@ -82,8 +82,13 @@ class CatchUp:
             return False
         if session.is_blocked:
             self.fall_behind(key, first.previous())
+        return self.offer(data)
+
+    def offer(self, data: bytes) -> bool:
+        """Delivers the bytes, unless the socket is full."""
+        if self._session.is_blocked:
             return False
-        session.outbox.stream.append(data)
+        self._session.outbox.stream.append(data)
         return True
 
     def fall_behind(self, key: Key, after: MessageId) -> None:

@@ -1,9 +1,8 @@
 """Fan-out: knows which subscriber of this node receives which channel, and hands out messages in one loop.
 
-Each run goes, in log order, to `receivers` (for the publisher's reply) and then to `on_run`. Consecutive runs of one
-channel and kind are joined; `spill` writes them out when another channel's come, before any subscription changes, and
-at the end of the turn. So the order between channels is kept, and a subscriber gets one append a turn and channel.
-Bytes are made once for each (joined run, protocol, space, pattern) and shared.
+Runs arrive in log order. Consecutive runs of one channel and kind are joined. The last ones are held back until another
+channel's arrive, a subscription changes, or the turn ends (`spill`). So the order between channels is kept, and a
+subscriber gets one append a turn and channel. Bytes are made once for each (joined run, protocol, space, pattern).
 
 A run that nobody here receives costs some dictionary lookups. Which patterns match a channel is remembered, for a
 bounded number of channels, until a pattern comes or goes.
@@ -15,8 +14,7 @@ appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus.core.counters import FLEETING_UNREAD
@@ -26,7 +24,7 @@ from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.journal.notes import Key
 from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX
-from riverbus.messages import ID_MIN, PUBLISH, SPUBLISH, MessageId
+from riverbus.messages import ID_MIN, PUBLISH, XADD, MessageId
 
 if TYPE_CHECKING:
     from riverbus._native import Runs
@@ -46,11 +44,12 @@ MATCHED_PER_PUBLISH = 4  # so many deliveries by a pattern take the time of a pu
 class Subscribers:
     """The subscribers of one channel, pattern or shard channel, grouped by protocol, in order of subscription."""
 
-    __slots__ = ("count", "glob", "groups")
+    __slots__ = ("count", "glob", "groups", "space")
 
-    def __init__(self, glob: Glob | None) -> None:
+    def __init__(self, space: str, glob: Glob | None) -> None:
         self.groups: list[tuple[ReplyEncoder, dict[Outbox, None]]] = []
         self.count = 0
+        self.space = space
         self.glob = glob
 
     def add(self, outbox: Outbox) -> None:
@@ -79,7 +78,8 @@ class Subscribers:
 
 
 Table = dict[bytes, Subscribers]
-_NOBODY: tuple[Subscribers, ...] = ()
+Span = tuple[MessageId, Sequence[bytes]]  # payloads with consecutive ids, and the first of those
+Joined = tuple[bytes, int, tuple[Subscribers, ...], list[Span]]  # channel, kind, audience, messages
 
 
 class Fanout:
@@ -103,11 +103,7 @@ class Fanout:
         # Matching patterns by channel, in two generations: a cheap stand-in for least recently used.
         self._young: dict[bytes, tuple[Subscribers, ...]] = {}
         self._old: dict[bytes, tuple[Subscribers, ...]] = {}
-        # The joined runs that wait for `spill`.
-        self._channel = b""
-        self._kind = -1
-        self.runs: list[tuple[MessageId, Sequence[bytes]]] = []
-        self._targets: tuple[Subscribers | None, Subscribers | None, tuple[Subscribers, ...]] = (None, None, ())
+        self.runs: list[Joined] = []  # held back for `spill`
         # The first channel and id handed out since the registry last looked.
         self.first_out: tuple[bytes, MessageId] | None = None
         self.hits: list[tuple[CatchUp, bytes]] = []  # deliveries to sessions that lag; see core/delivery/catch_up.py
@@ -121,7 +117,7 @@ class Fanout:
         subscribers = table.get(name)
         if subscribers is None:
             glob = Glob(name) if space == "pattern" else None
-            subscribers = table[name] = Subscribers(glob)
+            subscribers = table[name] = Subscribers(space, glob)
             if glob is not None:
                 self._globs.add(glob)
                 self._forget_matches()
@@ -157,7 +153,7 @@ class Fanout:
         self._young[channel] = found
         return found
 
-    # --- the trip ---------------------------------------------------------------------------------------------------
+    # --- delivery ---------------------------------------------------------------------------------------------------
 
     def take_pattern_work(self) -> int:
         """The time that patterns took since the last call. The unit is a publish that matches no pattern."""
@@ -165,20 +161,23 @@ class Fanout:
         matched, self._matched = self._matched, 0
         return asked // ASKED_PER_PUBLISH + matched // MATCHED_PER_PUBLISH
 
+    def _audience(self, channel: bytes, kind: int) -> tuple[Subscribers, ...]:
+        """Who receives a message of this kind, in the order of delivery."""
+        if kind == XADD:
+            return ()
+        exact = (self._channels if kind == PUBLISH else self._shards).get(channel)
+        found: tuple[Subscribers, ...] = () if exact is None else (exact,)
+        if self._patterns and kind == PUBLISH:
+            found += self._matching(channel)
+        if channel in self._bus:
+            found += (self._bus[channel],)
+        return found
+
     def receivers(self, channel: bytes, kind: int) -> int:
         """How many subscriptions on this node a message of this kind goes to."""
-        if kind == PUBLISH:
-            exact = self._channels.get(channel)
-            count = sum([each.count for each in self._matching(channel)]) if self._patterns else 0
-        elif kind == SPUBLISH:
-            exact = self._shards.get(channel)
-            count = 0
-        else:
-            return 0
-        if exact is not None:
-            count += exact.count
-        if self._bus and (with_ids := self._bus.get(channel)) is not None:
-            count += with_ids.count
+        count = 0
+        for subscribers in self._audience(channel, kind):
+            count += subscribers.count
         return count
 
     def receivers_of(self, runs: Runs) -> list[int]:
@@ -194,158 +193,104 @@ class Fanout:
         self.traffic.tally.add(channel, run.count, run.body_bytes)
         if self._blocked.waiting:
             self._blocked.on_run(channel, run.count)
-        if self.held_bytes:  # somebody subscribes here
-            self._join(channel, run, first)
+        if self.held_bytes and run.kind != XADD:
+            self._join([(0, channel, run.kind, run.count)], [first], lambda _: run.payloads())
 
     def on_runs(self, runs: Runs) -> None:
-        """`on_run` of each. Those that nobody here receives or waits for are passed over natively."""
+        """A batch has appended these messages. Those that nobody here receives or waits for are skipped natively."""
         self.traffic.tally.add_runs(runs)
         if self._blocked.waiting:
             for _, channel, _, count in runs.named_in((self._blocked.waiting,)):
                 self._blocked.on_run(channel, count)
-        if not self.held_bytes or not (heard := runs.named_in(None if self._patterns else self._by_name)):
-            return
-        if len(runs) == 1:
-            self._join(heard[0][1], runs.run(0), *runs.firsts())
-            return
-        firsts, before = runs.firsts(), self._channel if self.runs else None
-        for (at, channel, kind, count), behind in pairwise([*heard, heard[-1]]):
-            is_alone = before != channel != behind[1]  # the last one may be joined by a run of the next batch
-            before = channel
-            if not is_alone or kind != PUBLISH or self._patterns or channel in self._bus:
-                self._join(channel, runs.run(at), firsts[at])
-            elif (exact := self._channels.get(channel)) is not None:  # as `_join` and `spill`, in fewer calls
-                if self.runs:
-                    self.spill()
-                first, payloads = firsts[at], runs.payloads(at)
-                self.first_out = self.first_out or (channel, first)
-                for encoder, members in exact.groups:
-                    self._hand_out(members, encoder.deliver("channel", channel, None, first, payloads), count)
-                if self.hits:
-                    self._settle(("channel", channel, None), [(first, payloads)], count)
+        if self.held_bytes and (heard := runs.named_in(None if self._patterns else self._by_name)):
+            self._join(heard, runs.firsts(), runs.payloads)
 
-    def _join(self, channel: bytes, run: Run, first: MessageId) -> None:
-        kind = run.kind
-        if channel == self._channel and kind == self._kind and self.runs:
-            self.runs.append((first, run.payloads()))
-            return
-        if kind == PUBLISH:
-            exact = self._channels.get(channel)
-            matched = self._matching(channel) if self._patterns else _NOBODY
-        elif kind == SPUBLISH:
-            exact = self._shards.get(channel)
-            matched = _NOBODY
-        else:
-            return
-        with_ids = self._bus.get(channel) if self._bus else None
-        if exact is None and with_ids is None and not matched:
-            return
-        self.spill()
-        self._matched += len(matched)
-        self._channel = channel
-        self._kind = kind
-        self._targets = (exact, with_ids, matched)
-        self.runs.append((first, run.payloads()))
+    def _join(
+        self, heard: list[tuple[int, bytes, int, int]], firsts: list[MessageId], payloads: Callable[[int], list[bytes]]
+    ) -> None:
+        joined = self.runs
+        for at, channel, kind, _ in heard:
+            if joined and (last := joined[-1])[0] == channel and last[1] == kind:
+                last[3].append((firsts[at], payloads(at)))
+            elif audience := self._audience(channel, kind):
+                self.first_out = self.first_out or (channel, firsts[at])
+                joined.append((channel, kind, audience, [(firsts[at], payloads(at))]))
+        if len(joined) > 1:
+            self.runs = [joined.pop()]  # the next batch may continue it
+            self._deliver(joined)
 
     def spill(self) -> None:
-        """Hand the joined runs to their subscribers. Cheap when there is nothing."""
-        runs = self.runs
-        if not runs:
-            return
-        self.runs = []
-        channel, first = self._channel, runs[0][0]
-        self.first_out = self.first_out or (channel, first)
-        exact, with_ids, matched = self._targets
-        payloads = runs[0][1] if len(runs) == 1 else [payload for _, some in runs for payload in some]
-        if exact is not None:
-            space = "channel" if self._kind == PUBLISH else "shard"
-            for encoder, members in exact.groups:
-                self._hand_out(members, encoder.deliver(space, channel, None, first, payloads), len(payloads))
-            if self.hits:
-                self._settle((space, channel, None), runs, len(payloads))
-        for subscribers in matched:
-            assert subscribers.glob is not None
-            pattern = subscribers.glob.pattern
-            if self.pattern_room <= 0:
-                _leave_to_cursors(subscribers, ("pattern", channel, pattern), first.previous())
-                continue
-            for encoder, members in subscribers.groups:
-                data = encoder.deliver("pattern", channel, pattern, first, payloads)
-                self.pattern_room -= len(data)
-                self._hand_out(members, data, len(payloads))
-            self._settle(("pattern", channel, pattern), runs, len(payloads))
-        if with_ids is not None:
-            for encoder, members in with_ids.groups:
-                for at, some in _with_consecutive_ids(runs):
-                    self._hand_out(members, encoder.deliver("bus", channel, None, at, some), len(some))
-                    self._settle(("bus", channel, None), [(at, some)], len(some))
+        """Delivers what is held back."""
+        if joined := self.runs:
+            self.runs = []
+            self._deliver(joined)
 
     def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str = FLEETING_UNREAD) -> None:
-        """Delivers messages that no channel keeps.
+        """Delivers ephemeral messages, whose id is 0-0. The counter `unread` counts those that full sockets lose.
 
-        They have no ids, and a subscriber that can't take them now loses them.
-
-        The counter `unread` counts the messages that full sockets lose. BUS.SUBSCRIBE receives what was published, and
-        no events.
+        BUS.SUBSCRIBE receives what was published, and no events.
         """
         self.spill()
-        if kind == PUBLISH:
-            space, exact = "channel", self._channels.get(channel)
-            matched = self._matching(channel) if self._patterns else _NOBODY
-        else:
-            space, exact, matched = "shard", self._shards.get(channel), _NOBODY
-        if exact is not None:
-            for encoder, members in exact.groups:
-                self._hand_out_now(
-                    members, encoder.deliver(space, channel, None, ID_MIN, payloads), len(payloads), unread
-                )
-        for subscribers in matched:
-            assert subscribers.glob is not None
-            pattern = subscribers.glob.pattern
-            if self.pattern_room <= 0:
-                self._counters.dropped[unread] += subscribers.count * len(payloads)
-                continue
-            for encoder, members in subscribers.groups:
-                data = encoder.deliver("pattern", channel, pattern, ID_MIN, payloads)
-                self.pattern_room -= len(data)
-                self._hand_out_now(members, data, len(payloads), unread)
-        with_ids = self._bus.get(channel) if self._bus and unread is FLEETING_UNREAD else None
-        if with_ids is not None:
-            for encoder, members in with_ids.groups:  # one by one: all of them have the id 0-0
-                for payload in payloads:
-                    self._hand_out_now(members, encoder.deliver("bus", channel, None, ID_MIN, (payload,)), 1, unread)
+        audience = self._audience(channel, kind)
+        spans: list[Span] = [(ID_MIN, payloads)]
+        if audience and audience[-1].space == "bus":
+            if unread is FLEETING_UNREAD:
+                spans = [(ID_MIN, (payload,)) for payload in payloads]
+            else:
+                audience = audience[:-1]
+        if audience:
+            self._deliver([(channel, kind, audience, spans)], unread)
 
-    def _hand_out_now(self, members: dict[Outbox, None], data: bytes, count: int, unread: str) -> None:
-        for outbox in members:
-            if outbox.session.is_blocked:
-                self._counters.dropped[unread] += count
-                continue
-            outbox.stream.append(data)
-            if not outbox.is_dirty:
-                outbox.is_dirty = True
-                self._dirty.append(outbox.session)
-            self._counters.delivered_messages += count
+    def _deliver(self, joined: list[Joined], unread: str | None = None) -> None:
+        """Encodes messages and appends them to their subscribers' inboxes. With `unread` they are ephemeral."""
+        dirty, delivered = self._dirty, 0
+        for channel, _, audience, spans in joined:
+            whole = spans if len(spans) == 1 else [(spans[0][0], [each for _, some in spans for each in some])]
+            for subscribers in audience:
+                space, pattern = subscribers.space, None
+                if subscribers.glob is not None:
+                    pattern = subscribers.glob.pattern
+                    self._matched += unread is None
+                    if self.pattern_room <= 0:
+                        self._skip(subscribers, (space, channel, pattern), whole[0], unread)
+                        continue
+                for first, payloads in _with_consecutive_ids(spans) if space == "bus" else whole:
+                    delivered += len(payloads) * subscribers.count
+                    for encoder, members in subscribers.groups:
+                        data = encoder.deliver(space, channel, pattern, first, payloads)
+                        if pattern is not None:
+                            self.pattern_room -= len(data)
+                        for outbox in members:  # the hottest loop of a node
+                            outbox.inbox.append(data)
+                            if not outbox.is_dirty:
+                                outbox.is_dirty = True
+                                dirty.append(outbox.session)
+                    if self.hits:
+                        sent = [(first, payloads)] if space == "bus" else spans
+                        self._settle((space, channel, pattern), sent, len(payloads), unread)
+        self._counters.delivered_messages += delivered
 
-    def _hand_out(self, members: dict[Outbox, None], data: bytes, count: int) -> None:
-        dirty = self._dirty
-        for outbox in members:  # the hottest loop of a node: one append for each subscriber
-            outbox.inbox.append(data)
-            if not outbox.is_dirty:
-                outbox.is_dirty = True
-                dirty.append(outbox.session)
-        self._counters.delivered_messages += count * len(members)
-
-    def _settle(self, key: Key, runs: Sequence[tuple[MessageId, Sequence[bytes]]], count: int) -> None:
-        """Settles the deliveries that the loop gave to sessions that lag."""
-        if not self.hits:
+    def _skip(self, subscribers: Subscribers, key: Key, span: Span, unread: str | None) -> None:
+        """The turn has no room for another copy. The subscribers read the messages from history, if it has them."""
+        if unread is not None:
+            self._counters.dropped[unread] += subscribers.count * len(span[1])
             return
-        first, (last, some) = runs[0][0], runs[-1]
+        for outbox in subscribers:
+            if not (session := outbox.session).is_closed:
+                session.need_catch_up().fall_behind(key, span[0].previous())
+                session.want_turn()
+
+    def _settle(self, key: Key, spans: list[Span], count: int, unread: str | None) -> None:
+        """Settles the deliveries that the loop gave to sessions that lag."""
+        first, (last, some) = spans[0][0], spans[-1]
         last = last.plus(len(some) - 1)
         hits = self.hits[:]
         self.hits.clear()  # in place: each `CatchUp` appends to this list
         for catch_up, data in hits:
-            if not catch_up.on_hit(key, first, last, data):
+            if not (catch_up.on_hit(key, first, last, data) if unread is None else catch_up.offer(data)):
                 self._counters.delivered_messages -= count
+                if unread is not None:
+                    self._counters.dropped[unread] += count
 
     # --- questions --------------------------------------------------------------------------------------------------
 
@@ -368,7 +313,7 @@ class Fanout:
             for space in ("channel", "shard", "bus"):
                 if (subscribers := self._tables[space].get(channel)) is not None:
                     yield (space, channel, None), list(subscribers)
-            for subscribers in self._matching(channel) if self._patterns else _NOBODY:
+            for subscribers in self._matching(channel) if self._patterns else ():
                 assert subscribers.glob is not None
                 yield ("pattern", channel, subscribers.glob.pattern), list(subscribers)
 
@@ -398,14 +343,6 @@ class Fanout:
         assert len(self._young) <= PATTERN_CACHE_CHANNELS_MAX
 
 
-def _leave_to_cursors(subscribers: Subscribers, key: Key, after: MessageId) -> None:
-    """They read these messages from the window in later turns, as slow subscribers do."""
-    for outbox in subscribers:
-        if not (session := outbox.session).is_closed:
-            session.need_catch_up().fall_behind(key, after)
-            session.want_turn()
-
-
 def _cost(space: str, name: bytes) -> int:
     """About how many bytes a subscription takes."""
     cost = SUBSCRIPTION_COST + len(name)
@@ -414,9 +351,9 @@ def _cost(space: str, name: bytes) -> int:
     return cost
 
 
-def _with_consecutive_ids(runs: list[tuple[MessageId, Sequence[bytes]]]) -> list[tuple[MessageId, Sequence[bytes]]]:
+def _with_consecutive_ids(runs: list[Span]) -> list[Span]:
     """The same messages in as few runs as their ids allow."""
-    joined: list[tuple[MessageId, Sequence[bytes]]] = []
+    joined: list[Span] = []
     tail: list[bytes] = []
     for first, payloads in runs:
         if joined and joined[-1][0].plus(len(tail)) == first:

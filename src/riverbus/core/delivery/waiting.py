@@ -10,13 +10,15 @@ destroyed) is for all.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from riverbus import limits
 from riverbus.messages import Reply
 
 _EVERYONE = 2**62
+# How many consumers of each group a keyspace event wakes, if not all.
+_WOKEN_BY = {"xadd": 1, "xtrim": 0, "xdel": 0, "expire": 0, "persist": 0, "xgroup-createconsumer": 0}
 
 
 class Waiting(Protocol):
@@ -90,6 +92,11 @@ class BlockedReads:
     def on_change(self, key: bytes) -> None:
         if key in self.waiting:
             self.woken[key] = _EVERYONE
+
+    def on_events(self, events: Iterable[tuple[str, str, bytes]]) -> None:
+        for _, name, key in events:
+            if key in self.waiting:
+                self.on_run(key, _WOKEN_BY.get(name, _EVERYONE))
 
     def wake_all(self) -> None:
         """The state was replaced: whatever they wait for may have come with it."""
