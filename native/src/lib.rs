@@ -54,6 +54,7 @@ mod random;
 mod removal;
 mod requests;
 mod runs;
+mod sizes;
 mod sockets;
 mod system;
 mod tally;
@@ -82,6 +83,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(runs::encode_runs, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
+    module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;

@@ -19,7 +19,7 @@ class BusChannels(NamedTuple):
     limit: int
 
 
-@command("bus.erase", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=114)
+@command("bus.erase", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=114, frees_space=True)
 class Erase(NamedTuple):
     """Erases the messages with these ids, or all messages, from channels and streams. Reply: how many there were."""
 

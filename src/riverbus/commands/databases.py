@@ -8,11 +8,14 @@ an ACL, MONITOR and a transaction that is being queued see plain names. What sho
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TypeVar
 
 from riverbus.commands.facts import FACTS, Command
 from riverbus.commands.keys import Move
+from riverbus.commands.pubsub import Publish
 from riverbus.limits import DATABASES, STORED_PREFIX_BYTES
+from riverbus.messages import XADD
 
 OTHERS = b"__riverbus__:db"  # the names of all keys but those of database 0 begin with this
 _PREFIXES = [b"", *(OTHERS + b"%02d:" % number for number in range(1, DATABASES))]
@@ -45,18 +48,19 @@ def touched_by(command: Command) -> tuple[bytes, ...]:
 
 def in_database(command: CommandT, database: int) -> CommandT:
     """The command as it is carried out for a session of this database."""
-    fields = command._fields
-    if not database:
+    if not database or (type(command) is Publish and command.kind != XADD):
         return command
-    if "database" in fields:
+    if "database" in command._fields:
         return command._replace(database=database)
     if not FACTS[type(command)].subjects_of(command).keys:
         return command
-    changes: dict[str, object] = {}
-    for field in ("key", "new_key", "channel"):
-        if field in fields:
-            changes[field] = stored_name(getattr(command, field), database)
-    for field in ("keys", "channels"):
-        if field in fields:
-            changes[field] = tuple([stored_name(name, database) for name in getattr(command, field)])
-    return command._replace(**changes)
+    fields, prefix = list(command), _PREFIXES[database]
+    for at in _key_fields(command._fields):
+        named = fields[at]
+        fields[at] = prefix + named if type(named) is bytes else tuple([prefix + name for name in named])
+    return tuple.__new__(type(command), fields)
+
+
+@cache
+def _key_fields(fields: tuple[str, ...]) -> list[int]:
+    return [at for at, field in enumerate(fields) if field in ("key", "new_key", "channel", "keys", "channels")]

@@ -60,7 +60,7 @@ class QueueHooks(NamedTuple):
     hooks: tuple[Hook, ...]
 
 
-@command("", log=100)
+@command("", log=100, frees_space=True)
 class HooksSent(NamedTuple):
     """These hooks need not be posted any more. Reply: how many of them were waiting."""
 

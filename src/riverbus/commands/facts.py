@@ -48,6 +48,8 @@ class Facts:
     keys_of: Callable[[Any], tuple[bytes, ...]]
     subjects_of: Callable[[Any], Subjects]
     log: int | None  # its code in the log, for ever
+    is_plain: bool | Callable[[Any], bool]  # see `is_plain`
+    frees_space: bool  # it removes data, so a leader with a full disk accepts it
     needs_no_auth: bool
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
@@ -56,16 +58,19 @@ class Facts:
 
 
 FACTS: dict[type, Facts] = {}
+_COMMAND_FIELD = attrgetter("command")
 
 
 def command(
-    name: str | Callable[[Any], str] = lambda noun: noun.command,
+    name: str | Callable[[Any], str] = _COMMAND_FIELD,
     order: Order = Order.FREE,
     *,
     order_of: Callable[[Any, ShardOf], Order] | None = None,
     keys: int | None = None,
     subjects: Callable[[Any], Subjects] | None = None,
     log: int | None = None,
+    is_plain: bool | Callable[[Any], bool] = False,
+    frees_space: bool = False,
     needs_no_auth: bool = False,
     is_for_subscribers: bool = False,
     is_immediate: bool = False,
@@ -87,7 +92,7 @@ def command(
         else:
             assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
             subjects_of = nothing
-        flags = needs_no_auth, is_for_subscribers, is_immediate, is_long, steps
+        flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, is_long, steps
         FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, *flags)
         return noun
 
@@ -123,6 +128,12 @@ def names_keys(noun: type) -> bool:
 def keys_of(command: Command) -> tuple[bytes, ...]:
     """The keys and channels that a command names."""
     return FACTS[type(command)].keys_of(command)
+
+
+def is_plain(command: Command) -> bool:
+    """True for a write of one name whose work and reply are small, whatever is stored. It is logged as it is."""
+    test = FACTS[type(command)].is_plain
+    return test if isinstance(test, bool) else test(command)
 
 
 def name_of(command: Command) -> str:

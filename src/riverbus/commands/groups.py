@@ -29,7 +29,7 @@ class XGroupSetId(NamedTuple):
     entries_read: int | None = None
 
 
-@command("xgroup|destroy", Order.WRITE, keys=WRITE, log=10)
+@command("xgroup|destroy", Order.WRITE, keys=WRITE, log=10, frees_space=True)
 class XGroupDestroy(NamedTuple):
     key: bytes
     group: bytes
@@ -42,7 +42,7 @@ class XGroupCreateConsumer(NamedTuple):
     consumer: bytes
 
 
-@command("xgroup|delconsumer", Order.WRITE, keys=WRITE, log=12)
+@command("xgroup|delconsumer", Order.WRITE, keys=WRITE, log=12, frees_space=True)
 class XGroupDelConsumer(NamedTuple):
     """Reply: how many entries it had pending."""
 
@@ -74,14 +74,14 @@ class XReadGroup(NamedTuple):
     claim_ms: int | None = None
 
 
-@command("xack", Order.WRITE, keys=WRITE, log=14)
+@command("xack", Order.WRITE, keys=WRITE, log=14, is_plain=lambda it: len(it.ids) < 16, frees_space=True)
 class XAck(NamedTuple):
     key: bytes
     group: bytes
     ids: Sequence[MessageId]  # a tuple, or the native `Ids`
 
 
-@command("bus.ack", Order.WRITE, keys=WRITE, log=131)
+@command("bus.ack", Order.WRITE, keys=WRITE, log=131, frees_space=True)
 class BusAck(NamedTuple):
     """Like XACK. Then it drops old messages that all groups are done with, and that the rule no longer keeps."""
 
@@ -90,7 +90,7 @@ class BusAck(NamedTuple):
     ids: Sequence[MessageId] = ()
 
 
-@command("xackdel", Order.WRITE, keys=WRITE, log=5)
+@command("xackdel", Order.WRITE, keys=WRITE, log=5, frees_space=True)
 class XAckDel(NamedTuple):
     """Redis 8.2. The reply is like XDELEX's, with -1 for an id that is not pending in this group."""
 

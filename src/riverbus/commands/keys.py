@@ -9,7 +9,7 @@ from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Subjects, comman
 _TTL_NAMES = {(True, False): "ttl", (False, False): "pttl", (True, True): "expiretime", (False, True): "pexpiretime"}
 
 
-@command(order=Order.WRITE, keys=WRITE, log=20)
+@command(order=Order.WRITE, keys=WRITE, log=20, is_plain=lambda it: len(it.keys) == 1, frees_space=True)
 class Del(NamedTuple):
     """DEL and UNLINK (`command`). Reply: how many there were."""
 
@@ -70,7 +70,7 @@ class DbSize(NamedTuple):
     database: int = 0
 
 
-@command(order=Order.WRITE, log=21)
+@command(order=Order.WRITE, log=21, frees_space=True)
 class FlushAll(NamedTuple):
     """FLUSHALL of one shard: every key, and what PUBLISH has left in channels.
 
@@ -80,7 +80,7 @@ class FlushAll(NamedTuple):
     command: str = "flushall"
 
 
-@command("flushdb", Order.WRITE, log=101)
+@command("flushdb", Order.WRITE, log=101, frees_space=True)
 class FlushDatabase(NamedTuple):
     """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
 
@@ -121,7 +121,7 @@ class Object(NamedTuple):
     key: bytes
 
 
-@command(order=Order.WRITE, keys=WRITE, log=23)
+@command(order=Order.WRITE, keys=WRITE, log=23, is_plain=True, frees_space=True)
 class Expire(NamedTuple):
     """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT. `ms` may be negative.
 
@@ -144,12 +144,17 @@ class Ttl(NamedTuple):
     is_absolute: bool = False
 
 
-@command("persist", Order.WRITE, keys=WRITE, log=24)
+@command("persist", Order.WRITE, keys=WRITE, log=24, is_plain=True)
 class Persist(NamedTuple):
     key: bytes
 
 
-@command(order=Order.WRITE, subjects=lambda it: Subjects(((it.key, READ | WRITE if it.get else WRITE),)), log=30)
+@command(
+    order=Order.WRITE,
+    subjects=lambda it: Subjects(((it.key, READ | WRITE if it.get else WRITE),)),
+    log=30,
+    is_plain=lambda it: not it.get,
+)
 class SetString(NamedTuple):
     """SET, SETEX, PSETEX, SETNX, GETSET. `expire_ms` None: no expiry is given; `is_absolute`: it is Unix time.
 
@@ -213,7 +218,7 @@ class MSet(NamedTuple):
     command: str = "mset"
 
 
-@command(order=Order.WRITE, keys=READ | WRITE, log=112)
+@command(order=Order.WRITE, keys=READ | WRITE, log=112, is_plain=True)
 class Increase(NamedTuple):
     """INCR, INCRBY, DECR, DECRBY (`command`)."""
 
@@ -222,7 +227,7 @@ class Increase(NamedTuple):
     command: str = "incr"
 
 
-@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133)
+@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, is_plain=True)
 class IncreaseFloat(NamedTuple):
     """`by` is a decimal number, as text. Reply: the new value, in the same form."""
 
@@ -230,7 +235,7 @@ class IncreaseFloat(NamedTuple):
     by: bytes
 
 
-@command("append", Order.WRITE, keys=WRITE, log=113)
+@command("append", Order.WRITE, keys=WRITE, log=113, is_plain=True)
 class Append(NamedTuple):
     """Reply: the string's length."""
 
@@ -238,12 +243,12 @@ class Append(NamedTuple):
     value: bytes
 
 
-@command("getdel", Order.WRITE, keys=READ | WRITE, log=31)
+@command("getdel", Order.WRITE, keys=READ | WRITE, log=31, frees_space=True)
 class GetDel(NamedTuple):
     key: bytes
 
 
-@command("getex", Order.WRITE, keys=READ | WRITE, log=32)
+@command("getex", Order.WRITE, keys=READ | WRITE, log=32, frees_space=True)
 class GetEx(NamedTuple):
     """A write, unless neither `expire_ms` nor `persist` is given: then the session asks GetString."""
 

@@ -33,7 +33,7 @@ def _subscribed_to(noun: Subscribe) -> Subjects:
     return Subjects(patterns=noun.names) if noun.space == "pattern" else Subjects(channels=noun.names)
 
 
-@command(lambda it: PUBLISH_NAMES[it.kind, it.style], Order.WRITE, subjects=_touched, log=50)
+@command(lambda it: PUBLISH_NAMES[it.kind, it.style], Order.WRITE, subjects=_touched, log=50, is_plain=True)
 class Publish(NamedTuple):
     """Pipelined publishes to one channel, in order: one or more payloads (`limits.PUBLISH_RUN_*` bound them).
 
@@ -52,7 +52,7 @@ def count_of(command: Command) -> int:
     return len(command.payloads) if isinstance(command, Publish) else 1
 
 
-@command("bus.publish", Order.WRITE, subjects=_its_channel, log=40)
+@command("bus.publish", Order.WRITE, subjects=_its_channel, log=40, is_plain=True)
 class PublishOnce(NamedTuple):
     """BUS.PUBLISH channel message KEY idempotency_key. Reply: the id (of the first, if it is a duplicate)."""
 
@@ -62,7 +62,7 @@ class PublishOnce(NamedTuple):
     idempotency_key: bytes
 
 
-@command("bus.publishrun", Order.WRITE, subjects=_its_channel, log=42)
+@command("bus.publishrun", Order.WRITE, subjects=_its_channel, log=42, is_plain=lambda it: len(it.payloads) < 64)
 class PublishRun(NamedTuple):
     """BUS.PUBLISHRUN channel producer sequence message [message ...]: messages that their producer has numbered.
 

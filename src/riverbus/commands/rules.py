@@ -27,7 +27,7 @@ class BusRuleList(NamedTuple): ...
 # --- replicated -------------------------------------------------------------------------------------------------------
 
 
-@command("bus.rule|set", Order.WRITE, log=90)
+@command("bus.rule|set", Order.WRITE, log=90, frees_space=True)
 class RuleSet(NamedTuple):
     """BUS.RULE SET, on shard 0. None: as in the configuration's [history], or the default. Reply: Status OK."""
 
@@ -40,14 +40,14 @@ class RuleSet(NamedTuple):
     payload: int | None = None
 
 
-@command("bus.rule|del", Order.WRITE, log=91)
+@command("bus.rule|del", Order.WRITE, log=91, frees_space=True)
 class RuleDel(NamedTuple):
     """BUS.RULE DEL, on shard 0. Reply: 1, or 0 if there was no rule with this pattern."""
 
     pattern: bytes
 
 
-@command("", log=92)
+@command("", log=92, frees_space=True)
 class RulesCopy(NamedTuple):
     """Copies shard 0's commanded rules (rules.py `commanded_to_bytes`) to a shard, unless that has a newer version."""
 

@@ -24,7 +24,11 @@ class Trim(NamedTuple):
     node_entries: int = 100
 
 
-@command("xadd", Order.WRITE, keys=WRITE, log=1)
+def _ignores_groups(command: XAdd | XTrim) -> bool:
+    return command.trim is None or command.trim.references == "keepref"
+
+
+@command("xadd", Order.WRITE, keys=WRITE, log=1, is_plain=_ignores_groups)
 class XAdd(NamedTuple):
     """`id` None: `*`; with `is_seq_auto`: `ms-*`, the sequence part of `id` means nothing. Reply: the id, or null.
 
@@ -65,7 +69,7 @@ class XCfgSet(NamedTuple):
     idmp_max_size: int | None
 
 
-@command("xtrim", Order.WRITE, keys=WRITE, log=2)
+@command("xtrim", Order.WRITE, keys=WRITE, log=2, is_plain=_ignores_groups, frees_space=True)
 class XTrim(NamedTuple):
     """Reply: how many entries are gone."""
 
@@ -73,7 +77,7 @@ class XTrim(NamedTuple):
     trim: Trim
 
 
-@command("xdel", Order.WRITE, keys=WRITE, log=3)
+@command("xdel", Order.WRITE, keys=WRITE, log=3, is_plain=lambda it: len(it.ids) == 1, frees_space=True)
 class XDel(NamedTuple):
     """Reply: how many of the entries existed."""
 
@@ -81,7 +85,7 @@ class XDel(NamedTuple):
     ids: tuple[MessageId, ...]
 
 
-@command("xdelex", Order.WRITE, keys=WRITE, log=4)
+@command("xdelex", Order.WRITE, keys=WRITE, log=4, frees_space=True)
 class XDelEx(NamedTuple):
     """Redis 8.2. Reply: for each id 1 deleted, -1 no such entry, 2 acked: somebody has it pending still."""
 
@@ -90,7 +94,7 @@ class XDelEx(NamedTuple):
     ids: tuple[MessageId, ...]
 
 
-@command("xsetid", Order.WRITE, keys=WRITE, log=6)
+@command("xsetid", Order.WRITE, keys=WRITE, log=6, is_plain=True)
 class XSetId(NamedTuple):
     key: bytes
     last_id: MessageId

@@ -83,7 +83,7 @@ class AclSetUser(NamedTuple):
     rules: tuple[bytes, ...]
 
 
-@command("acl|deluser", Order.WRITE, log=46)
+@command("acl|deluser", Order.WRITE, log=46, frees_space=True)
 class AclDelUser(NamedTuple):
     """ACL DELUSER, on shard 0. Reply: how many of the users existed."""
 
