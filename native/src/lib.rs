@@ -53,6 +53,7 @@ mod raft;
 mod random;
 mod removal;
 mod requests;
+mod resp;
 mod runs;
 mod sizes;
 mod sockets;
@@ -66,6 +67,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     errors::install_panic_hook();
     let py = module.py();
     module.add_class::<log::Log>()?;
+    module.add_class::<resp::replies::RespEncoder>()?;
     module.add_class::<raft::Raft>()?;
     module.add_class::<raft::groups::Groups>()?;
     module.add_class::<raft::ready::Ready>()?;
@@ -86,9 +88,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
-    module.add_function(wrap_pyfunction!(payloads::resp_entries, module)?)?;
-    module.add_function(wrap_pyfunction!(payloads::resp_ids, module)?)?;
-    module.add_function(wrap_pyfunction!(payloads::resp_messages, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_bulks, module)?)?;
     module.add_function(wrap_pyfunction!(requests::resp_commands, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;

@@ -1,23 +1,19 @@
-//! Loops over the messages of a run: they are cut out of their stored form, and written in RESP.
+//! Cuts the messages of a run out of their stored form.
 //!
 //! The stored form is that of core/state/entries.py, and the fields of an XADD are those of commands/fields.py.
 
-use std::io::Write;
-
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PySequence, PyTuple};
+use pyo3::types::{PyBytes, PyList, PyTuple};
 
 pub const LENGTH_BYTES: usize = 4;
-/// What RESP adds to an entry with one field, about.
-const ENTRY_FRAMING_BYTES: usize = 64;
 
 pub fn length_of(bytes: &[u8]) -> usize {
     bytes.try_into().map_or(0, u32::from_le_bytes) as usize
 }
 
 /// The items of `u32 lengths[count], bodies` at the start of `data`. An item that does not fit is None.
-fn items(data: &[u8], count: usize) -> Option<impl Iterator<Item = Option<&[u8]>>> {
+pub fn items(data: &[u8], count: usize) -> Option<impl Iterator<Item = Option<&[u8]>>> {
     let (lengths, mut rest) = data.split_at_checked(count.checked_mul(LENGTH_BYTES)?)?;
     Some(lengths.chunks_exact(LENGTH_BYTES).map(move |length| {
         let cut = rest.split_at_checked(length_of(length));
@@ -79,89 +75,6 @@ pub fn write_bulk(out: &mut Vec<u8>, item: &[u8]) {
     write_header(out, b'$', item.len());
     out.extend_from_slice(item);
     out.extend_from_slice(b"\r\n");
-}
-
-fn write_fields(out: &mut Vec<u8>, body: &[u8]) -> Option<()> {
-    let (count, rest) = body.split_at_checked(LENGTH_BYTES)?;
-    write_header(out, b'*', length_of(count));
-    items(rest, length_of(count))?.try_for_each(|item| item.map(|item| write_bulk(out, item)))
-}
-
-/// Writes the ids of one millisecond.
-struct Ids {
-    text: Vec<u8>,
-    seq_at: usize,
-}
-
-impl Ids {
-    fn of(ms: u64) -> Ids {
-        let text = format!("{ms}-").into_bytes();
-        Ids { seq_at: text.len(), text }
-    }
-
-    fn write(&mut self, out: &mut Vec<u8>, seq: u64) {
-        self.text.truncate(self.seq_at);
-        self.text.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
-        write_bulk(out, &self.text);
-    }
-}
-
-#[pyfunction]
-pub fn resp_ids(py: Python<'_>, first: (u64, u64), count: usize) -> Bound<'_, PyBytes> {
-    let (mut out, mut ids) = (Vec::new(), Ids::of(first.0));
-    (first.1..=u64::MAX).take(count).for_each(|seq| ids.write(&mut out, seq));
-    PyBytes::new(py, &out)
-}
-
-#[pyfunction]
-pub fn resp_entries<'py>(
-    py: Python<'py>,
-    first: (u64, u64),
-    has_fields: bool,
-    bodies: Vec<Bound<'py, PyBytes>>,
-) -> PyResult<Bound<'py, PyBytes>> {
-    let mut out = Vec::with_capacity(bodies.iter().map(|body| body.as_bytes().len() + ENTRY_FRAMING_BYTES).sum());
-    let mut ids = Ids::of(first.0);
-    for (seq, body) in (first.1..=u64::MAX).zip(&bodies) {
-        out.extend_from_slice(b"*2\r\n");
-        ids.write(&mut out, seq);
-        if has_fields {
-            write_fields(&mut out, body.as_bytes()).ok_or_else(damaged)?;
-        } else {
-            out.extend_from_slice(b"*2\r\n$7\r\nmessage\r\n");
-            write_bulk(&mut out, body.as_bytes());
-        }
-    }
-    Ok(PyBytes::new(py, &out))
-}
-
-#[pyfunction]
-pub fn resp_messages<'py>(
-    py: Python<'py>,
-    beginning: &[u8],
-    pattern: Option<&[u8]>,
-    channel: &[u8],
-    payloads: &Bound<'py, PySequence>,
-) -> PyResult<Bound<'py, PyBytes>> {
-    let mut head = Vec::with_capacity(ENTRY_FRAMING_BYTES + channel.len());
-    head.extend_from_slice(beginning);
-    pattern.into_iter().chain([channel]).for_each(|name| write_bulk(&mut head, name));
-    let (shared, payloads) = (head.len(), payloads.to_tuple()?);
-    let payloads = slices_of(&payloads)?;
-    let digits = |length: usize| 1 + length.max(1).ilog10() as usize;
-    let size = payloads.iter().map(|payload| shared + "$\r\n\r\n".len() + digits(payload.len()) + payload.len()).sum();
-    PyBytes::new_with(py, size, |mut out| {
-        for alike in payloads.chunk_by(|one, other| one.len() == other.len()) {
-            head.truncate(shared);
-            write_header(&mut head, b'$', alike[0].len());
-            for payload in alike {
-                out.write_all(&head)?;
-                out.write_all(payload)?;
-                out.write_all(b"\r\n")?;
-            }
-        }
-        Ok(())
-    })
 }
 
 pub fn slices_of<'a>(payloads: &'a Bound<'_, PyTuple>) -> PyResult<Vec<&'a [u8]>> {

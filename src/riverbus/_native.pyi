@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, final, overload
+from typing import Any, Self, final, overload
 
 from riverbus.commands import Command, Publish, XAdd, XAddCapped
 from riverbus.core.state.channels.channel import ChannelKey
@@ -420,15 +420,16 @@ class PublishModel:
         With `open_bytes`, the last noun is such a publish already, has so many bytes, and may grow.
         """
 
-def resp_messages(beginning: bytes, pattern: bytes | None, channel: bytes, payloads: Sequence[bytes]) -> bytes:
-    """For each payload: `beginning`, then the pattern if there is one, the channel and the payload as bulk strings."""
+class RespEncoder:
+    """`types` are the classes of replies. `database_prefix`: how the prefix of a stored key begins, and its length."""
 
-def resp_ids(first: tuple[int, int], count: int) -> bytes:
-    """Consecutive ids of one millisecond, as bulk strings."""
-
-def resp_entries(first: tuple[int, int], has_fields: bool, bodies: list[bytes]) -> bytes:
-    """Messages with consecutive ids as items of a RESP array: `[id, [name, value, ...]]` each.
-
-    With `has_fields` each body is what `encode_fields` makes, or ValueError is raised. Otherwise it is the value of the
-    field `message`.
-    """
+    def __new__(
+        cls, is_resp3: bool, types: Sequence[type], null_array: object, database_prefix: tuple[bytes, int]
+    ) -> Self: ...
+    def encode(self, reply: Reply) -> bytes:
+        """Raises TypeError for what is no reply, and ValueError for an entry whose fields are damaged."""
+    def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
+        """Like `encode`, but gives up and returns None as soon as the output would exceed `bytes_max`."""
+    def deliver(
+        self, space: str, channel: bytes, pattern: bytes | None, first: MessageId, payloads: Sequence[bytes]
+    ) -> bytes: ...

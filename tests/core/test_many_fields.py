@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from riverbus._native import resp_entries
+from riverbus._native import RespEncoder
 from riverbus.commands.fields import decode_fields, encode_fields, field_count
 from riverbus.core.sessions.long_replies import encoded_in_steps, is_long
 from riverbus.core.steps import NOTHING, in_steps
@@ -33,12 +33,21 @@ def fields_by_turn(monkeypatch: pytest.MonkeyPatch, node: Node) -> Counter[float
         counts[node.now] += len(fields)
         return fields
 
-    def written(first: MessageId, has_fields: bool, bodies: list[bytes]) -> bytes:
-        counts[node.now] += sum(map(field_count, bodies)) if has_fields else 0
-        return resp_entries(first, has_fields, bodies)
+    def fields_in(reply: Reply) -> int:
+        if isinstance(reply, EntryRun):
+            return sum(map(field_count, reply.bodies)) if reply.kind == XADD else 0
+        return sum(map(fields_in, reply)) if isinstance(reply, list | tuple) else 0
 
+    def written(encoder: RespEncoder, reply: Reply) -> bytes:
+        counts[node.now] += fields_in(reply)
+        return RespEncoder.encode(encoder, reply)
+
+    def written_within(encoder: RespEncoder, reply: Reply, bytes_max: int) -> bytes | None:
+        return RespEncoder.encode_within(encoder, reply, bytes_max) and written(encoder, reply)
+
+    monkeypatch.setattr("riverbus.wire.redis.encoders.Resp2Encoder.encode_within", written_within)
     monkeypatch.setattr("riverbus.core.state.entries.decode_fields", counted)
-    monkeypatch.setattr("riverbus.wire.redis.encoders.resp_entries", written)
+    monkeypatch.setattr("riverbus.wire.redis.encoders.Resp2Encoder.encode", written)
     return counts
 
 

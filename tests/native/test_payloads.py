@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import Runs, resp_entries, split
+from riverbus._native import Runs, split
 from riverbus.commands.fields import encode_fields
 from riverbus.core.state.entries import Run, RunResult
-from riverbus.messages import PUBLISH
+from riverbus.messages import PUBLISH, XADD, EntryRun
+from riverbus.wire.redis.encoders import Resp2Encoder
 
 PAYLOADS = st.lists(st.binary(max_size=20), min_size=1, max_size=12)
 SIZES = st.integers(0, 40) | st.sampled_from([2**32, 2**62, 2**64 - 1])
@@ -31,7 +32,7 @@ def test_what_is_cut_short_is_refused(payloads: list[bytes], data: st.DataObject
     with pytest.raises(ValueError, match="do not fit"):
         split(run[: data.draw(st.integers(0, len(run) - 1))], 0, len(payloads))
     with pytest.raises(ValueError, match="do not fit"):
-        resp_entries((1, 0), True, [fields, fields[: data.draw(st.integers(0, len(fields) - 1))]])
+        Resp2Encoder().encode(EntryRun((1, 0), XADD, [fields, fields[: data.draw(st.integers(0, len(fields) - 1))]]))
 
 
 @given(st.binary(max_size=60), SIZES, SIZES, SIZES, SIZES)
@@ -39,6 +40,6 @@ def test_no_bytes_and_no_numbers_make_them_panic(data: bytes, at: int, count: in
     with suppress(ValueError):
         assert sum(map(len, split(data, at, count, skip, keep))) <= len(data)
     with suppress(ValueError):
-        resp_entries((at, count), True, [data])
+        Resp2Encoder().encode(EntryRun((at, count), XADD, [data]))
     with suppress(ValueError, LookupError):
         assert at <= Runs(b"\1" + data, at, count, 2, (Run, RunResult)).end <= count

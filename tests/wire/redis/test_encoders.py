@@ -10,6 +10,8 @@ import redis
 from hypothesis import given
 from hypothesis import strategies as st
 
+from riverbus.commands import Pairs
+from riverbus.commands.databases import stored_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.ports import ReplyEncoder
 from riverbus.messages import (
@@ -77,6 +79,8 @@ def read(data: bytes) -> list[Any]:
         (frozenset([Status("b"), Status("a")]), b"*2\r\n+a\r\n+b\r\n", b"~2\r\n+a\r\n+b\r\n"),
         (Push((b"subscribe", b"c", 1)), b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n",
          b">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n"),
+        (Pairs(((stored_name(b"k", 3), 1),)), b"*1\r\n*2\r\n$1\r\nk\r\n:1\r\n", b"%1\r\n$1\r\nk\r\n:1\r\n"),
+        (Several([Several([1, None]), 2]), b":1\r\n$-1\r\n:2\r\n", b":1\r\n_\r\n:2\r\n"),
         (Repeated(2, 3), b":2\r\n:2\r\n:2\r\n", b":2\r\n:2\r\n:2\r\n"),
         (Several((1, b"a", Status("QUEUED"))), b":1\r\n$1\r\na\r\n+QUEUED\r\n", b":1\r\n$1\r\na\r\n+QUEUED\r\n"),
     ],
@@ -93,7 +97,7 @@ def test_what_is_no_reply_is_our_error() -> None:
 
 
 trees = st.recursive(
-    st.one_of(st.integers(-(2**63), 2**63 - 1), st.binary(max_size=8), st.none()),
+    st.one_of(st.integers(-(2**63), 2**63 - 1), st.binary(max_size=8), st.just(b"large" * 200), st.none()),
     lambda inner: st.one_of(st.lists(inner, max_size=4), st.dictionaries(st.binary(max_size=4), inner, max_size=3)),
     max_leaves=10,
 )
@@ -103,6 +107,14 @@ trees = st.recursive(
 def test_clients_read_the_same_tree(tree: object) -> None:
     assert read(RESP3.encode(tree)) == [tree]
     assert read(RESP2.encode(tree)) == [flat(tree)]
+
+
+@given(trees)
+def test_a_reply_is_encoded_only_within_its_bound(tree: object) -> None:
+    whole = RESP2.encode(tree)
+    assert RESP2.encode_within(tree, len(whole)) == whole
+    assert RESP2.encode_within(tree, len(whole) - 1) is None
+    assert RESP2.encode_within([tree, object()], len(whole)) is None, "it stops at the bound"
 
 
 def flat(tree: object) -> object:

@@ -1,0 +1,3 @@
+//! The RESP codec behind wire/redis/.
+
+pub mod replies;
