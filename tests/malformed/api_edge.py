@@ -1,4 +1,4 @@
-"""The HTTP API for backends: requests through uvicorn's parser into the application, signed and not.
+"""The HTTP API for backends: requests through the parser into the application, signed and not.
 
 As http_edge.py does it for the admin port. Checked besides: only a request that was signed changes anything.
 """
@@ -9,13 +9,10 @@ import json
 from collections.abc import Callable
 from hashlib import md5
 from random import Random
-from typing import Any, cast
-
-from uvicorn.server import ServerState
 
 from riverbus.core.edge.signatures import sign
 from tests.core.fakes import START_MS
-from tests.malformed.edge_world import APP, Transport, World
+from tests.malformed.edge_world import APP, World
 from tests.malformed.http_edge import HEADERS, MUTATIONS, statuses
 from tests.malformed.mutations import mutate, pick, splice
 
@@ -27,18 +24,12 @@ NOW_S = START_MS // 1000 + 400  # about, by the clock of FakeNode
 class ApiSubject:
     def __init__(self, seed: int) -> None:
         self.world = World(seed)
-        self.config = self.world.server._server.config
-        self.config.load()
-        self.state = ServerState()
+        self.state = self.world.server.http
 
     def feed(self, data: bytes) -> str:
         cut, data = data[0], data[1:]
         at = len(data) * cut // 256
-        transport = Transport()
-        protocol = transport.protocol = cast(Any, self.config.http_protocol_class)(
-            config=self.config, server_state=self.state, app_state={}, _loop=self.world.loop
-        )
-        protocol.connection_made(transport)
+        transport = self.world.connect()
         for chunk in (data[:at], data[at:]):
             if chunk and not transport.is_closed:
                 transport.protocol.data_received(chunk)
@@ -58,11 +49,14 @@ class ApiSubject:
         """A request whose body is not whole waits for more of it, and ends with its connection."""
         for _ in range(TURNS_MAX):
             self.world.run_once()
-            if not self.state.tasks or is_enough():
+            is_busy = self.state.tasks or any(each._requests for each in self.state.connections)
+            if not is_busy or is_enough():
                 return
 
     def finish(self) -> None:
         self.world.close()
+        assert not self.state.connections
+        assert not self.world.server.body_bytes
 
 
 # --- inputs -----------------------------------------------------------------------------------------------------------

@@ -16,16 +16,18 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.edge.edge import Edge
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.edge_messages import App
-from riverbus.runtime.edge.handshake import Opening
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.turn import Turn
 from tests.core.fakes import FakeNode
 from tests.core.shapes import SHAPES
-from tests.malformed.http_edge import errors_of
+from tests.malformed.http_edge import connect, errors_of
 
 APP = App(id="1", key="key", secret="secret", prefix=b"1:")
 ORIGIN = 1  # socket ids are 1.1, 1.2 and so on
-_HEADERS = {b"sec-websocket-key": b"AAAAAAAAAAAAAAAAAAAAAA==", b"sec-websocket-version": b"13"}
+_HANDSHAKE = (
+    b"GET /app/key?protocol=7 HTTP/1.1\r\nupgrade: websocket\r\nconnection: upgrade\r\n"
+    b"sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\nsec-websocket-version: 13\r\n\r\n"
+)
 
 
 class Transport:
@@ -112,6 +114,11 @@ class World:
         self.loop.run_forever()
         assert not self.errors, self.errors
 
+    def connect(self) -> Transport:
+        transport = Transport()
+        transport.protocol = connect(self.loop, self.server.http, transport)
+        return transport
+
     def open_page(self) -> Page:
         return Page(self)
 
@@ -133,9 +140,11 @@ class Page:
     def __init__(self, world: World) -> None:
         self._world = world
         self._client = ClientProtocol(parse_uri("ws://node/"), state=State.OPEN, max_size=None)
-        self.transport = Transport()
-        world.server.upgrade(cast(Any, self.transport), Opening("GET", "/app/key?protocol=7", _HEADERS, "127.0.0.1:1"))
+        self.transport = world.connect()
+        self.send(_HANDSHAKE)
         world.run_once()
+        while world.server.pace._line:
+            world.run_once()
         switched, _, rest = self.transport.take().partition(b"\r\n\r\n")
         assert switched.startswith(b"HTTP/1.1 101 ")
         self._client.receive_data(rest)

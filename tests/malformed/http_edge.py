@@ -13,7 +13,7 @@ import logging
 import re
 from collections.abc import AsyncGenerator, Callable, Mapping
 from random import Random
-from typing import Any, cast
+from typing import Any
 
 from riverbus.core.changes import Edit
 from riverbus.core.state.roster import NodeFacts, Refusal
@@ -121,20 +121,14 @@ class HttpSubject:
     def __init__(self, seed: int) -> None:
         self.loop = asyncio.new_event_loop()
         errors_of(self.loop)
-        config = AdminServer(_Source(), lambda: b"metric 1\n", Door(TOKEN if seed % 2 else None))._server.config
+        self.state = AdminServer(_Source(), lambda: b"metric 1\n", Door(TOKEN if seed % 2 else None))._server
         self.has_token = seed % 2 == 1
-        self.config = config
-        config.load()
-        self.state = _server_state()
 
     def feed(self, data: bytes) -> str:
         cut, data = data[0], data[1:]
         at = len(data) * cut // 256
         transport = _Transport()
-        protocol = cast(Any, self.config.http_protocol_class)(
-            config=self.config, server_state=self.state, app_state={}, _loop=self.loop
-        )
-        protocol.connection_made(cast(Any, transport))
+        protocol = connect(self.loop, self.state, transport)
         for chunk in (data[:at], data[at:]):
             if chunk and not transport.is_closed:
                 protocol.data_received(chunk)
@@ -173,10 +167,13 @@ class HttpSubject:
         self.loop.close()
 
 
-def _server_state() -> Any:
-    from uvicorn.server import ServerState
+def connect(loop: asyncio.AbstractEventLoop, server: Any, transport: Any) -> Any:
+    async def accept() -> Any:
+        protocol = server.connect(server)
+        protocol.connection_made(transport)
+        return protocol
 
-    return ServerState()
+    return loop.run_until_complete(accept())
 
 
 def statuses(answers: bytes) -> list[int]:

@@ -31,7 +31,7 @@ def lines() -> Iterator[str]:
     for row in _defined("wire", "noun_of").__globals__["ROWS"].values():
         yield from (f"command {each.name}" for each in (row, *row.subcommands.values()))
     for path, source in (_sources("runtime") | _sources("console")).items():
-        if "from starlette" in source:
+        if "from starlette" in source or "edge.routing import" in source:
             yield from _routes("browsers" if "edge" in path.parts else "admin", source)
         if re.search(r"\bMetrics[(:]", source):
             yield from (f"metric {name}" for name in re.findall(r'"(riverbus_\w+)"', source))
@@ -92,5 +92,7 @@ def _routes(port: str, source: str) -> Iterator[str]:
         match words:
             case [str(method), str(path), _, *_] if method in HTTPMethod.__members__ and path.startswith("/"):
                 yield f"route {port} {method} {path}"
+            case [None, str(path), _] if path.startswith("/") and ast.unparse(items[0]) in HTTPMethod.__members__:
+                yield f"route {port} {ast.unparse(items[0])} {path}"
             case [str(path), None, *_] if path.startswith("/"):
                 yield f"route {port} {path}"

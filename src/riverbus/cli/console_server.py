@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 import httpx
-import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -18,8 +17,8 @@ from starlette.routing import Route
 from riverbus.console import pages
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.operating import BODY_BYTES_MAX
+from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.http_server import HttpServer
 
 ANSWER_S = 8.0
 _PASSED_ON = ("content-type", "cache-control", "x-content-type-options")
@@ -46,11 +45,8 @@ class ConsoleServer:
             *more,
             Route("/api/{path:path}", self._pass_on, methods=["GET", "POST"]),
         ]
-        config = uvicorn.Config(
-            Starlette(routes=routes), ws="none", lifespan="off", log_config=None, access_log=False, server_header=False
-        )
         self._is_dev = bool(more)
-        self._server = HttpServer(config)
+        self._server = asgi_server(Starlette(routes=routes))
 
     async def start(self, address: Address) -> Address:
         """If the port is taken, the system chooses another one."""

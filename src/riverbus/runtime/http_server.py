@@ -1,15 +1,20 @@
-"""Runs uvicorn in the node's event loop: for the admin endpoints, and for pages and their backends."""
+"""What all HTTP ports share: the listener, request parsing, and the limits on slow or hostile clients.
+
+A subclass of `HttpConnection` answers the requests: edge/dispatch.py on the edge port, and asgi.py elsewhere.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
-from collections.abc import Callable, Iterator
-from typing import Any, cast
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from math import inf
+from typing import cast
 
-import uvicorn
-from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
+import httptools
+import msgspec
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
@@ -18,21 +23,53 @@ from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.tls import Gate
 
-REQUEST_DEADLINE_S = 10.0
+REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection
+_SHUTDOWN_S = 1.0  # for requests in flight when the server closes
+_LISTS = (b"x-forwarded-for", b"sec-websocket-protocol", b"upgrade")  # headers that may take several lines
 _BAD_REQUEST = (
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n"
     b"content-length: 28\r\n\r\nthis is not an HTTP request\n"
 )
 
 
-class HttpServer:
-    """Serves at one place: a port or a socket. The node starts and closes it."""
+class Request(msgspec.Struct):
+    """A request whose head has arrived. Header names are in lower case."""
 
-    def __init__(self, config: uvicorn.Config) -> None:
-        self.config = config
-        self._server = _Server(config)
-        self._task: asyncio.Task[None] | None = None
-        self._sockets: list[socket.socket] = []
+    peer: Address
+    method: str
+    url: str
+    headers: dict[bytes, bytes]
+    keep_alive: bool = False
+    body: bytearray = bytearray()
+    is_websocket: bool = False
+    is_complete: bool = False  # the whole body has arrived
+    is_answered: bool = False
+
+    def header(self, name: bytes) -> str:
+        return self.headers.get(name, b"").decode("latin-1")
+
+    def tokens(self, name: bytes) -> list[str]:
+        return [token.strip() for token in self.header(name).split(",")]
+
+    def encode_head(self, changes: Mapping[bytes, bytes | None]) -> bytes:
+        """The head for another parser, with no offer of an upgrade. A change to None removes the header."""
+        headers = {**self.headers, b"upgrade": None, b"connection": None if self.keep_alive else b"close", **changes}
+        lines = [b"%b: %b\r\n" % (name, value) for name, value in headers.items() if value is not None]
+        return f"{self.method} {self.url} HTTP/1.1\r\n".encode("latin-1") + b"".join(lines) + b"\r\n"
+
+
+class HttpServer:
+    """Listens on a port or a Unix socket. At `connections_max`, the host with the most connections loses its oldest."""
+
+    def __init__(self, connect: Callable[[HttpServer], HttpConnection], connections_max: int, idle_s: float) -> None:
+        self.connect = connect
+        self.connections_max = connections_max
+        self.idle_s = idle_s  # the keep-alive timeout
+        self.connections: set[HttpConnection] = set()
+        self.evictable: Newcomers[HttpConnection] = Newcomers()
+        self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
+        self.is_draining = False
+        self._listeners: list[asyncio.Server] = []
 
     async def start(
         self, address: Address, gate: Gate | None = None, is_shared: bool = False, accepts: int = 1
@@ -42,11 +79,6 @@ class HttpServer:
         `is_shared`: other processes of this user may listen there, too, and the system gives each some connections.
         `accepts`: so many connections are accepted in a turn. uvloop takes one from a socket, and gets it that often.
         """
-        config = self.config
-        config.load()
-        if gate is not None:
-            plain = cast(Callable[..., asyncio.Protocol], config.http_protocol_class)
-            config.http_protocol_class = lambda **known: gate.behind(plain(**known))  # type: ignore[assignment]
         family, _, _, _, name = (
             await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         )[0]
@@ -57,181 +89,259 @@ class HttpServer:
             if is_shared:
                 listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             listening.bind(name)
-            listening.listen(config.backlog)  # two processes that start together can both bind, but only one listens
+            listening.listen()  # two processes that start together can both bind, but only one listens
         except OSError as error:
             listening.close()
             raise cannot_listen(address, error) from error
-        await self.serve(listening, *[listening.dup() for _ in range(accepts - 1)])
+        for each in [listening, *[listening.dup() for _ in range(accepts - 1)]]:
+            await self.serve(each, gate)
         return Address(*listening.getsockname()[:2])
 
-    async def serve(self, *listening: socket.socket) -> None:
-        self._sockets = list(listening)
-        self._task = asyncio.create_task(self._server.serve(self._sockets), name="HTTP server")
-        await self._server.is_started.wait()
+    async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
+        def accept() -> asyncio.Protocol:
+            return self.connect(self) if gate is None else gate.behind(self.connect(self))
 
-    def refuse_all(self) -> None:
-        """Accept no more connections. Idempotent."""
-        for server in self._server.servers:
-            server.close()
-        for listening in self._sockets:
-            listening.close()
+        loop = asyncio.get_running_loop()
+        self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.EDGE_BACKLOG))
+
+    def drain(self) -> None:
+        """Stop accepting connections, and close each open one after its next response. Idempotent."""
+        self.is_draining = True
+        while self._listeners:
+            self._listeners.pop().close()
 
     def close_idle(self) -> None:
-        """Close the connections that wait for their next request."""
-        for connection in list(self._server.server_state.connections):
-            if isinstance(connection, Impatient) and connection.is_idle:
+        for connection in list(self.connections):
+            if connection.is_idle:
                 connection.transport.close()
 
     async def close(self) -> None:
-        if self._task is None:
-            return
-        self._server.should_exit = True
-        await self._task
-        for listening in self._sockets:
-            listening.close()
+        self.drain()
+        for connection in list(self.connections):
+            connection.shutdown()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SHUTDOWN_S):
+                while self.connections or self.tasks:  # noqa: ASYNC110 - uvicorn removes its tasks silently
+                    await asyncio.sleep(0.01)
+        for connection in list(self.connections):
+            connection.transport.abort()
+        for task in self.tasks:
+            task.cancel()
 
 
-class _Server(uvicorn.Server):
-    """uvicorn's server without its signal handlers: `riverbus serve` handles signals."""
+class HttpConnection(asyncio.Protocol, ABC):
+    """Parses requests, and serves them one at a time while the client reads its responses.
 
-    def __init__(self, config: uvicorn.Config) -> None:
-        super().__init__(config)
-        self.is_started = asyncio.Event()
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
-
-    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        await super().startup(sockets)
-        self.is_started.set()
-
-
-class Impatient(HttpToolsProtocol):
-    """One connection. It is closed if the head of a request takes more than REQUEST_DEADLINE_S.
-
-    Between two requests it may be idle for as long as uvicorn's `timeout_keep_alive` says.
-
-    If there are `connections_max` already, the oldest of the address with the most makes room.
-
-    uvicorn bounds no head, and neither the chunks of a body nor the requests that wait for an answer. A client that
-    sends too much of these gets a 400.
+    A client gets a 400 for a head that is too long, for too many chunks, and for too many pipelined requests.
     """
 
-    def __init__(self, newcomers: Newcomers[asyncio.Transport], connections_max: int, **known: Any) -> None:
-        super().__init__(**known)
-        self._newcomers = newcomers
-        self._connections_max = connections_max
-        self._answering: RequestResponseCycle | None = None  # `cycle` is the last request, which may wait behind it
-        self._head_bytes = 0
-        self._chunks = 0
+    def __init__(self, server: HttpServer) -> None:
+        self.server = server
+        self.is_idle = False  # all requests are answered, and no byte of the next has arrived
+        self.is_responding = False  # a part of a response is written
+        self._loop = asyncio.get_running_loop()
+        self._requests: list[Request] = []  # the first is being served
+        self._parser: httptools.HttpRequestParser | None = None
+        self._url = b""
+        self._headers: dict[bytes, bytes] = {}
+        self._head_bytes = self._chunks = 0
         self._unfinished_bytes = 0  # received since a piece of a body, or the end of a request
-        # Since when a request is awaited: the connection's start, or the request's first byte.
-        self._awaited_since = self.loop.time()
+        self._is_read_paused = self._is_write_paused = False
+        self._deadline = self._timer_at = inf
+        self._timer: asyncio.TimerHandle | None = None
 
-    def connection_made(self, transport: Any) -> None:
-        super().connection_made(transport)
-        if len(self._newcomers) >= newcomers_max(self._connections_max):
-            self._newcomers.give_up().abort()
-            self.on_crowded()
-        self._newcomers.enter(transport, host_of(str(Address(*self.client))) if self.client is not None else "")
-        self._deadline = self.loop.call_later(REQUEST_DEADLINE_S, self._on_deadline)
+    @abstractmethod
+    def serve(self, request: Request) -> None:
+        """Called when it is the request's turn, and again as its body arrives. Call `finish` after the response."""
 
-    def on_crowded(self) -> None:
-        """Another connection had to make room for this one."""
+    def on_evicted(self) -> None:
+        self.transport.abort()
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.leave_line()
-        self._give_up_answers()
-        super().connection_lost(exc)
-
-    def leave_line(self) -> None:
-        """The connection has ended, or speaks another protocol now."""
-        self._deadline.cancel()
-        self._newcomers.leave(self.transport)
+    def on_timeout(self) -> None:
+        self.transport.close()
 
     def shutdown(self) -> None:
-        """The node stops. It does not wait for somebody who is still reading a long answer, such as a backup."""
-        super().shutdown()
-        if self._has_begun_answer():
+        """The server closes. It does not wait for a client that is still reading a long response, such as a backup."""
+        if self.is_responding:
             self.transport.abort()
+        elif self._requests:
+            self._requests[0].keep_alive = False
+        else:
+            self.transport.close()
 
-    # --- what a request may consist of --------------------------------------------------------------------------------
+    def detach(self) -> None:
+        """The connection has ended, or speaks another protocol now. This breaks its reference cycles."""
+        self.server.connections.discard(self)
+        self.server.evictable.leave(self)
+        self._requests.clear()
+        self._pause_reading(False)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._parser = self._timer = None
+
+    # --- the order of requests ----------------------------------------------------------------------------------------
+
+    def finish(self, request: Request) -> None:
+        """The response is written."""
+        request.is_answered = True
+        if not request.keep_alive or self.transport.is_closing():
+            self.transport.close()
+        elif request.is_complete:
+            self._next()
+        else:
+            self.set_timeout(REQUEST_DEADLINE_S)  # for the rest of the body, which is discarded
+
+    def _next(self) -> None:
+        del self._requests[0]
+        if self._requests:
+            self.set_timeout(inf)
+            self._loop.call_soon(self._advance)  # the caller may be in the middle of applying the log
+            return
+        self.is_idle = not self._head_bytes
+        self.set_timeout(self.server.idle_s if self.is_idle else REQUEST_DEADLINE_S)
+        if self._is_read_paused:
+            self._pause_reading(False)
+
+    def _advance(self) -> None:
+        if not self._requests or self.transport.is_closing():
+            return
+        is_backed_up = self._is_write_paused or len(self._requests) > 1
+        if is_backed_up or self._is_read_paused:
+            self._pause_reading(is_backed_up)
+        request = self._requests[0]
+        if request.is_answered:
+            request.body.clear()
+            if request.is_complete:
+                self._next()
+        elif not self._is_write_paused:
+            self.serve(request)
+
+    def _pause_reading(self, is_paused: bool) -> None:
+        if self.transport.is_closing():
+            return
+        if is_paused:
+            self.transport.pause_reading()
+        elif self._is_read_paused:
+            self.transport.resume_reading()
+        self._is_read_paused = is_paused
+
+    def set_timeout(self, seconds: float) -> None:
+        """Replaces the connection's one deadline. Timers are costly, so a later deadline leaves the timer as it is."""
+        self._deadline = self._loop.time() + seconds
+        if self._deadline < self._timer_at:
+            self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = self._deadline
+        self._timer = None if self._deadline == inf else self._loop.call_at(self._deadline, self._on_timer)
+
+    def _on_timer(self) -> None:
+        if self._deadline > self._timer_at:
+            self._set_timer()
+        else:
+            self._timer_at = inf
+            self.on_timeout()
+
+    # --- the transport's callbacks ------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        server, peer = self.server, transport.get_extra_info("peername")
+        self.transport = cast(asyncio.Transport, transport)
+        self.peer = Address(*peer[:2]) if isinstance(peer, tuple) else Address("?", 0)
+        if len(server.evictable) >= newcomers_max(server.connections_max):
+            server.evictable.give_up().on_evicted()
+        server.evictable.enter(self, host_of(str(self.peer)))
+        server.connections.add(self)
+        self._reset_parser()
+        self.set_timeout(REQUEST_DEADLINE_S)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.transport.close()
+        self.detach()
+
+    def pause_writing(self) -> None:
+        self._is_write_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_write_paused = False
+        self._loop.call_soon(self._advance)
 
     def data_received(self, data: bytes) -> None:
-        if self.is_idle:
-            self._awaited_since = self.loop.time()
+        if self.transport.is_closing():
+            return
+        if not self._parse(data):
+            if not self.is_responding:
+                self.transport.write(_BAD_REQUEST)
+            self.transport.close()
+            return
+        if self.is_idle and not self._requests:
+            self.set_timeout(REQUEST_DEADLINE_S)
+        self.is_idle = False
+        self._advance()
+
+    # --- parsing ------------------------------------------------------------------------------------------------------
+
+    def _reset_parser(self) -> None:
+        self._parser = httptools.HttpRequestParser(self)
+        self._parser.set_dangerous_leniencies(lenient_data_after_close=True)  # it ignores such data
+
+    def _parse(self, data: bytes) -> bool:
+        """False if the data is not HTTP, or exceeds a limit."""
         self._unfinished_bytes += len(data)
-        super().data_received(data)
-        is_open = self.parser is not None and not self.transport.is_closing()
-        if is_open and self._unfinished_bytes > limits.HTTP_HEAD_BYTES_MAX:
-            self.send_400_response("")  # `on_header` does not see a header that never ends
+        try:
+            if self._parser is not None:
+                self._parser.feed_data(data)
+        except httptools.HttpParserError:
+            return False
+        except httptools.HttpParserUpgrade as upgrade:
+            return self._on_upgrade(data[upgrade.args[0] :])
+        return self._unfinished_bytes <= limits.HTTP_HEAD_BYTES_MAX  # `on_header` never sees an endless header
 
-    def on_message_begin(self) -> None:
-        if len(self.pipeline) >= limits.HTTP_PIPELINE_MAX:
-            raise ValueError("too many requests wait for their answers")  # the parser stops, and uvicorn answers 400
-        self._head_bytes = self._chunks = 0
-        super().on_message_begin()
+    def _on_upgrade(self, rest: bytes) -> bool:
+        request = self._requests[-1]
+        if request.method == "CONNECT":
+            return False
+        if "websocket" in map(str.lower, request.tokens(b"upgrade")):
+            request.is_websocket, request.keep_alive = True, False
+            self._parser = None
+            return True
+        # Java's client offers HTTP/2 with each request. The parser skips the body then, so it starts over.
+        self._reset_parser()
+        return self._parse(self._requests.pop().encode_head({}) + rest)
 
-    def on_url(self, url: bytes) -> None:
-        self._weigh(len(url))
-        super().on_url(url)
+    def on_url(self, part: bytes) -> None:
+        self._url += part
+        self._head_bytes += len(part)
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._weigh(len(name) + len(value))
-        super().on_header(name, value)
-
-    def _weigh(self, size: int) -> None:
-        self._head_bytes += size
+        self._head_bytes += len(name) + len(value)
         if self._head_bytes > limits.HTTP_HEAD_BYTES_MAX:
-            raise ValueError("the request's head is too long")
+            raise ValueError("the head is too long")
+        name, headers = name.lower(), self._headers
+        headers[name] = headers[name] + b"," + value if name in headers and name in _LISTS else value
+
+    def on_headers_complete(self) -> None:
+        if self._head_bytes > limits.HTTP_HEAD_BYTES_MAX or len(self._requests) > limits.HTTP_PIPELINE_MAX:
+            raise ValueError("the URL is too long, or too many requests are pipelined")
+        parser = self._parser
+        assert parser is not None
+        method, url = parser.get_method().decode(), self._url.decode("latin-1")
+        keep_alive = parser.should_keep_alive() and parser.get_http_version() != "1.0" and not self.server.is_draining
+        self._requests.append(Request(self.peer, method, url, self._headers, keep_alive))
+        self._url, self._headers = b"", {}
 
     def on_chunk_header(self) -> None:
         self._chunks += 1
         if self._chunks > limits.HTTP_CHUNKS_MAX:
-            raise ValueError("the request's body has too many chunks")
+            raise ValueError("the body has too many chunks")
 
-    def on_body(self, body: bytes) -> None:
+    def on_body(self, part: bytes) -> None:
         self._unfinished_bytes = 0
-        super().on_body(body)
+        self._requests[-1].body += part
 
     def on_message_complete(self) -> None:
-        self._unfinished_bytes = 0
-        super().on_message_complete()
-
-    # --- how a connection ends ----------------------------------------------------------------------------------------
-
-    def send_400_response(self, msg: str) -> None:
-        """Answer a broken request. uvicorn's own method fails if it follows a HEAD or an unanswered request."""
-        if not self._has_begun_answer():
-            self.transport.write(_BAD_REQUEST)
-        self._give_up_answers()
-        self.transport.close()
-
-    def _start_asgi_task(self, cycle: RequestResponseCycle, app: Any) -> None:
-        self._answering = cycle
-        super()._start_asgi_task(cycle, app)
-
-    def _has_begun_answer(self) -> bool:
-        cycle = self._answering
-        return cycle is not None and cycle.response_started and not cycle.response_complete
-
-    def _give_up_answers(self) -> None:
-        """uvicorn would write the answer of a request that others wait behind, and log that it can't."""
-        for cycle in (self._answering, self.cycle):
-            if cycle is not None and not cycle.response_complete:
-                cycle.disconnected = True
-                cycle.message_event.set()
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether all requests are answered, and nothing of another one has come."""
-        return self.timeout_keep_alive_task is not None
-
-    def _on_deadline(self) -> None:
-        is_awaited = self.cycle is None or (self.cycle.response_complete and not self.is_idle)
-        left = self._awaited_since + REQUEST_DEADLINE_S - self.loop.time() if is_awaited else REQUEST_DEADLINE_S
-        if left > 0:
-            self._deadline = self.loop.call_later(left, self._on_deadline)
-        else:
-            self.transport.close()
+        self._head_bytes = self._chunks = self._unfinished_bytes = 0
+        self._headers.clear()  # trailers
+        self._requests[-1].is_complete = True

@@ -22,7 +22,8 @@ from riverbus.runtime.admin import operating
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.admin.operating import Given, Operated, Operation, Refusal
-from riverbus.runtime.admin.server import CONNECTIONS_MAX, AdminServer
+from riverbus.runtime.admin.server import AdminServer
+from riverbus.runtime.asgi import CONNECTIONS_MAX
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.reload import Reloaded

@@ -18,9 +18,8 @@ from riverbus.core.changes import Edit
 from riverbus.core.state.roster import NodeFacts, Refusal
 from riverbus.core.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
-from riverbus.runtime import http_server
+from riverbus.runtime import asgi, http_server
 from riverbus.runtime.admin import metrics
-from riverbus.runtime.admin import server as admin
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer
@@ -176,7 +175,7 @@ async def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_reque
 
 async def test_a_probe_gets_through_while_strangers_hold_more_connections_than_there_are_places() -> None:
     async with admin_server() as (_, client, address):
-        held = [await asyncio.open_connection(*address) for _ in range(2 * admin.CONNECTIONS_MAX)]
+        held = [await asyncio.open_connection(*address) for _ in range(2 * asgi.CONNECTIONS_MAX)]
         for _, writer in held:
             writer.write(b"GET /livez HTTP/1.1\r\nHost:")
         for path in ("/livez", "/readyz"):
@@ -195,14 +194,14 @@ async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without
 
     server = AdminServer(Source(), render)
     address = await server.start(Address("127.0.0.1", 0))
-    held = [await asyncio.open_connection(*address) for _ in range(admin.CONNECTIONS_MAX - 1)]
+    held = [await asyncio.open_connection(*address) for _ in range(asgi.CONNECTIONS_MAX - 1)]
     try:
         for _, writer in held:
             writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * limits.HTTP_PIPELINE_MAX)
         async with httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
             assert await held[0][0].readline() == b"HTTP/1.1 200 OK\r\n"
             assert (await client.get("/livez")).status_code == 200
-        assert rendered < admin.CONNECTIONS_MAX / 2, "the node had turns without them"
+        assert rendered < asgi.CONNECTIONS_MAX / 2, "the node had turns without them"
     finally:
         for _, writer in held:
             writer.transport.abort()

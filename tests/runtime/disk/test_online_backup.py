@@ -104,7 +104,7 @@ async def test_a_reader_that_goes_away_ends_the_backup(tmp_path: Path) -> None:
     assert line["reason"] == "its reader has gone, or this node stops"
 
 
-async def test_a_node_stops_at_once_though_somebody_reads_a_backup(tmp_path: Path) -> None:
+async def test_a_node_stops_at_once_though_somebody_reads_a_backup(tmp_path: Path, monkeypatch) -> None:
     [port] = free_ports(1)
     with capture_logs() as logged:
         async with started_node(tmp_path, port) as node:
@@ -114,9 +114,7 @@ async def test_a_node_stops_at_once_though_somebody_reads_a_backup(tmp_path: Pat
             reader, writer = await asyncio.open_unix_connection(tmp_path / "data" / SOCKET_NAME, limit=1000)
             writer.write(b"GET /backup HTTP/1.1\r\nhost: node\r\n\r\n")
             await reader.readuntil(b"RBBACKUP")
-            node._socket._server.config.timeout_graceful_shutdown = (
-                None  # if uvicorn waits for the reader, it is for ever
-            )
+            monkeypatch.setattr("riverbus.runtime.http_server._SHUTDOWN_S", None)  # a wait for the reader never ends
             try:
                 async with asyncio.timeout(20):
                     await node.close()

@@ -232,7 +232,6 @@ async def test_one_backend_cannot_keep_others_out_or_have_many_requests_wait(mon
 
 
 async def test_requests_in_a_row_are_answered_in_order_however_their_bytes_arrive() -> None:
-    """One that arrives as a whole is carried out on a shorter way."""
     async with http_api() as (_, backend):
         events = [{**EVENT, "data": f"{number}", "info": "cache" if number % 3 == 2 else ""} for number in range(8)]
         events[5]["name"] = "pusher:no"

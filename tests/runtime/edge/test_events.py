@@ -1,4 +1,4 @@
-"""The quick way of `POST /events`: its parameters, and its deadlines."""
+"""`POST /events`: its parameters, and its deadlines."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from riverbus.core.edge import publishing
 from riverbus.messages import ID_MIN
-from riverbus.runtime.edge import api
+from riverbus.runtime.edge import api, dispatch
 from tests.runtime.edge.test_api import EVENT, http_api
 
 
@@ -23,7 +23,7 @@ async def test_each_request_without_an_outcome_has_its_own_deadline(monkeypatch:
         monkeypatch.setattr(publishing, "publish", lambda *asked: waiting.put_nowait(asked[-1]))
         requests, tells = [], []
         for seconds in (0.3, 0.3, 0.5, 30):
-            monkeypatch.setattr(api, "ANSWER_S", seconds)
+            monkeypatch.setattr(dispatch, "ANSWER_S", seconds)
             requests.append(asyncio.create_task(backend.post("/events", EVENT)))
             tells.append(await waiting.get())
         assert [(await each).status_code for each in requests[:3]] == [504] * 3

@@ -101,7 +101,7 @@ async def test_pages_that_come_at_once_are_accepted_in_few_turns_and_greeted_ove
         clients = [socket.create_connection((host, port)) for _ in range(MANY)]
         for client in clients:
             client.sendall(UPGRADE)
-        state, sessions = front.server._server._server.server_state, front.server.edge.sessions
+        state, sessions = front.server.http, front.server.edge.sessions
         accepted, greeted = [0], [0]
         while greeted[-1] < MANY:
             await asyncio.sleep(0)

@@ -10,7 +10,6 @@ from contextlib import suppress
 import pytest
 
 from riverbus import limits
-from riverbus.runtime.http_server import Impatient
 from tests.kit.cluster import until
 from tests.runtime.edge.edges import serving
 from tests.runtime.edge.test_pace import UPGRADE
@@ -26,7 +25,7 @@ async def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
         with socket.socket() as stranger:
             stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             stranger.connect(front.address)
-            connections = front.server._server._server.server_state.connections
+            connections = front.server.http.connections
             await until(lambda: bool(connections), "the connection is accepted")
             (connection,) = connections
             connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
@@ -44,7 +43,7 @@ async def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(mo
         with socket.socket() as stranger:
             stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
             stranger.connect(front.address)
-            connections = front.server._server._server.server_state.connections
+            connections = front.server.http.connections
             await until(lambda: bool(connections), "the connection is accepted")
             transport = next(iter(connections)).transport
             transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
@@ -55,21 +54,21 @@ async def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(mo
             assert not transport.get_write_buffer_size()
 
 
-async def test_no_task_is_left_of_a_stranger_who_asks_for_a_websocket_behind_answers_that_he_does_not_read() -> None:
+async def test_nothing_is_left_of_a_stranger_who_asks_for_a_websocket_behind_answers_that_he_does_not_read() -> None:
     query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
     request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
     async with asyncio.timeout(30), serving() as front:
-        state = front.server._server._server.server_state
+        state = front.server.http
         with socket.socket() as stranger:
             stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
             stranger.connect(front.address)
             await until(lambda: bool(state.connections), "the connection is accepted")
             (connection,) = state.connections
-            assert isinstance(connection, Impatient)
             connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
             connection.transport.set_write_buffer_limits(1)
             stranger.sendall(request)
-            await until(lambda: connection.flow.write_paused, "an answer is blocked")
+            await until(lambda: connection._is_write_paused, "an answer is blocked")
             stranger.sendall(b"GET /resume.d.ts HTTP/1.1\r\nhost: localhost\r\n\r\n" + UPGRADE)
-            await until(lambda: connection not in state.connections, "the upgrade is read")
-        await until(lambda: not state.tasks, "the task of the request has ended")
+            await until(lambda: len(connection._requests) == 2, "the upgrade is read")
+            assert not front.server.edge.sessions
+        await until(lambda: not state.connections and not state.tasks, "the connection has ended")

@@ -14,12 +14,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
-import uvicorn
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -31,15 +29,12 @@ from riverbus.console import pages
 from riverbus.runtime.admin.doors import EVERYBODY_READS, Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
 from riverbus.runtime.admin.operating import OPERATIONS, Operated, Operation, answer
+from riverbus.runtime.asgi import asgi_server, exempt_from_eviction
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.http_server import HttpServer, Impatient
-from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.tls import Certificates, Gate
 
-CONNECTIONS_MAX = 64
 CHECKS = ("/livez", "/readyz")
 FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
-_ON_KNOWN = "on_known"  # in a request's state
 
 
 class StatusSource(Operated, Protocol):
@@ -86,8 +81,8 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], door:
 
     def operation_route(operation: Operation) -> Route:
         async def endpoint(request: Request) -> Response:
-            if door.may_operate(request) and (on_known := request.scope.get("state", {}).get(_ON_KNOWN)):
-                on_known()
+            if door.may_operate(request):
+                exempt_from_eviction(request.scope)  # a backup may take minutes
             return door.refusal(request, operation.needs_operator) or await answer(operation, source, request)
 
         return Route(operation.path, endpoint, methods=[operation.method])
@@ -117,30 +112,11 @@ class _InLine:
         await self._served(scope, receive, send)
 
 
-class _Connection(Impatient):
-    """A connection with the operator's token is never closed to make room for others: a backup may take minutes."""
-
-    def connection_made(self, transport: Any) -> None:
-        super().connection_made(transport)
-        self.app_state = {_ON_KNOWN: partial(self._newcomers.leave, transport)}
-
-
 class AdminServer:
     """Serves `application` at one place: a port or a socket. The node starts and closes it."""
 
     def __init__(self, source: StatusSource, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
-        config = uvicorn.Config(
-            _InLine(application(source, render_metrics, door)),
-            http=partial(_Connection, Newcomers(), CONNECTIONS_MAX),  # type: ignore[arg-type]
-            ws="none",
-            lifespan="off",
-            log_config=None,
-            access_log=False,
-            server_header=False,
-            timeout_keep_alive=5,
-            timeout_graceful_shutdown=1,
-        )
-        self._server = HttpServer(config)
+        self._server = asgi_server(_InLine(application(source, render_metrics, door)))
         self._file: Path | None = None
 
     async def start(self, address: Address, certificates: Certificates | None = None) -> Address:

@@ -3,27 +3,20 @@
 https://pusher.com/docs/channels/library_auth_reference/rest-api/
 
 An event is answered when a majority of the nodes has it on disk. 503 says that it is surely not published, 504 that
-this is not known. A request that has arrived is answered within a second. A stranger is refused before his body is
+this is not known. A request that has arrived is answered within a second. The signature is checked before the body is
 read.
-
-Most requests are for one event. `take_event` carries them out without a task, a route or a `Request`: that takes a
-third of the time.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Awaitable, Sequence
+from functools import partial
+from typing import TypeVar
 from urllib.parse import parse_qsl
 
 import msgspec
-from starlette.requests import ClientDisconnect, Request
-from starlette.responses import Response
-from starlette.routing import Route
-from starlette.types import Scope
 
 from riverbus import limits
 from riverbus.core.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
@@ -31,17 +24,17 @@ from riverbus.core.edge import publishing, users
 from riverbus.core.edge.publishing import BadRequest, NewEvent
 from riverbus.core.edge.rates import Rates
 from riverbus.core.edge.signatures import is_signed_body, request_refusal
-from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.engine import Engine
 from riverbus.edge_messages import CHANNEL_NAME, App, decode_json
-from riverbus.messages import BusError, MessageId, OutcomeUnknown
+from riverbus.messages import BusError, MessageId
 from riverbus.runtime.edge.channel_info import PRESENCE, Attributes, ChannelInfo
+from riverbus.runtime.edge.dispatch import Exchange
 from riverbus.runtime.edge.doors import is_foreign
+from riverbus.runtime.edge.responses import Response, failure, json
+from riverbus.runtime.edge.routing import GET, POST, Handler, Route
 from riverbus.runtime.turn import Turn
 
-ANSWER_S = 1.0
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
-_RETRY = {"retry-after": "1"}
 _COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
 _PLAIN_QUERY = re.compile(r"[a-z0-9_]++=[^&=%+]*+(?:&[a-z0-9_]++=[^&=%+]*+)*+")
 Body = TypeVar("Body")
@@ -55,172 +48,99 @@ _events = msgspec.json.Decoder(NewEvent)
 _batches = msgspec.json.Decoder(Batch)
 
 
-class Asked(NamedTuple):
-    """A request of the app's backend."""
-
-    app: App
-    path: Mapping[str, str]
-    query: Mapping[str, str]
-    body: bytes
-    idempotency_key: str
-    traceparent: str
-
-
-class Answer(NamedTuple):
-    status: int
-    text: bytes
-    kind: str = "text/plain; charset=utf-8"
-    headers: Mapping[str, str] | None = None
-
-
 class Api:
     def __init__(self, engine: Engine, turn: Turn) -> None:
         self._engine = engine
         self._turn = turn
-        self._deadlines = _Deadlines(asyncio.get_running_loop())
         self._info = ChannelInfo(engine, turn)
-        self._body_bytes = 0  # the body bytes of all requests under way
         self._rates = Rates()  # the rates of messages, by the app's id
-        rows: tuple[tuple[str, str, Callable[[Asked], Awaitable[Answer]]], ...] = (
-            ("POST", "/apps/{app}/events", self._event),
-            ("POST", "/apps/{app}/batch_events", self._batch),
-            ("GET", "/apps/{app}/connections", self._connections),  # Reverb's
-            ("GET", "/apps/{app}/channels", self._channels),
-            ("GET", "/apps/{app}/channels/{channel}", self._channel),
-            ("GET", "/apps/{app}/channels/{channel}/users", self._users),
-            ("POST", "/apps/{app}/users/{user:path}/terminate_connections", self._terminate),
-            ("POST", "/users/{user:path}/terminate_connections", self._terminate),  # as Python's library has it
+        rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
+            (POST, "/apps/{app}/events", self._event),
+            (POST, "/apps/{app}/batch_events", self._batch),
+            (GET, "/apps/{app}/connections", self._connections),  # Reverb's
+            (GET, "/apps/{app}/channels", self._channels),
+            (GET, "/apps/{app}/channels/{channel}", self._channel),
+            (GET, "/apps/{app}/channels/{channel}/users", self._users),
+            (POST, "/apps/{app}/users/{user:path}/terminate_connections", self._terminate),
+            (POST, "/users/{user:path}/terminate_connections", self._terminate),  # as Python's library has it
         )
-        self.routes = [self._route(*row) for row in rows]
+        self.routes = [
+            Route(path, methods, partial(_verified, handle), limits.EDGE_BODY_BYTES_MAX, self._authorize, self._count)
+            for methods, path, handle in rows
+        ]
 
-    def _route(self, method: str, path: str, answer: Callable[[Asked], Awaitable[Answer]]) -> Route:
-        async def endpoint(request: Request) -> Response:
-            told = await self._answer(request, answer)
-            self._count(request.scope, told)
-            return Response(told.text, told.status, told.headers, told.kind)
-
-        return Route(path, endpoint, methods=[method])
-
-    def _count(self, scope: Scope, told: Answer) -> None:
+    def _count(self, exchange: Exchange, response: Response) -> None:
         counters = self._engine.registry.counters
-        counters.api_answers[str(told.status)] += 1
-        if (reason := _COUNTED.get(told.status)) is not None:
-            counters.drop(reason, scope["client"][0] if scope["client"] else "?")
+        counters.api_answers[str(response.status)] += 1
+        if (reason := _COUNTED.get(response.status)) is not None:
+            counters.drop(reason, exchange.connection.port.address_of(exchange.request).host)
 
-    async def _answer(self, request: Request, answer: Callable[[Asked], Awaitable[Answer]]) -> Answer:
-        body = bytearray()
-        try:
-            app, query = self._believed(request.scope, request.path_params.get("app"))
-            self._engine.edge.traffic[app.id].api_requests += 1
-            await self._read(request, body)
-            _check_digest(query, body)
-            given = (request.headers.get(name, "") for name in ("idempotency-key", "traceparent"))
-            async with asyncio.timeout(ANSWER_S):
-                return await answer(Asked(app, request.path_params, query, bytes(body), *given))
-        except (BadRequest, BusError, TimeoutError, ClientDisconnect) as error:
-            return _refusal(error)
-        finally:
-            self._body_bytes -= len(body)
-
-    def _believed(self, scope: Scope, id_: str | None) -> tuple[App, dict[str, str]]:
-        """The app, and the signed parameters. Raises BadRequest."""
-        query = query_of(scope["query_string"].decode("latin-1"))
-        apps = self._engine.edge.apps
-        if id_ is None:
-            app = apps.get(query.get("auth_key", ""))
-        else:
-            app = next((app for app in apps.values() if app.is_local or app.id == id_), None)
-        if app is None:
-            raise BadRequest(404, "there is no such app")
-        if is_foreign(app, dict(scope["headers"])):
+    def _authorize(self, exchange: Exchange) -> None:
+        """Finds the app, and checks the signature. Raises BadRequest."""
+        request, query = exchange.request, query_of(exchange.raw_query)
+        app = self._app(exchange.params.get("app"), query.get("auth_key"))
+        if is_foreign(app, request.headers):
             raise BadRequest(403, "the built-in app is for this machine: add an [[app]] to the configuration")
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
         now_s = self._engine.wall_ms() / 1000
-        if refusal := request_refusal(app, scope["method"], scope["path"], query, now_s, scope["root_path"]):
+        if refusal := request_refusal(app, request.method, exchange.path, query, now_s, exchange.prefix):
             raise BadRequest(401, refusal)
-        return app, query
+        self._engine.edge.traffic[app.id].api_requests += 1
+        exchange.app, exchange.query = app, query
 
-    async def _read(self, request: Request, body: bytearray) -> None:
-        """Raises BadRequest."""
-        try:
-            async with asyncio.timeout(limits.EDGE_BODY_S):
-                async for part in request.stream():
-                    body += part
-                    self._body_bytes += len(part)
-                    if len(body) > limits.EDGE_BODY_BYTES_MAX:
-                        raise BadRequest(413, f"a request has at most {limits.EDGE_BODY_BYTES_MAX} bytes")
-                    if self._body_bytes > limits.EDGE_BODIES_BYTES_MAX:
-                        raise BadRequest(503, "this node has too many requests under way")
-        except TimeoutError:
-            raise BadRequest(408, f"the request has not arrived within {limits.EDGE_BODY_S:.0f} s") from None
+    def _app(self, id_: str | None, key: str | None) -> App:
+        """By its id, or by its key if the path has no id. The built-in app takes any id. Raises BadRequest."""
+        for app in self._engine.edge.apps.values():
+            if (app.key == key) if id_ is None else (app.is_local or app.id == id_):
+                return app
+        raise BadRequest(404, "there is no such app")
 
     # --- events -------------------------------------------------------------------------------------------------------
 
-    def take_event(self, scope: Scope, body: bytes, answer: Callable[[Answer], None]) -> bool:
-        """Does what the route for POST /apps/ID/events does. False if the request wants more than to publish."""
+    def _event(self, exchange: Exchange) -> Awaitable[Response] | None:
+        return self._publish(exchange, [decode(exchange, _events)], is_batch=False)
 
-        traffic = AppTraffic()  # a request without a valid signature counts for no app
-
-        def tell(outcome: Sequence[MessageId] | Exception) -> None:
-            traffic.api_requests += 1
-            if isinstance(outcome, Exception):
-                said = _refusal(outcome)
-            else:
-                said = _json({}, outcome)
-                traffic.published_events += len(outcome)
-            self._count(scope, said)
-            answer(said)
-
-        told: Callable[[Any], None] = tell
-        try:
-            app, query = self._believed(scope, scope["path"].split("/")[-2])
-            traffic = self._engine.edge.traffic[app.id]
-            _check_digest(query, body)
-            event = _decode(body, _events)
-            if event.info:
-                return False
-            headers = dict(scope["headers"])
-            event.idempotency_key = event.idempotency_key or headers.get(b"idempotency-key", b"").decode("latin-1")
-            event.traceparent = event.traceparent or headers.get(b"traceparent", b"").decode("latin-1")
-            self._turn.enter()
-            self._spend(app, [event])
-            told = self._deadlines.watch(tell)
-            publishing.publish(self._engine.registry, app, [event], told)
-        except BadRequest as refused:
-            told(refused)
-        return True
-
-    async def _event(self, asked: Asked) -> Answer:
-        event = _decode(asked.body, _events)
-        ids, found = await self._publish(asked, [event])
-        return _json({"channels": found[0]} if found else {}, ids)
-
-    async def _batch(self, asked: Asked) -> Answer:
-        events = _decode(asked.body, _batches).batch
+    def _batch(self, exchange: Exchange) -> Awaitable[Response] | None:
+        events = decode(exchange, _batches).batch
         if not 0 < len(events) <= limits.EVENTS_PER_REQUEST_MAX:
             raise BadRequest(400, f"a batch has 1 to {limits.EVENTS_PER_REQUEST_MAX} events")
-        ids, found = await self._publish(asked, events)
-        return _json({"batch": [next(iter(each.values()), {}) for each in found]} if found else {}, ids)
+        return self._publish(exchange, events, is_batch=True)
 
-    async def _publish(
-        self, asked: Asked, events: Sequence[NewEvent]
-    ) -> tuple[list[MessageId], list[dict[str, Attributes]]]:
-        """Publishes events. Returns the ids and, if an event asks for them, the attributes of each event's channels."""
+    def _publish(self, exchange: Exchange, events: Sequence[NewEvent], is_batch: bool) -> Awaitable[Response] | None:
+        key, traceparent = exchange.request.header(b"idempotency-key"), exchange.request.header(b"traceparent")
+        wants_info = False
         for at, event in enumerate(events):
-            if asked.idempotency_key and not event.idempotency_key:
-                event.idempotency_key = f"{asked.idempotency_key}/{at}" if at else asked.idempotency_key
-            event.traceparent = event.traceparent or asked.traceparent
-        app, looking = asked.app, None
-        self._spend(app, events)
-        if any(event.info for event in events):
-            wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
-            looks = [self._info.look_at(app, *each) for each in wanted]
-            looking = asyncio.gather(*looks, return_exceptions=True)  # they don't undo what is published
+            if key and not event.idempotency_key:
+                event.idempotency_key = f"{key}/{at}" if at else key
+            event.traceparent = event.traceparent or traceparent
+            wants_info |= bool(event.info)
+        self._turn.enter()
+        self._spend(exchange.app, events)
+        if wants_info:
+            return self._publish_with_info(exchange.app, events, is_batch)
+        publishing.publish(self._engine.registry, exchange.app, events, partial(self._on_published, exchange))
+        return None
+
+    def _on_published(self, exchange: Exchange, outcome: list[MessageId] | BusError) -> None:
+        exchange.respond(
+            failure(outcome) if isinstance(outcome, BusError) else self._receipt(exchange.app, outcome, {})
+        )
+
+    async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
+        """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
+        wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
+        queries = asyncio.gather(*[self._info.look_at(app, *each) for each in wanted], return_exceptions=True)
         ids = await self._turn.told(publishing.publish, self._engine.registry, app, events)
-        self._engine.edge.traffic[app.id].published_events += len(ids)
-        found = [] if looking is None else await looking
-        return ids, [{} if isinstance(each, BaseException) else each for each in found]
+        found = [{} if isinstance(each, BaseException) else each for each in await queries]
+        if is_batch:
+            return self._receipt(app, ids, {"batch": [next(iter(each.values()), {}) for each in found]})
+        return self._receipt(app, ids, {"channels": found[0]})
+
+    def _receipt(self, app: App, ids: Sequence[MessageId], info: Attributes) -> Response:
+        if (traffic := self._engine.edge.traffic.get(app.id)) is not None:  # a reload may have removed the app
+            traffic.published_events += len(ids)
+        return json(info, f"riverbus-ids: {', '.join(map(str, ids))}")
 
     def _spend(self, app: App, events: Sequence[NewEvent]) -> None:
         """Raises BadRequest if the app has published too much in this second."""
@@ -231,35 +151,40 @@ class Api:
 
     # --- channels and users -------------------------------------------------------------------------------------------
 
-    async def _connections(self, asked: Asked) -> Answer:
-        return _json(await self._info.connections(asked.app))
+    async def _connections(self, exchange: Exchange) -> Response:
+        return json(await self._info.connections(exchange.app))
 
-    async def _channels(self, asked: Asked) -> Answer:
-        prefix, attributes = asked.query.get("filter_by_prefix", ""), _attributes(asked.query.get("info", ""))
+    async def _channels(self, exchange: Exchange) -> Response:
+        prefix, attributes = exchange.query.get("filter_by_prefix", ""), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not prefix.startswith(PRESENCE):
             raise BadRequest(400, f"user_count is of presence channels: set filter_by_prefix to {PRESENCE}")
-        found = await self._info.occupied(asked.app, prefix, attributes)
+        found = await self._info.occupied(exchange.app, prefix, attributes)
         if found is None:
             raise BadRequest(400, "these are too many channels for one answer: set filter_by_prefix")
-        return _json({"channels": found})
+        return json({"channels": found})
 
-    async def _channel(self, asked: Asked) -> Answer:
-        name, attributes = _channel_of(asked), _attributes(asked.query.get("info", ""))
+    async def _channel(self, exchange: Exchange) -> Response:
+        name, attributes = _channel_of(exchange), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not name.startswith(PRESENCE):
             raise BadRequest(400, f"{name} is no presence channel: it has no user_count")
-        found = (await self._info.look_at(asked.app, [name], {*attributes, "subscription_count"}))[name]
+        found = (await self._info.look_at(exchange.app, [name], {*attributes, "subscription_count"}))[name]
         occupied = {"occupied": bool(found["subscription_count"])}
-        return _json(occupied | {attribute: found[attribute] for attribute in attributes})
+        return json(occupied | {attribute: found[attribute] for attribute in attributes})
 
-    async def _users(self, asked: Asked) -> Answer:
-        name = _channel_of(asked)
+    async def _users(self, exchange: Exchange) -> Response:
+        name = _channel_of(exchange)
         if not name.startswith(PRESENCE):
             raise BadRequest(400, f"{name} is no presence channel: it has no users")
-        return _json({"users": [{"id": user} for user in await self._info.users(asked.app, name)]})
+        return json({"users": [{"id": user} for user in await self._info.users(exchange.app, name)]})
 
-    async def _terminate(self, asked: Asked) -> Answer:
-        await self._turn.told(users.terminate, self._engine, asked.app, asked.path["user"])
-        return _json({})
+    def _terminate(self, exchange: Exchange) -> None:
+        self._turn.enter()
+        users.terminate(self._engine, exchange.app, exchange.params["user"], partial(acknowledge, exchange))
+
+
+def acknowledge(exchange: Exchange, outcome: object) -> None:
+    """Responds to a write that has no result to report."""
+    exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
 
 
 def query_of(text: str) -> dict[str, str]:
@@ -270,14 +195,16 @@ def query_of(text: str) -> dict[str, str]:
     return {name.lower(): value for name, value in parse_qsl(text, keep_blank_values=True)}
 
 
-def _check_digest(query: Mapping[str, str], body: bytes | bytearray) -> None:
-    if not is_signed_body(query, body):
+def _verified(handle: Handler, exchange: Exchange) -> Response | Awaitable[Response] | None:
+    if not is_signed_body(exchange.query, exchange.request.body):
         raise BadRequest(401, "body_md5 is not that of the body")
+    return handle(exchange)
 
 
-def _decode(body: bytes, decoder: msgspec.json.Decoder[Body]) -> Body:
+def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
+    """The JSON body. Raises BadRequest."""
     try:
-        return decode_json(decoder, body)
+        return decode_json(decoder, bytes(exchange.request.body))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(400, str(error)) from None
 
@@ -289,69 +216,8 @@ def _attributes(info: str) -> list[str]:
     return attributes
 
 
-def _channel_of(asked: Asked) -> str:
-    name = asked.path["channel"]
+def _channel_of(exchange: Exchange) -> str:
+    name = exchange.params["channel"]
     if CHANNEL_NAME.fullmatch(name) is None:
         raise BadRequest(400, f"{name!r} is no name of a channel")
     return name
-
-
-def _json(answer: object, ids: Sequence[MessageId] = ()) -> Answer:
-    headers = {"riverbus-ids": ", ".join(map(str, ids))} if ids else None
-    return Answer(200, msgspec.json.encode(answer), "application/json", headers)
-
-
-def _refusal(error: Exception) -> Answer:
-    """Errors are text, as in Pusher's own API."""
-    if isinstance(error, BadRequest):
-        status, text = error.status, str(error)
-    elif isinstance(error, OutcomeUnknown | TimeoutError):
-        status, text = 504, "it may be done, or not: repeat it with the same idempotency key"
-    elif isinstance(error, ClientDisconnect):
-        status, text = 400, "the request has no end"
-    else:
-        status, text = 503, f"not done: {error}"
-    return Answer(status, f"{text}\n".encode(errors="replace"), headers=_RETRY if status in (429, 503) else None)
-
-
-class _Once:
-    """Passes on the first outcome that it is given."""
-
-    __slots__ = ("late_at", "tell")
-
-    def __init__(self, tell: Callable[[Any], None], late_at: float) -> None:
-        self.tell: Callable[[Any], None] | None = tell
-        self.late_at = late_at
-
-    def __call__(self, outcome: object) -> None:
-        tell, self.tell = self.tell, None
-        if tell is not None:
-            tell(outcome)
-
-
-class _Deadlines:
-    """Tells requests after ANSWER_S that their outcome is unknown. One timer serves all, as timers are costly."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._line: deque[_Once] = deque()
-        self._is_timed = False
-
-    def watch(self, tell: Callable[[Any], None]) -> _Once:
-        line = self._line
-        while line and line[0].tell is None:
-            line.popleft()
-        line.append(once := _Once(tell, self._loop.time() + ANSWER_S))
-        if not self._is_timed:
-            self._is_timed = True
-            self._loop.call_at(once.late_at, self._on_time, once.late_at)
-        return once
-
-    def _on_time(self, at: float) -> None:
-        """The loop's clock may show a little less than `at`."""
-        line, now = self._line, max(at, self._loop.time())
-        while line and (line[0].tell is None or line[0].late_at <= now):
-            line.popleft()(TimeoutError())
-        self._is_timed = bool(line)
-        if line:
-            self._loop.call_at(line[0].late_at, self._on_time, line[0].late_at)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from urllib.parse import urlsplit
 
@@ -68,6 +69,7 @@ def _forwarded(said: bytes) -> IPv4Address | IPv6Address | None:
     return ip_address(said.decode("latin-1")) or ip_address(_host(b"//" + said) or "")
 
 
+@lru_cache(maxsize=16)
 def _host(url: bytes) -> str | None:
     try:
         return urlsplit(url.decode("latin-1")).hostname

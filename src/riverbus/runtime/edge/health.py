@@ -4,30 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from starlette.requests import Request
-from starlette.responses import JSONResponse, PlainTextResponse, Response
-from starlette.routing import Route
-
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
+from riverbus.runtime.edge.responses import Response, json
+from riverbus.runtime.edge.routing import GET, Route
 
-METHODS = ("GET", "OPTIONS")  # HAProxy checks with OPTIONS by default
-_UNCACHED = {"cache-control": "no-store"}
+METHODS = (*GET, "OPTIONS")  # HAProxy checks with OPTIONS by default
+_UNCACHED = ("cache-control: no-store",)
+OK = Response(200, b"OK", headers=_UNCACHED)
 
 
 def routes(engine: Engine, is_draining: Callable[[], bool]) -> list[Route]:
-    async def up(request: Request) -> Response:
-        return JSONResponse({"health": "OK"}, headers=_UNCACHED)
+    def ready(_: object) -> Response:
+        return Response(503, b"not ready", headers=_UNCACHED) if is_draining() or _is_unfit(engine) else OK
 
-    async def ready(request: Request) -> Response:
-        return PlainTextResponse("not ready", 503, _UNCACHED) if is_draining() or _is_unfit(engine) else ok()
-
-    checks = {"/up": up, "/ready": ready, "/accept-traffic": ready}
-    return [Route(path, check, methods=METHODS) for path, check in checks.items()]
-
-
-def ok() -> Response:
-    return PlainTextResponse("OK", headers=_UNCACHED)
+    return [
+        Route("/up", METHODS, lambda _: json({"health": "OK"}, *_UNCACHED)),
+        Route("/ready", METHODS, ready),
+        Route("/accept-traffic", METHODS, ready),
+    ]
 
 
 def _is_unfit(engine: Engine) -> bool:
