@@ -10,10 +10,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from riverbus.commands import Command, Publish, Subscribe
+from riverbus.commands import Publish, Subscribe
 from riverbus.core.access.users import Access
 from riverbus.core.handlers.table import HANDLERS
-from riverbus.core.ports import Cancellable, Done, NodeAddress, Published, PublishedInMemory, Topology, Written
+from riverbus.core.ports import Cancellable, Done, NodeAddress, Topology
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.entries import Run
@@ -21,7 +21,8 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer
-from riverbus.messages import Kind, MessageId
+from riverbus.core.writes import Write, hand_out
+from riverbus.messages import Kind, MessageId, Repeated
 from riverbus.sim.open_access import OpenAccess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
@@ -52,7 +53,7 @@ class Waiting:
     """A backend on which publishes wait until they are told how they ended."""
 
     def __init__(self) -> None:
-        self.waiters: list[Published] = []
+        self.waiters: list[Write] = []
         self.machines: Sequence[StateMachine] = [StateMachine(Rules())]
         self.full_shards: set[int] = set()
 
@@ -63,24 +64,8 @@ class Waiting:
     def rule_of(self, channel: bytes) -> ChannelRule:
         return ChannelRule()
 
-    def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        raise AssertionError("there are no channels of durability none")
-
-    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
-        for channel, kind, payloads, _ in bundle:
-            (self.publish_in_memory if is_early else self.publish)(channel, kind, payloads, waiter)
-
-    def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
-        raise AssertionError("there are no channels of durability memory")
-
-    def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Published) -> None:
-        self.waiters.append(waiter)
-
-    def write(self, key: bytes, noun: Command, waiter: Written) -> None:
-        raise NotImplementedError
-
-    def write_shard(self, shard: int, noun: Command, waiter: Written) -> None:
-        raise NotImplementedError
+    def submit(self, write: Write) -> None:
+        self.waiters.append(write)
 
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
         done(None)
@@ -149,8 +134,7 @@ def publishing(payloads: int, nouns: int = 2000) -> tuple[float, float]:
         start = time.perf_counter()
         session.handle(commands)
         middle = time.perf_counter()
-        for waiter in backend.waiters:
-            waiter.published(MessageId(1, 0), 0, 3)
+        hand_out(backend.waiters, [Repeated(3, payloads)] * nouns, [payloads] * nouns, registry.counters)
         registry.end_turn()
         registry.flush()
         asking = min(asking, middle - start)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Mapping, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import hiredis
@@ -17,16 +18,18 @@ from riverbus._native import Runs
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
-from riverbus.core.consensus.route import said
+from riverbus.core.delivery.relay import Relayer
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import data_status, sessions_status
-from riverbus.core.ports import Done, NodeAddress, Published, PublishedInMemory, Topology, Written
+from riverbus.core.ports import Done, NodeAddress, Topology, Written
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.entries import BatchBuilder, RunResult, encode_entry
+from riverbus.core.state.batches import encode_batch, results_of
+from riverbus.core.state.entries import BatchBuilder, encode_entry
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine, WriteResult
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.state.rules import NONE, ChannelRule, Rules
 from riverbus.core.status import Status
+from riverbus.core.writes import Write, hand_out, split, split_by_shard, submit_one
 from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import ROWS, noun_of
@@ -128,15 +131,12 @@ class FakeAccess:
         return self._node.settings
 
 
-Queued = tuple[bytes, int, list[bytes], Published] | tuple[Command, Written]
-
-
 class FakeNode:
     """The backend, its sessions, and the world around them in one. `peers` are asked PUBSUB's questions."""
 
     def __init__(self, rules: Rules | None = None, shards: int = 1, level: int = LEVEL) -> None:
         self.machines = [machine_at(level, rules or Rules()) for _ in range(shards)]
-        self.queues: list[list[Queued]] = [[] for _ in range(shards)]
+        self.queues: list[list[Write]] = [[] for _ in range(shards)]
         self.now = 100.0
         self.users: dict[str, bytes] = {}
         self.accounts = FakeAccess(self)
@@ -159,18 +159,16 @@ class FakeNode:
 
     # --- Backend ----------------------------------------------------------------------------------------------------
 
-    def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Published) -> None:
-        if self.refusal is not None:
-            waiter.failed(self.refusal)
+    def submit(self, write: Write) -> None:
+        if write.ack == NONE:
+            Relayer(None, SimpleNamespace(peers=()), self.registry).publish(write)
+            for peer in self.peers:
+                Relayer(None, SimpleNamespace(peers=()), peer.registry).publish(Write(write.commands, lambda _: None))
+        elif self.refusal is not None:
+            write.fail(self.refusal)
         else:
-            self.queues[self.shard_of(channel)].append((channel, kind, payloads, waiter))
-
-    def publish_bundle(self, bundle: list[Publish], waiter: PublishedInMemory, is_early: bool) -> None:
-        for channel, kind, payloads, _ in bundle:
-            (self.publish_in_memory if is_early else self.publish)(channel, kind, payloads, waiter)
-
-    def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
-        self.publish(channel, kind, payloads, waiter)
+            for shard, part in split_by_shard(write, self.shard_of).items():
+                self.queues[shard] += split(part, range(len(part.commands))).values()
 
     @property
     def has_special_rules(self) -> bool:
@@ -180,17 +178,13 @@ class FakeNode:
         return self.machine(channel).rule_of(channel)
 
     def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        for node in (self, *self.peers):
-            node.registry.fanout.deliver_now(channel, kind, payloads)
+        submit_one(self, None, Publish(channel, kind, payloads), ack=NONE)
 
     def write(self, key: bytes, noun: Command, waiter: Written) -> None:
         self.write_shard(self.shard_of(key), noun, waiter)
 
     def write_shard(self, shard: int, noun: Command, waiter: Written) -> None:
-        if self.refusal is not None:
-            waiter.failed(self.refusal)
-        else:
-            self.queues[shard].append((noun, waiter))
+        submit_one(self, shard, noun, lambda it: waiter.failed(it) if isinstance(it, BusError) else waiter.written(it))
 
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
         self.fresh((), done)
@@ -252,31 +246,20 @@ class FakeNode:
             taken, self.queues[number] = self.queues[number][:most], self.queues[number][most:]
             self._apply(number, taken)
 
-    def _apply(self, shard: int, taken: list[Queued]) -> None:
+    def _apply(self, shard: int, taken: list[Write]) -> None:
         """As Route and Engine do it: replies first, then deliveries."""
-        builder = BatchBuilder(1)
-        waiters: list[tuple[int, int, Any]] = []
-        for waiting in taken:
-            if waiting[-1].is_abandoned():
+        writes = []
+        for write in taken:
+            if write.client is not None and write.client.is_closed:
                 self.abandoned += 1
-                waiting[-1].failed(NotAccepted("abandoned"))
-            elif len(waiting) == 2:
-                waiters.append((builder.add_write(waiting[0]), 0, waiting[1]))
+                write.fail(NotAccepted("abandoned"))
             else:
-                run, offset = builder.add_run(*waiting[:3])
-                waiters.append((run, offset, waiting[3]))
+                writes.append(write)
         machine, sessions = self.machines[shard], self.registry
-        applied = machine.apply(machine.applied_index + 1, encode_entry(self.wall_ms(), [builder.finish(1)]))
+        commands = [command for write in writes for command in write.commands]
+        applied = machine.apply(machine.applied_index + 1, encode_entry(self.wall_ms(), [encode_batch(1, 1, commands)]))
+        hand_out(writes, *results_of(applied.results[0], commands, sessions.fanout), sessions.counters)
         results = applied.results[0].results
-        for at, offset, waiter in waiters:
-            result = results[at]
-            if isinstance(result, WriteResult):
-                waiter.written(said(result, self.registry.fanout.receivers))
-            elif result.first is None:
-                assert result.error is not None
-                waiter.failed(result.error)
-            else:
-                waiter.published(result.first, offset, self._receivers(result))
         if isinstance(results, Runs):
             sessions.fanout.on_runs(results)
             results = []
@@ -286,9 +269,6 @@ class FakeNode:
             elif result.first is not None:
                 sessions.fanout.on_run(result.run.channel, result.run, result.first)
         sessions.applied.on_events(applied.events)
-
-    def _receivers(self, result: RunResult) -> int:
-        return self.registry.fanout.receivers(result.run.channel, result.run.kind)
 
     def release_passwords(self) -> None:
         checks, self.password_checks = self.password_checks, []

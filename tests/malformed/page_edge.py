@@ -13,8 +13,10 @@ from random import Random
 
 from websockets.frames import Frame, Opcode
 
+from riverbus.commands import Publish
 from riverbus.core.edge.signatures import sign
-from riverbus.messages import BusError, Kind, MessageId
+from riverbus.core.writes import submit_one
+from riverbus.messages import Kind
 from tests.malformed.driver import kind_of
 from tests.malformed.edge_world import APP, World
 from tests.malformed.mutations import BYTES, Mutation, mutate, pick, splice
@@ -33,7 +35,7 @@ class PageSubject:
         at, data = data[0], data[1:]
         if at >= PUBLISHED:
             channel = APP.prefix + CHANNELS[at % len(CHANNELS)].encode()
-            self.world.node.publish(channel, Kind.PUBLISH, [data], _Nobody())
+            submit_one(self.world.node, None, Publish(channel, Kind.PUBLISH, [data]))
         else:
             self.pages[at % PAGES].send(data)
         self.world.run_once()
@@ -58,17 +60,6 @@ def _outcome(event: dict[str, object]) -> str:
     if isinstance(data, dict):
         return "refused: " + kind_of(str(data["message"]))
     return ("refused: " if "error" in str(event["event"]) else "") + str(event["event"])[:40]
-
-
-class _Nobody:
-    """Waits for a publish."""
-
-    def published(self, run: MessageId, offset: int, receivers: int) -> None: ...
-
-    def failed(self, error: BusError) -> None: ...
-
-    def is_abandoned(self) -> bool:
-        return False
 
 
 # --- inputs -----------------------------------------------------------------------------------------------------------

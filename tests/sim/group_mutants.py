@@ -12,32 +12,20 @@ from unittest.mock import patch
 
 from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
-from riverbus.core.consensus.route import Route, _WaitingWrite
+from riverbus.core.consensus.route import Route
 from riverbus.core.state import execute
 from riverbus.core.state.idempotency.producers import Used
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import decode_noun
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.streams import deliveries
 from riverbus.core.state.streams.groups import Place, advance
 from riverbus.core.state.streams.trimming import acknowledge
-from riverbus.messages import BusError, MessageId, Reply
+from riverbus.messages import MessageId
 from riverbus.sim.swarm import Window
-from tests.sim.mutants import Mutant
-
-
-class _Nobody:
-    """Waits in place of who has been answered."""
-
-    def written(self, reply: Reply) -> None: ...
-
-    def failed(self, error: BusError) -> None: ...
-
-    def is_abandoned(self) -> bool:
-        return True  # so nothing is sent again
+from tests.sim.mutants import Mutant, answer_now
 
 
 @contextmanager
@@ -50,14 +38,9 @@ def acknowledgement_forgotten_at_failover() -> Iterator[None]:
         on_proposed(route, seq, index)
         if batch is None or seq not in route._flying:
             return
-        for at, item in enumerate(batch.items):
-            if not isinstance(item, _WaitingWrite) or len(batch.waiters) != len(batch.items):
-                continue
-            noun = decode_noun(item.code, item.fields)
-            if isinstance(noun, XAck):
-                waiter = item.waiter
-                item.waiter = batch.waiters[at] = _Nobody()
-                waiter.written(len(noun.ids))
+        for write in batch.writes:
+            if all(type(each) is XAck for each in write.commands):
+                answer_now(write, [len(each.ids) for each in write.commands])
 
     with patch.object(Route, "on_proposed", hasty):
         yield

@@ -14,6 +14,7 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from riverbus._native import Log, Raft
+from riverbus.commands import Publish
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.replica import Replica
@@ -22,10 +23,11 @@ from riverbus.core.consensus.route import Route, Target
 from riverbus.core.engine import Engine
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.channels.history import ReadResult, View
-from riverbus.core.state.machine import Results, StateMachine
+from riverbus.core.state.machine import BatchResult, StateMachine
 from riverbus.core.state.restore import Restore
+from riverbus.core.writes import Write
 from riverbus.limits import GATHER_S
-from riverbus.messages import Message, MessageId, NotAccepted
+from riverbus.messages import Message, MessageId, NotAccepted, Repeated
 from riverbus.peer_messages import Forward, PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.identity import SimIdentity
@@ -80,6 +82,13 @@ def votes_twice() -> Iterator[None]:
         yield
 
 
+def answer_now(write: Write, results: list[object]) -> None:
+    """The client gets these results. The write is not sent again, and nobody hears how it ends."""
+    write.results, write.is_final = results, True
+    write.done(write)
+    write.done, write.client = lambda _: None, Mock(id=0, is_closed=True, published=0, published_bytes=0)
+
+
 @contextmanager
 def acknowledged_before_quorum() -> Iterator[None]:
     """A publish is answered when it is in the leader's log, before anyone else has it."""
@@ -90,15 +99,9 @@ def acknowledged_before_quorum() -> Iterator[None]:
         on_proposed(route, seq, index)
         if batch is None or seq not in route._flying:
             return
-        waiters: list[Any] = [item.waiter for item in batch.items]
-        if any(getattr(waiter, "with_ids", True) for waiter in waiters):
-            return  # its answer has the id, which is not known yet
-        for waiter in waiters:
-            waiter.published(MessageId(0, 0), 0, 0)
-        for item in batch.items:
-            item.waiter = Mock(spec=["published", "written", "failed", "is_abandoned"])  # it has its answer
-        for run in batch.waiters:
-            run.clear()
+        if all(type(each) is Publish and each.style != "id" for each in batch.commands):  # ids are not known yet
+            for write in batch.writes:
+                answer_now(write, [Repeated(0, len(each.payloads)) for each in write.commands])
 
     with patch.object(Route, "on_proposed", hasty):
         yield
@@ -264,11 +267,11 @@ def receivers_counted_as_outcome() -> Iterator[None]:
     """A publish that the state machine refused, or that nobody here receives, is answered as if it never was."""
     on_applied = Route.on_applied
 
-    def wrong(route: Route, seq: int, results: Results) -> None:
-        if seq % 50 == 0 and seq in route._flying:
+    def wrong(route: Route, applied: BatchResult) -> None:
+        if (seq := applied.seq) % 50 == 0 and seq in route._flying:
             route._fail(seq, NotAccepted("lost"))
             return
-        on_applied(route, seq, results)
+        on_applied(route, applied)
 
     with patch.object(Route, "on_applied", wrong):
         yield

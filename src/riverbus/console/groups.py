@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import XClaim, XInfoConsumers, XPending
 from riverbus.commands.databases import stored_name
@@ -11,7 +11,7 @@ from riverbus.console.channels import number_of, worded
 from riverbus.console.history import id_of
 from riverbus.core.delivery.topics import Given, name_of_text
 from riverbus.limits import DATABASES, PENDING_SHOWN_MAX
-from riverbus.messages import ID_MAX, ID_MIN, BusError, ErrorReply, Reply
+from riverbus.messages import ID_MAX, ID_MIN, ErrorReply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
@@ -47,18 +47,3 @@ def claim_of(given: Given) -> XClaim:
     if not all(given.get(name) for name in ("stream", "group", "consumer", "id")):
         raise ValueError("name the stream, the group, the id of a pending entry, and the consumer that gets it")
     return XClaim(*_group_of(given), name_of_text(given["consumer"]), 0, (id_of(given["id"]),), just_id=True)
-
-
-class Claimed(NamedTuple):
-    """Waits for a claim, as `Written` of core/ports.py. `tell` hears whether the entry was pending, or an error."""
-
-    tell: Callable[[bool | Exception], None]
-
-    def written(self, reply: Reply) -> None:
-        self.tell(ValueError(reply.text.partition(" ")[2]) if isinstance(reply, ErrorReply) else bool(reply))
-
-    def failed(self, error: BusError) -> None:
-        self.tell(error)
-
-    def is_abandoned(self) -> bool:
-        return False

@@ -18,7 +18,8 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.ports import Backend
 from riverbus.core.state.levels import ROSTER
 from riverbus.core.state.roster import Refusal, Roster, to_bytes
-from riverbus.messages import BusError, NotAccepted, OutcomeUnknown, Reply
+from riverbus.core.writes import Result, submit_one
+from riverbus.messages import BusError, NotAccepted, OutcomeUnknown
 
 ROSTER_SHARD = 0
 _RETRY_S = 0.1
@@ -30,7 +31,7 @@ Changed: TypeAlias = Callable[[Roster | Refusal | BusError], None]  # the roster
 class Change:
     """A change of the members.
 
-    Call `begin` to start it. `changed` is called once, after CHANGE_DEADLINE_S at the latest (`Written`).
+    Call `begin` to start it. `changed` is called once, after CHANGE_DEADLINE_S at the latest.
     """
 
     def __init__(self, backend: Backend, members: Members, edit: Edit, changed: Changed) -> None:
@@ -47,7 +48,7 @@ class Change:
 
     def _on_fresh(self, error: BusError | None) -> None:
         if error is not None:
-            self.failed(error)
+            self._retry(error)
             return
         before = self._members.roster
         try:
@@ -61,15 +62,17 @@ class Change:
             self._changed(Refusal("the upgrade is not finished: run `riverbus upgrade finalize` first"))
         else:
             self._wanted = msgspec.structs.replace(edited, version=before.version + 1)
-            self._backend.write_shard(ROSTER_SHARD, RosterSet(to_bytes(self._wanted)), self)
+            submit_one(self._backend, ROSTER_SHARD, RosterSet(to_bytes(self._wanted)), self._on_written)
 
-    def written(self, reply: Reply) -> None:
-        if reply == 1:
+    def _on_written(self, result: Result) -> None:
+        if isinstance(result, BusError):
+            self._retry(result)
+        elif result == 1:
             self._changed(self._wanted)
         else:
-            self.failed(NotAccepted("others change the members at the same time: nothing was changed, try again"))
+            self._retry(NotAccepted("others change the members at the same time: nothing was changed, try again"))
 
-    def failed(self, error: BusError) -> None:
+    def _retry(self, error: BusError) -> None:
         """Look again: perhaps it has happened."""
         now = self._backend.time()
         if isinstance(error, OutcomeUnknown):
@@ -78,6 +81,3 @@ class Change:
             self._backend.schedule(now + _RETRY_S, self.begin)
         else:
             self._changed(self._unknown or error)
-
-    def is_abandoned(self) -> bool:
-        return False

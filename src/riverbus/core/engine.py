@@ -25,7 +25,6 @@ from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.rounds import ShardTurns
-from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.rule_book import RuleBook
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
@@ -37,19 +36,21 @@ from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.leaving import Leaving
 from riverbus.core.places import Places
-from riverbus.core.ports import Done, Links, Published, PublishedBundle, PublishedInMemory, Snapshots, Topology, Written
+from riverbus.core.ports import Done, Links, Snapshots, Topology, Written
 from riverbus.core.regrouping import Regrouping
 from riverbus.core.rows import Rows
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.slots import ShardMap
+from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry, RunResult
 from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
 from riverbus.core.state.roster import Roster, name_of
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.state.rules import NONE, ChannelRule, Rules
 from riverbus.core.state.work import work_of
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
+from riverbus.core.writes import Write, split_by_shard, submit_one
 from riverbus.messages import BusError, DiskFull, NotAccepted
 from riverbus.peer_messages import (
     Answer,
@@ -107,14 +108,14 @@ class Engine:
         self.flushed_batch = log.flush()
         log.sync()
         self.completed_batch = log.completed()
-        next_seq = count(1).__next__
+        next_seq, counters = count(1).__next__, self.registry.counters
         self.shards: list[Shard] = [
-            open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout, self._journal)
+            open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout, counters, self._journal)
             for number in range(settings.shards)
         ]
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
-        self.fleeting = Relayer(links, self.members, self.registry)
-        self._has_relayed = False  # `fleeting` has something to send
+        self.relayer = Relayer(links, self.members, self.registry)
+        self._has_relayed = False  # `relayer` has something to send
         self.rules = RuleBook()
         self.has_special_rules = self.rules.renew(self.machines)
         # Shards with a rule of durability `memory`, now or a short time ago. The end of every turn works for them.
@@ -224,7 +225,7 @@ class Engine:
             case Recalled(number):
                 self._shard(number).recovery.on_recalled(peer, message)
             case Relay():
-                self.fleeting.on_relay(message)
+                self.relayer.on_relay(message)
             case Health():
                 self.upkeep.on_health(peer, message)
             case RaftMessage(number, data):
@@ -307,7 +308,7 @@ class Engine:
 
     def _send_relayed(self) -> None:
         self._has_relayed = False
-        self.fleeting.flush()
+        self.relayer.flush()
 
     def _apply_rest(self) -> None:
         """Apply what earlier turns had no room for, first in the shard that has waited longest."""
@@ -337,7 +338,7 @@ class Engine:
             self._apply_room -= len(batch.results)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
-                (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch.seq, batch.results)
+                (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)
             if isinstance(batch.results, Runs):
                 self.fanout.on_runs(batch.results)
                 continue
@@ -362,7 +363,7 @@ class Engine:
         shard = self.shards[replica.shard]
         for batch in applied.results:
             if batch.origin == self.settings.origin:
-                shard.route.on_applied(batch.seq, batch.results)
+                shard.route.on_applied(batch)
         self._follow_commit(shard, index, applied)
 
     def _follow_commit(self, shard: Shard, index: int, applied: AppliedEntry) -> None:
@@ -433,48 +434,34 @@ class Engine:
 
     # --- sessions ask (Backend) -------------------------------------------------------------------------------------
 
-    def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Published) -> None:
-        number = self.shard_of(channel)
-        route = self.shards[number].route
-        if route.submit(channel, kind, payloads, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
-            self._on_arrival(number)
-
-    def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
-        number = self.shard_of(channel)
-        route = self.shards[number].route
-        if route.submit_early(channel, kind, payloads, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
-            self._on_arrival(number)
-
-    def publish_bundle(self, bundle: list[Publish], waiter: PublishedBundle, is_early: bool) -> None:
-        number = self.shard_of(bundle[0].channel)
-        if self.shards[number].route.submit_bundle(
-            bundle, waiter, self.timers.now + limits.COMMAND_DEADLINE_S, is_early
-        ):
-            self._on_arrival(number, len(bundle))
+    def submit(self, write: Write) -> None:
+        if write.ack == NONE:
+            self.relayer.publish(write)
+            self._has_relayed = True
+            self._touch()
+            return
+        for number, part in split_by_shard(write, self.shard_of).items() if len(self.shards) > 1 else ((0, write),):
+            shard = self.shards[number]
+            if not shard.route.submit(part, self.timers.now + limits.COMMAND_DEADLINE_S):
+                continue
+            if shard.route.pending_bytes >= shard.route.room_bytes:
+                self.full_shards.add(number)
+            if shard.replica.is_leader:
+                self.turns.rounds.on_arrival(len(part.commands))
+            if number not in self.turns.dirty:
+                self.mark(number)
 
     def rule_of(self, channel: bytes) -> ChannelRule:
         return self.rules.rule_of(self.machine(channel), channel)
 
     def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        self.fleeting.publish(channel, kind, payloads)
-        self._has_relayed = True
-        self._touch()
+        submit_one(self, None, Publish(channel, kind, payloads), ack=NONE)
 
     def write(self, key: bytes, noun: Command, waiter: Written) -> None:
         self.write_shard(self.shard_of(key), noun, waiter)
 
     def write_shard(self, shard: int, noun: Command, waiter: Written) -> None:
-        if self.shards[shard].submit_write(noun, waiter, self.timers.now + limits.COMMAND_DEADLINE_S):
-            self._on_arrival(shard)
-
-    def _on_arrival(self, number: int, count: int = 1) -> None:
-        shard = self.shards[number]
-        if shard.route.pending_bytes >= shard.route.room_bytes:  # `is_full`, for each publish
-            self.full_shards.add(number)
-        if shard.replica.is_leader:
-            self.turns.rounds.on_arrival(count)
-        if number not in self.turns.dirty:
-            self.mark(number)
+        submit_one(self, shard, noun, lambda it: waiter.failed(it) if isinstance(it, BusError) else waiter.written(it))
 
     def fresh(self, channels: Sequence[bytes], done: Done) -> None:
         self.fresh_shards(sorted({self.shard_of(channel) for channel in channels}), done)

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from riverbus.commands import Command, Eval, Publish, ScriptLoad
+from riverbus.commands import Command, Eval, ScriptLoad
 from riverbus.core.status import Status
+from riverbus.core.writes import Write
 from riverbus.messages import BusError, ErrorReply, MessageId, Reply
 from riverbus.peer_messages import PeerMessage
 
@@ -72,34 +73,6 @@ class Output(Protocol):
 
 # The same as `write` of each `Output`: a world may have a quicker way to do it for many of its own.
 WriteEach = Callable[[Sequence[Any], Sequence[bytes]], None]
-
-
-class Published(Protocol):
-    """A waiting publish: told once how it ended."""
-
-    def published(self, run: MessageId, offset: int, receivers: int) -> None:
-        """The publish's first message stands `offset` places after `run`, the first id of the run that has it."""
-        ...
-
-    def failed(self, error: BusError) -> None: ...
-
-    def is_abandoned(self) -> bool:
-        """True once its connection is gone: what was not proposed yet is dropped."""
-        ...
-
-
-class PublishedInMemory(Published, Protocol):
-    """A waiting publish of durability memory: `held` comes at most once, before it is told how it ended."""
-
-    def held(self, receivers: int) -> None:
-        """A majority has it in memory."""
-        ...
-
-
-class PublishedBundle(PublishedInMemory, Protocol):
-    """Waiting publishes, each a run of its own. It is told for each of them in turn, or once for all."""
-
-    def all_published(self, firsts: list[MessageId], receivers: list[int]) -> None: ...
 
 
 class Written(Protocol):
@@ -249,17 +222,8 @@ class Backend(Protocol):
     Whatever calls back may do so before the method returns; each `done` and each waiter is told exactly once.
     """
 
-    def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Published) -> None: ...
-
-    def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory) -> None:
-        """Like `publish`, and in order with it, but for a channel of durability memory."""
-        ...
-
-    def publish_bundle(self, bundle: list[Publish], waiter: PublishedBundle, is_early: bool) -> None:
-        """Like `publish` of each, or `publish_in_memory` if `is_early`. They are of one kind and one shard.
-
-        The waiter is told once for each of them, in their order.
-        """
+    def submit(self, write: Write) -> None:
+        """The one way into the log, and to the subscribers of a channel of durability none."""
         ...
 
     @property

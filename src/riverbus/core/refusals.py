@@ -38,6 +38,9 @@ NO_OPTOUT = ErrorReply("ERR CLIENT CACHING NO is only valid when tracking is ena
 SYNTAX_ERROR = ErrorReply("ERR syntax error")
 NO_SUCH_CLIENT = ErrorReply("ERR No such client")
 
+NO_HISTORY = ErrorReply(
+    "ERR this channel has durability none: it has no history to begin from. Subscribe without SINCE"
+)
 UNBLOCKED = ErrorReply("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 CROSS_SHARD = ErrorReply(
     "CROSSSLOT Keys in request don't hash to the same slot, or to slots of one shard: give them a common {hash tag}"

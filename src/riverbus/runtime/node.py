@@ -23,7 +23,7 @@ import structlog
 from pydantic import SecretStr
 
 import riverbus
-from riverbus.console.groups import Claimed, claim_of
+from riverbus.console.groups import claim_of
 from riverbus.console.pulse import Pulse
 from riverbus.console.signs import REPLICAS
 from riverbus.console.topics import add_topics
@@ -36,7 +36,8 @@ from riverbus.core.engine import Engine
 from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.roster import NodeFacts, Roster
 from riverbus.core.status import BasicStatus, Status
-from riverbus.messages import MessageId, NotAccepted
+from riverbus.core.writes import submit_one
+from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.runtime.admin import logs
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.logs import WarningLog
@@ -487,8 +488,11 @@ class Node(Driver):
         return ids[0]
 
     async def claim(self, given: Mapping[str, str]) -> bool:
-        noun, engine = claim_of(given), self._ready_engine()
-        return bool(await self.turn.told(lambda tell: engine.write(noun.key, noun, Claimed(tell))))
+        claim = claim_of(given)
+        reply = await self.turn.told(submit_one, self._ready_engine(), None, claim)
+        if isinstance(reply, ErrorReply):
+            raise ValueError(reply.text.partition(" ")[2])
+        return bool(reply)
 
     async def change_members(self, edit: Edit) -> None:
         await self.turn.told(self.take, self._ready_engine().change_members, edit)

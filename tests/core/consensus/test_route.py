@@ -9,14 +9,28 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.commands import Command, Publish, SetString, Transaction, XReadGroup
-from riverbus.core.consensus.route import Route, writes_in
+from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
+from riverbus.core.consensus.route import Route
+from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
+from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
+from riverbus.core.state.rules import MEMORY, QUORUM, Rules
+from riverbus.core.writes import Write
 from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB
-from riverbus.messages import ID_MIN, BusError, Kind, MessageId, NotAccepted, OutcomeUnknown, Overloaded, Status
+from riverbus.messages import (
+    ID_MIN,
+    BusError,
+    DiskFull,
+    Kind,
+    MessageId,
+    NotAccepted,
+    OutcomeUnknown,
+    Overloaded,
+    RunIds,
+    Status,
+)
 
 ORIGIN = 77
 LEADER = (1, 6)
@@ -24,21 +38,18 @@ NEXT_LEADER = (2, 7)
 
 
 class Waiter:
+    """The client of one write."""
+
     def __init__(self) -> None:
         self.outcomes: list[object] = []  # ids, replies, errors
-        self.abandoned = False
+        self.is_closed = False
+        self.id = self.published = self.published_bytes = 0
 
-    def published(self, run: MessageId, offset: int, receivers: int) -> None:
-        self.outcomes.append(run.plus(offset))
-
-    def written(self, reply: object) -> None:
-        self.outcomes.append(reply)
-
-    def failed(self, error: BusError) -> None:
-        self.outcomes.append(error)
-
-    def is_abandoned(self) -> bool:
-        return self.abandoned
+    def done(self, write: Write) -> None:
+        if write.is_final:
+            self.outcomes += [each.first if type(each) is RunIds else each for each in write.results]
+        else:
+            self.outcomes += [("held", each.value) for each in write.results]
 
 
 class Log:
@@ -52,7 +63,7 @@ class Log:
         index = self.machine.applied_index + 1
         applied = self.machine.apply(index, encode_entry(1000 + index, list(batches)))
         for result in applied.results:
-            self.route.on_applied(result.seq, result.results)
+            self.route.on_applied(result)
         self.route.on_entry(index, term)
         self.route.invariants()
         return index
@@ -61,13 +72,14 @@ class Log:
 def new_route(pending_bytes_max: int = MIB) -> Route:
     seqs = count(1)
     audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
-    return Route(ORIGIN, lambda: next(seqs), audience, pending_bytes_max, 256 * KIB, Journal())
+    machine = StateMachine(Rules())
+    return Route(
+        ORIGIN, lambda: next(seqs), lambda: machine, audience, Counters(), pending_bytes_max, 256 * KIB, Journal()
+    )
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), deadline: float = 1.0) -> Waiter:
-    waiter = Waiter()
-    route.submit(channel, Kind.PUBLISH, list(payloads), waiter, deadline)
-    return waiter
+    return submit_write(route, Publish(channel, Kind.PUBLISH, list(payloads), "id"), deadline)
 
 
 def take(route: Route, target: tuple[int, int] = LEADER) -> tuple[int, bytes]:
@@ -121,10 +133,10 @@ def test_what_is_lost_twice_stays_before_what_was_lost_behind_it() -> None:
 
 def test_what_a_snapshot_hides_is_unknown_whether_named_before_or_after() -> None:
     route = new_route()
-    named_before, named_after = submit(route), Waiter()
+    named_before = submit(route)
     first, _ = take(route)
     route.on_proposed(first, 10)
-    route.submit(b"c", Kind.PUBLISH, [b"y"], named_after, 1.0)
+    named_after = submit(route)
     second, _ = take(route)
     unnamed = submit(route)
     take(route)
@@ -153,7 +165,7 @@ def test_out_of_time_in_the_queue_is_not_accepted_and_after_it_unknown() -> None
 def test_an_abandoned_publish_is_dropped_before_it_is_proposed() -> None:
     route = new_route()
     gone, stays = submit(route, payloads=(b"gone",)), submit(route, payloads=(b"stays",))
-    gone.abandoned = True
+    gone.is_closed = True
     _, batch = take(route)
     assert b"gone" not in batch
     Log(route).apply(batch)
@@ -163,7 +175,7 @@ def test_an_abandoned_publish_is_dropped_before_it_is_proposed() -> None:
 
 def test_nothing_but_abandoned_publishes_makes_no_batch() -> None:
     route = new_route()
-    submit(route).abandoned = True
+    submit(route).is_closed = True
     assert route.next_batch(LEADER) is None
     route.invariants()
 
@@ -209,7 +221,7 @@ def test_each_waiter_is_told_exactly_once_whatever_happens(actions: list[str]) -
             now += 0.6
             route.on_tick(now, None)
         elif action == "abandon" and waiters:
-            waiters[-1].abandoned = True
+            waiters[-1].is_closed = True
         route.invariants()
     route.next_batch((1, term))
     route.on_tick(now + 10, None)
@@ -226,9 +238,9 @@ def test_what_was_returned_runs_out_of_time_as_not_accepted() -> None:
     assert [type(outcome) for outcome in waiter.outcomes] == [NotAccepted]
 
 
-def submit_write(route: Route, noun: Command, deadline: float = 1.0) -> Waiter:
+def submit_write(route: Route, noun: Command, deadline: float = 1.0, ack: str = QUORUM) -> Waiter:
     waiter = Waiter()
-    route.submit_write(noun, waiter, deadline)
+    route.submit(Write([noun], waiter.done, waiter, ack=ack), deadline)
     return waiter
 
 
@@ -252,7 +264,7 @@ def test_writes_and_publishes_travel_together_in_their_order() -> None:
 def test_a_write_is_told_of_what_publishes_are_told_of() -> None:
     route = new_route()
     abandoned, late = submit_write(route, SetString(b"k", b"1")), submit_write(route, SetString(b"k", b"2"), 2.0)
-    abandoned.abandoned = True
+    abandoned.is_closed = True
     seq, _ = take(route)
     assert isinstance(abandoned.outcomes[0], NotAccepted)
     route.on_rejected(seq, NotAccepted.code, "leads no more")
@@ -272,6 +284,7 @@ def test_a_write_is_told_of_what_publishes_are_told_of() -> None:
 def test_a_write_that_no_replica_could_read_is_refused_here() -> None:
     route = new_route()
     waiter = submit_write(route, SetString(b"k" * 2000, b"1"))
+    assert route.next_batch(LEADER) is None
     assert str(waiter.outcomes[0]).startswith("ERR the command cannot be replicated: ")
     assert not route.is_waiting
 
@@ -288,15 +301,8 @@ def test_a_batch_of_a_peer_is_read_before_it_is_proposed() -> None:
     assert "older version" in str(writes_in(newer))
 
 
-class EarlyWaiter(Waiter):
-    def held(self, receivers: int) -> None:
-        self.outcomes.append(("held", receivers))
-
-
-def submit_early(route: Route, channel: bytes = b"c") -> EarlyWaiter:
-    waiter = EarlyWaiter()
-    route.submit_early(channel, Kind.PUBLISH, [b"x"], waiter, 1.0)
-    return waiter
+def submit_early(route: Route) -> Waiter:
+    return submit_write(route, Publish(b"c", Kind.PUBLISH, [b"x"], "id"), ack=MEMORY)
 
 
 def test_what_a_majority_has_in_memory_is_told_once_and_how_it_ended_after_that() -> None:
@@ -385,9 +391,7 @@ def test_heavy_commands_share_no_entry_with_many_others() -> None:
     """A consumer's own pending entries, asked for again and again: it was 5 s in one turn."""
     route = new_route(4 * MIB)
     log = Log(route)
-    waiters = [Waiter() for _ in range(100)]
-    for each in waiters:
-        assert route.submit_write(XReadGroup(b"g", b"c", (b"s",), (ID_MIN,)), each, 1.0)
+    waiters = [submit_write(route, XReadGroup(b"g", b"c", (b"s",), (ID_MIN,))) for _ in range(100)]
     while route.is_waiting:
         before = sum(bool(each.outcomes) for each in waiters)
         batches = []
@@ -399,7 +403,27 @@ def test_heavy_commands_share_no_entry_with_many_others() -> None:
 
 
 def test_a_write_that_no_frame_between_nodes_carries_is_refused() -> None:
-    route, waiter = new_route(), Waiter()
-    assert not route.submit_write(Transaction((), (SetString(b"k", bytes(MESSAGE_BYTES_MAX)),) * 3), waiter, 1.0)
+    route = new_route()
+    waiter = submit_write(route, Transaction((), (SetString(b"k", bytes(MESSAGE_BYTES_MAX)),) * 3))
+    assert route.next_batch(LEADER) is None
     assert "cannot be replicated" in str(waiter.outcomes)
     assert not route.is_waiting
+
+
+@pytest.mark.parametrize("invalid", [SetString(b"k" * 2000, b"1"), Append(b"k", b"needs a higher level")])
+def test_an_invalid_command_fails_alone_and_the_others_keep_their_order(invalid: Command) -> None:
+    route, waiter = new_route(), Waiter()
+    route.submit(Write([SetString(b"k", b"1"), invalid, SetString(b"k", b"2", get=True)], waiter.done, waiter), 1.0)
+    behind = submit_write(route, SetString(b"k", b"3", get=True))
+    Log(route).apply(take(route)[1])
+    assert isinstance(waiter.outcomes.pop(1), BusError)
+    assert (waiter.outcomes, behind.outcomes, route.pending_bytes) == ([Status("OK"), b"1"], [b"2"], 0)
+
+
+def test_a_full_leader_takes_the_commands_of_a_pipeline_that_free_space() -> None:
+    route, waiter = new_route(), Waiter()
+    route.submit(Write([SetString(b"k", b"1"), Del((b"k",))], waiter.done, waiter), 1.0)
+    for _ in ("both", "the first alone"):
+        route.on_rejected(take(route)[0], DiskFull.code, "full")
+    Log(route).apply(take(route)[1])
+    assert (list(map(type, waiter.outcomes)), route.pending_bytes) == ([DiskFull, int], 0)

@@ -7,12 +7,13 @@ from typing import Any
 import pytest
 
 from riverbus import limits
-from riverbus.commands import Del, Subscribe
+from riverbus.commands import Del, Publish, Subscribe
 from riverbus.core.consensus.members import Members
 from riverbus.core.counters import RELAY_DROPPED
 from riverbus.core.delivery.relay import Relayer
 from riverbus.core.state.entries import BatchBuilder, DamagedEntry, decode_batch
 from riverbus.core.state.rules import Rules, rules_to_bytes
+from riverbus.core.writes import Write
 from riverbus.messages import Kind
 from riverbus.peer_messages import Relay
 from riverbus.wire.peers.frames import LINK, FrameDecoder, encode
@@ -27,7 +28,7 @@ def test_a_turns_messages_are_one_frame_to_each_peer_in_their_order(make_node) -
     links, node = FakeLinks(2, 3), make_node()
     fleeting = Relayer(links, Members.founding(1, (1, 2, 3)), node.registry)
     for channel, payload in ((b"a", b"1"), (b"a", b"2"), (b"b", b"3"), (b"a", b"4")):
-        fleeting.publish(channel, Kind.PUBLISH, [payload])
+        fleeting.publish(Write([Publish(channel, Kind.PUBLISH, [payload])], lambda _: None))
     assert links.sent == []
     fleeting.flush()
     fleeting.flush()
@@ -40,7 +41,7 @@ def test_a_peer_without_a_link_or_with_too_much_waiting_is_passed_over_and_count
     links, node = FakeLinks(2, 3), make_node()
     links.backlogs[2] = limits.RELAY_BACKLOG_BYTES_MAX
     fleeting = Relayer(links, Members.founding(1, (1, 2, 3, 4)), node.registry)
-    fleeting.publish(b"a", Kind.PUBLISH, [b"1", b"2"])
+    fleeting.publish(Write([Publish(b"a", Kind.PUBLISH, [b"1", b"2"])], lambda _: None))
     fleeting.flush()
     assert [peer for peer, _ in links.sent] == [3]
     assert node.registry.counters.dropped[RELAY_DROPPED] == 4
@@ -50,7 +51,9 @@ def test_a_large_turn_is_several_frames(make_node) -> None:
     links, node = FakeLinks(2), make_node()
     fleeting = Relayer(links, Members.founding(1, (1, 2)), node.registry)
     for _ in range(5):
-        fleeting.publish(b"a", Kind.SPUBLISH, [b"x" * (limits.RELAY_BYTES_TARGET // 2)])
+        fleeting.publish(
+            Write([Publish(b"a", Kind.SPUBLISH, [b"x" * (limits.RELAY_BYTES_TARGET // 2)])], lambda _: None)
+        )
     fleeting.flush()
     assert len(links.sent) == 3
 
@@ -60,7 +63,7 @@ def test_what_comes_from_a_peer_is_delivered_to_the_subscribers_here(make_node) 
     listener = node.connect()
     listener.do(Subscribe("shard", (b"a",)))
     sender = Relayer(links, Members.founding(1, (1, 2)), make_node().registry)
-    sender.publish(b"a", Kind.SPUBLISH, [b"1"])
+    sender.publish(Write([Publish(b"a", Kind.SPUBLISH, [b"1"])], lambda _: None))
     sender.flush()
     decoder = FrameDecoder(LINK)
     decoder.feed(encode(links.sent[0][1]))

@@ -69,16 +69,3 @@ def edge_of(node: FakeNode, *apps: App) -> Edge:
     edge = Edge(node.registry, 7)
     edge.configure(apps or [APP])
     return edge
-
-
-class Nobody:
-    """Whoever writes or publishes beside the pages, and does not care how it ends."""
-
-    def written(self, reply: object) -> None: ...
-
-    def published(self, *_: object) -> None: ...
-
-    def failed(self, error: object) -> None: ...
-
-    def is_abandoned(self) -> bool:
-        return False

@@ -6,8 +6,10 @@ from typing import Any
 
 import msgspec
 
+from riverbus.commands import Publish
 from riverbus.core.edge.edge import Edge
 from riverbus.core.edge.signatures import sign
+from riverbus.core.writes import submit_one
 from riverbus.edge_messages import App, Join, Said
 from riverbus.wire.pusher.encoder import PusherEncoder
 from tests.core.fakes import FakeNode, FakeOutput
@@ -80,18 +82,7 @@ class Browser:
         return heard
 
 
-class Nobody:
-    """Whoever publishes, and does not care how it ends."""
-
-    def published(self, *_: object) -> None: ...
-
-    def failed(self, error: object) -> None: ...
-
-    def is_abandoned(self) -> bool:
-        return False
-
-
 def say(node: FakeNode, channel: str, *events: object, socket: str | None = None) -> None:
     """Events called `said`, to a channel of APP."""
     payloads = [msgspec.json.encode({"event": "said", "data": event, "socket": socket}) for event in events]
-    node.publish(APP.prefix + channel.encode(), 0, payloads, Nobody())
+    submit_one(node, None, Publish(APP.prefix + channel.encode(), 0, payloads))

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from riverbus import limits
+from riverbus.core.writes import Write
 from riverbus.edge_messages import ClientEvent, Webhook
 from riverbus.messages import NotAccepted, OutcomeUnknown
 from tests.core.edge import attending
@@ -160,10 +161,10 @@ def test_an_outcome_that_nobody_knows_makes_no_second_webhook(make_node) -> None
     ann, bob = two_pages(node, "private-room")
     ann.say(event("private-room"))
     queue: list[Any] = node.queues[node.shard_of(b"1:private-room")]
-    [(noun, waiter)] = queue
-    queue[:] = [(noun, attending.Nobody())]
+    [write] = queue
+    queue[:] = [Write(write.commands, lambda _: None)]
     node.commit()
-    waiter.failed(OutcomeUnknown("not confirmed in time"))
+    write.fail(OutcomeUnknown("not confirmed in time"))
     for _ in range(3):
         node.advance(0.3)
         node.settle()

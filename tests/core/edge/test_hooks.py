@@ -12,13 +12,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus import limits
+from riverbus.commands import Publish
 from riverbus.core.counters import HOOK_REFUSED
 from riverbus.core.edge.edge import Edge
 from riverbus.core.state import hook_queue
+from riverbus.core.writes import submit_one
 from riverbus.edge_messages import App, ClientEvent, Webhook
 from riverbus.limits import HOOKS_AT_ONCE
 from riverbus.messages import Kind
-from tests.core.edge.attending import APP, Nobody, Page, edge_of
+from tests.core.edge.attending import APP, Page, edge_of
 from tests.core.fakes import FakeNode
 from tests.core.shapes import SHAPES
 
@@ -209,7 +211,7 @@ def test_a_cache_channel_without_an_event_is_told_once_in_some_seconds(node: Fak
     Page(edge, app).join("presence-cache-news", "ann")
     Page(edge, app).join("cache-news", "ann")
     assert len(settle_all(node, poster)) == 2
-    node.publish(b"1:cache-news", Kind.PUBLISH, [b"1"], Nobody())
+    submit_one(node, None, Publish(b"1:cache-news", Kind.PUBLISH, [b"1"]))
     node.advance(10.0)
     node.settle()
     Page(edge, app).join("cache-news", "ann")

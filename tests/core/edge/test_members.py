@@ -11,13 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus import limits
-from riverbus.commands import Attend, Attendee
+from riverbus.commands import Attend, Attendee, Publish
 from riverbus.core.edge.edge import Edge
 from riverbus.core.edge.member_info import read_member
 from riverbus.core.edge.members import ADDED, REMOVED, members_of
 from riverbus.core.state import attendance
+from riverbus.core.writes import submit_one
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
-from tests.core.edge.attending import APP, LISTED, Nobody, Page, edge_of
+from tests.core.edge.attending import APP, LISTED, Page, edge_of
 from tests.core.fakes import FakeNode
 from tests.core.shapes import oldest_level
 
@@ -50,7 +51,7 @@ def hang_up(node: FakeNode, page: Page) -> None:
 
 def write(node: FakeNode, noun: Attend) -> None:
     """As another node would."""
-    node.write(CHANNEL, noun, Nobody())
+    submit_one(node, node.shard_of(CHANNEL), noun)
     node.settle()
 
 
@@ -151,7 +152,7 @@ def test_members_and_messages_share_one_order(node: FakeNode, edge: Edge) -> Non
     bob = Page(edge)
     bob.join(ROOM, "bob")
     node.fire_timers()
-    node.publish(CHANNEL, Kind.PUBLISH, [b'"behind bob"'], Nobody())
+    submit_one(node, None, Publish(CHANNEL, Kind.PUBLISH, [b'"behind bob"']))
     node.settle()
     assert [event for event, _ in ann.take()] == [ADDED, "message"]
 
@@ -206,7 +207,7 @@ def test_a_page_that_comes_back_while_its_end_is_in_doubt_waits_until_that_is_kn
     node.refusal = None
     bob.take()
     bob.join(ROOM, "bob")
-    node.write(CHANNEL, Attend(7, gone=((CHANNEL, b"bob"),)), Nobody())  # it was in the log after all
+    submit_one(node, node.shard_of(CHANNEL), Attend(7, gone=((CHANNEL, b"bob"),)))  # it was in the log after all
     node.advance(0.3)
     node.advance(0.3)
     assert bob.take() == []

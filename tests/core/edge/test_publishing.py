@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from riverbus import limits
 from riverbus.core.edge.publishing import BadRequest, NewEvent, publish
 from riverbus.core.state.rules import NONE, ChannelRule, Rules
+from riverbus.core.writes import split
 from riverbus.edge_messages import App
 from riverbus.messages import ID_MIN, BusError, MessageId, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeNode
@@ -100,12 +101,12 @@ class ScriptedNode(FakeNode):
         super().__init__()
         self.outcomes = list(outcomes)
 
-    def publish(self, channel: bytes, kind: int, payloads: list[bytes], waiter: object) -> None:
-        outcome = self.outcomes.pop(0)
-        if outcome is None:
-            super().publish(channel, kind, payloads, waiter)
-        else:
-            waiter.failed(outcome)
+    def submit(self, write) -> None:
+        for part, error in zip(split(write, range(len(write.commands))).values(), self.outcomes, strict=True):
+            if error is None:
+                super().submit(part)
+            else:
+                part.fail(error)
 
 
 @given(st.lists(st.sampled_from([None, NotAccepted("no"), OutcomeUnknown("who knows")]), min_size=1, max_size=4))

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from riverbus import limits
 from riverbus.commands import PageOpen, PagesLost
 from riverbus.core.edge.edge import Edge
+from riverbus.core.writes import submit_one
 from riverbus.edge_messages import Pong, Quit
 from riverbus.messages import NotAccepted
 from tests.core.edge import attending
@@ -146,7 +147,7 @@ def test_an_earlier_connection_that_comes_late_does_not_keep_the_page_from_its_p
     let(node, page, seconds=3)
     page.cut()
     say(node, "news", "missed")
-    node.write_shard(0, PageOpen(b"1:x7k2", b"9.9", 8, (2**50,)), attending.Nobody())
+    submit_one(node, 0, PageOpen(b"1:x7k2", b"9.9", 8, (2**50,)))
     let(node, page, seconds=2)
     assert heard(page) == ["missed"]
 
@@ -154,7 +155,7 @@ def test_an_earlier_connection_that_comes_late_does_not_keep_the_page_from_its_p
 def test_pages_of_a_node_that_was_taken_for_dead_are_still_known(node: FakeNode) -> None:
     page = Named(attending.edge_of(node), "news")
     let(node, page, seconds=8)
-    node.write_shard(0, PagesLost(7, (b"1:x7k2", b"1:nobody")), attending.Nobody())
+    submit_one(node, 0, PagesLost(7, (b"1:x7k2", b"1:nobody")))
     let(node, page, seconds=3)
     pages = node.machines[0].pages
     assert (pages.held, pages.away) == ({7: {b"1:x7k2": None}}, {})
@@ -174,7 +175,7 @@ def test_a_page_that_does_not_read_makes_no_other_page_get_more_again(node: Fake
     for number in range(60):
         say(node, "news", number)
         let(node, quick, seconds=1)
-    node.write_shard(0, PagesLost(7, (b"1:slow", b"1:quick")), attending.Nobody())
+    submit_one(node, 0, PagesLost(7, (b"1:slow", b"1:quick")))
     node.settle()
     places, now_ms = node.machines[0].pages.places, node.machines[0].time_ms
     behind_s = [(now_ms - places[page].mark[0]) / 1000 for page in (b"1:quick", b"1:slow")]

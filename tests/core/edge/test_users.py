@@ -8,13 +8,15 @@ from typing import Any
 import pytest
 
 from riverbus import limits
+from riverbus.commands import Publish
 from riverbus.core.edge.edge import Edge
 from riverbus.core.edge.publishing import NewEvent, publish
 from riverbus.core.edge.signatures import sign
 from riverbus.core.edge.users import WATCHLIST, terminate
+from riverbus.core.writes import submit_one
 from riverbus.edge_messages import USER_CHANNEL, Join, SignIn
 from riverbus.messages import BusError, Kind, NotAccepted
-from tests.core.edge.attending import APP, LISTED, Nobody, Page, edge_of
+from tests.core.edge.attending import APP, LISTED, Page, edge_of
 from tests.core.fakes import FakeNode
 
 
@@ -49,7 +51,7 @@ def test_a_backend_reaches_a_user_on_all_his_pages_and_nobody_else(node: FakeNod
     for page in pages:
         page.session.handle([Join("#server-to-user-ann")])
     node.settle()
-    node.publish(b"1:#server-to-user-ann", Kind.PUBLISH, [b'{"event":"news","data":1}'], Nobody())
+    submit_one(node, None, Publish(b"1:#server-to-user-ann", Kind.PUBLISH, [b'{"event":"news","data":1}']))
     node.settle()
     told = [[event for event, _ in page.take()] for page in pages]
     subscribed = ["pusher:signin_success", LISTED, "news"]

@@ -139,7 +139,7 @@ def test_a_script_with_too_much_work_does_nothing():
 @each_form
 def test_a_full_disk_refuses_all(run):
     client = connect("SET a 1")
-    client.node.write_shard = lambda shard, noun, waiter: waiter.failed(DiskFull("no room"))
+    client.node.submit = lambda write: write.fail(DiskFull("no room"))
     assert error_text(run(client, "DEL a", "PUBLISH c news", "SET b 1")) == "MISCONF no room"
     assert (ask(client, "GET a"), ask(client, "XLEN c")) == (b"1", 0)
 
@@ -256,5 +256,5 @@ def test_below_level_6_a_script_writes_nothing_new():
     node.registry.script_line.interpreter = SimInterpreter()
     node.connect().send(eval_of("XADD b * f 1"))
     node.release_reads()
-    [(noun, _)] = node.queues[0]
+    [[noun]] = [write.commands for write in node.queues[0]]
     assert (noun.expected, noun.ignores_memory) == ((), False)

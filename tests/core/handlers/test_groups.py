@@ -23,7 +23,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.core.handlers.bounded import bounded
-from riverbus.core.handlers.groups import GroupRead
+from riverbus.core.writes import hand_out
 from riverbus.limits import READ_GROUP_NEW_MAX
 from riverbus.messages import ID_MIN, NULL_ARRAY, Kind, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, xadd
@@ -188,9 +188,9 @@ def test_the_first_question_of_a_blocking_read_may_be_refused(node: FakeNode, cl
 def test_a_read_whose_time_is_over_before_its_first_answer_says_nothing_of_the_stream(node: FakeNode) -> None:
     reader = node.connect()
     reader.send(read(b"a", block=100))
-    *_, waiter = next(queue for queue in node.queues if queue).pop()
+    waiter = next(queue for queue in node.queues if queue).pop()
     node.advance(0.2)
-    waiter.failed(NotAccepted("no majority"))
+    waiter.fail(NotAccepted("no majority"))
     node.settle()
     assert [error_text(reply) for reply in reader.read()] == ["CLUSTERDOWN no majority"]
 
@@ -201,10 +201,9 @@ def test_the_time_of_a_read_counts_from_its_arrival_and_not_from_its_first_answe
 ) -> None:
     reader = node.connect()
     reader.send(read(b"a", block=100))
-    *_, waiter = next(queue for queue in node.queues if queue).pop()
+    waiter = next(queue for queue in node.queues if queue).pop()
     node.advance(late_s)
-    assert isinstance(waiter, GroupRead)
-    waiter.written(NULL_ARRAY)
+    hand_out([waiter], [NULL_ARRAY], [0], node.registry.counters)
     node.advance(0.03)
     assert reader.read() == ([] if late_s < 0.1 else [None])
     node.advance(0.02)
@@ -219,7 +218,7 @@ def test_the_usual_read_is_cut_down_like_any_other(
     command = read(b"a", limit=limit, block=100)._replace(no_ack=no_ack)
     client.send(command)
     [queued] = node.queues[node.shard_of(b"a")]
-    assert bounded(client.session, command)._replace(block_ms=None) in queued
+    assert bounded(client.session, command)._replace(block_ms=None) in queued.commands
 
 
 def test_in_a_transaction_it_does_not_wait(client: FakeClient) -> None:

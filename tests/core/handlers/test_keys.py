@@ -103,7 +103,7 @@ def test_a_part_that_fails_fails_the_whole(node: FakeNode, client: FakeClient) -
     client.do(set_(b"a"), set_(b"b"))
     client.send(Del((b"a", b"b", b"c")))
     queue = node.queues[node.shard_of(b"b")]
-    queue.pop()[-1].failed(NotAccepted("no majority"))
+    queue.pop().fail(NotAccepted("no majority"))
     node.settle()
     assert [error_text(each) for each in client.read()] == ["CLUSTERDOWN no majority"]
 
@@ -268,7 +268,7 @@ def test_streams_of_several_shards_are_read_in_a_transaction(client: FakeClient)
 def test_a_part_that_fails_ends_a_transaction_over_shards(node: FakeNode, client: FakeClient) -> None:
     client.send(Multi(), set_(b"a"), set_(b"b"), set_(b"d"), set_(b"c"), Ping(None), Exec())
     node.commit(node.shard_of(b"a"))
-    node.queues[node.shard_of(b"b")].pop()[-1].failed(OutcomeUnknown("the leader is late"))
+    node.queues[node.shard_of(b"b")].pop().fail(OutcomeUnknown("the leader is late"))
     node.settle()
     *replies, pong = client.read()[-1]
     assert (replies[0], replies[2], pong) == (b"OK", b"OK", b"PONG")

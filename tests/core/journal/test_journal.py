@@ -26,14 +26,12 @@ ORIGIN, OTHER = 1, 2
 
 
 class Item:
-    """A part of a batch (route.py): a publish, or a write that publishes, which has no payloads."""
+    """A write of one command, which has appended so many messages."""
 
-    def __init__(self, by: int, messages: int | None, deadline: float) -> None:
-        self.waiter = self.owner = self  # as a `PendingReply`
-        self.by = by
+    def __init__(self, by: int, messages: int, deadline: float) -> None:
+        self.client, self.id = self, by
         self.deadline = deadline
-        if messages is not None:
-            self.payloads = [b"xyz"] * messages
+        self.messages = messages
 
 
 def opened(size: int = 1024 * KIB) -> Journal:
@@ -67,7 +65,7 @@ def test_each_message_is_found_with_who_published_it(
             for messages in counts if kind != "write" else [sum(counts)]:
                 by, early_ms = next(numbers), max(0, waited_ms - len(items))
                 deadline = index - early_ms / 1000 + COMMAND_DEADLINE_S + 1e-6
-                items.append(Item(by, None if kind == "write" else messages, deadline))
+                items.append(Item(by, 0 if kind == "refused" else messages, deadline))
                 if kind != "refused":
                     known = (index, by, early_ms if waited_ms > 1 else 0)
                     expected |= {(channel, first.plus(place + each)): known for each in range(messages)}
@@ -81,7 +79,7 @@ def test_each_message_is_found_with_who_published_it(
                 results.append(RunResult(result.run, None, NotAccepted("no")) if kind == "refused" else result)
         journal.add(3, index, 6, entry(index, results), ORIGIN)
         if items:
-            journal.add_sent(index, SentBatch(journal.moment, 2, 6, FOR_ROOM), items, results)
+            journal.add_sent(index, SentBatch(journal.moment, 2, 6, FOR_ROOM), items, [each.messages for each in items])
         other = [RunResult(Run.of(b"other", Kind.PUBLISH, [b"x"]), MessageId(index, 0), None)]
         journal.add(4, index, 6, entry(index, other, OTHER), ORIGIN)
     found = {}

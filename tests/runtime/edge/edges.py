@@ -12,13 +12,14 @@ import httpx
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus.client.embedded import configuration
+from riverbus.commands import Publish
+from riverbus.core.writes import submit_one
 from riverbus.edge_messages import App
 from riverbus.messages import Kind
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.embedded.node import EmbeddedNode
-from tests.core.edge.browser import Nobody
 
 
 class Front:
@@ -30,7 +31,7 @@ class Front:
 
     def publish(self, channel: bytes, *payloads: bytes) -> None:
         assert self.node.engine is not None
-        self.node.take(self.node.engine.publish, channel, Kind.PUBLISH, list(payloads), Nobody())
+        self.node.take(submit_one, self.node.engine, None, Publish(channel, Kind.PUBLISH, list(payloads)))
 
     @asynccontextmanager
     async def page(self, *channels: str, path: str = "/app/app-key", **more: Any) -> AsyncIterator[ClientConnection]:

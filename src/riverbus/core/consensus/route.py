@@ -1,4 +1,4 @@
-"""Takes one node's publishes and writes to a shard's leader, and tells each session how they ended.
+"""Takes one node's writes to a shard's leader, and hands out their results.
 
 They wait in a queue until the shard has a leader. Those of one turn then travel as one batch, with the number (origin,
 seq). This node learns the outcome when its own replica applies the entry with that batch.
@@ -13,91 +13,50 @@ is unknown.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
-from itertools import chain
-from typing import Any, Protocol, final
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from riverbus import limits
-from riverbus._native import Runs
-from riverbus.commands import Command, Publish, PublishOnce, PublishRun, PublishRuns, Receivers, Transaction
+from riverbus._native import size_of
+from riverbus.commands import Command, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
-from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, asker_of
+from riverbus.core.consensus.weighing import Growth, stored_work
+from riverbus.core.counters import Counters
+from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.ports import Published, PublishedBundle, PublishedInMemory, Written
-from riverbus.core.state.entries import IN_MEMORY, BatchBuilder, UnknownEntry, decode_batch
-from riverbus.core.state.machine import Results, WriteResult
-from riverbus.core.state.operations import decode_noun, encode_noun
+from riverbus.core.state.batches import Audience, encode_batch, results_of
+from riverbus.core.state.entries import IN_MEMORY
+from riverbus.core.state.levels import AT_HOME
+from riverbus.core.state.machine import BatchResult, StateMachine
+from riverbus.core.state.operations import refusal_at
+from riverbus.core.state.rules import MEMORY
 from riverbus.core.state.work import work_of
-from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Reply
+from riverbus.core.writes import Write, hand_out, payloads_of, split
+from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Repeated
 
 _TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
 _ERRORS: dict[str, type[BusError]] = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}
 
 
-class Audience(Protocol):
-    """Counts this node's subscribers."""
-
-    def receivers(self, channel: bytes, kind: int) -> int: ...
-
-    def receivers_of(self, runs: Runs) -> list[int]: ...
-
-
-class _Waiting(msgspec.Struct, eq=False):
-    """A publish in the queue."""
-
-    channel: bytes
-    kind: int
-    payloads: list[bytes]
-    charge_bytes: int
-    waiter: Published
-    deadline: float
-    bundle: list[Publish] | None = None  # it stands for these: `channel` has all their names, `payloads` all of theirs
-
-
-class _WaitingForMajority(_Waiting, eq=False):
-    """A publish that is answered when a majority has it in memory."""
-
-    waiter: PublishedInMemory
-    is_told: bool = False
-
-
-@final
-class _WaitingWrite(msgspec.Struct, eq=False):
-    """A write in the queue, encoded as in the log."""
-
-    code: int
-    fields: bytes
-    work: int
-    charge_bytes: int
-    waiter: Written
-    deadline: float
-    frees_space: bool
-
-
-_new = tuple.__new__  # makes a noun in half the time
 Target = tuple[int, int]  # a leader: node and term
 
 
 class _Batch(msgspec.Struct, eq=False):
-    """A batch that left the queue. `waiters[i]` wait for its i-th result.
-
-    That is one waiter for a write. For a run of publishes it is a list of waiters, each with its place in the run.
-    """
+    """Writes that left the queue together."""
 
     seq: int
     sent: SentBatch
-    deadline: float = 0.0  # of its first item
+    deadline: float = 0.0  # of its first write
     is_refused: bool = False  # by a leader that led no more: the next one gets it
     is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
     is_held: bool = False  # a majority has it in memory
     charge_bytes: int = 0
-    more_work: int = 0  # than so many small writes would be
-    items: list[_Waiting | _WaitingWrite] = []
-    waiters: list[Any] = []  # list[tuple[Published, int]] | Written
-    bundles: dict[int, int] = {}  # by the place of its first result: how many each has
+    extra_work: int = 0
+    writes: list[Write] = []
+    commands: list[Command] = []  # of all these
+    growth: Growth | None = None
 
 
 class Route:
@@ -107,7 +66,9 @@ class Route:
         self,
         origin: int,
         next_seq: Callable[[], int],
+        machine: Callable[[], StateMachine],
         audience: Audience,
+        counters: Counters,
         pending_bytes_max: int,
         under_way_bytes_min: int,
         journal: Journal,
@@ -116,16 +77,17 @@ class Route:
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
         self._origin = origin
         self._next_seq = next_seq
-        self._receivers, self._receivers_of = audience.receivers, audience.receivers_of
+        self._machine = machine
+        self._audience = audience
+        self._counters = counters
         self._pending_bytes_max = pending_bytes_max
-        self._queue: deque[_Waiting | _WaitingWrite] = deque()
-        self._returned: deque[_Waiting | _WaitingWrite] = deque()  # lost with a leader. These go before the queue
+        self._queue: deque[Write] = deque()
         self._target: Target = (0, 0)  # all that is flying was sent to this one
         self._flying: dict[int, _Batch] = {}  # in order of seq
         self._at_index: dict[int, list[int]] = {}  # by index of the log: the batches that the leader put there
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
-        self._flying_work = 0  # `more_work` of those
+        self._flying_work = 0  # `extra_work` of those
         self._pace = Pace(under_way_bytes_min)
         self.pending_bytes = 0
         self.room_bytes: float = pending_bytes_max  # for what is pending; see `is_full`
@@ -136,74 +98,22 @@ class Route:
 
     # --- towards the leader ---------------------------------------------------------------------------------------
 
-    def submit(
-        self,
-        channel: bytes,
-        kind: int,
-        payloads: list[bytes],
-        waiter: Published,
-        deadline: float,
-        waiting: type[_Waiting] = _Waiting,
-        bundle: list[Publish] | None = None,
-    ) -> bool:
-        """False if there is no room for it. Its waiter has been told then."""
+    def submit(self, write: Write, deadline: float) -> bool:
+        """False if there is no room for it. It has failed then."""
         if self.pending_bytes >= self._pending_bytes_max:
-            return self._refuse(waiter, (channel, len(payloads)))
-        count = len(payloads)
-        body_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
-        charge_bytes = body_bytes + limits.WRITE_BYTES * count + len(channel)
-        self.pending_bytes += charge_bytes
-        self._queue.append(waiting(channel, kind, payloads, charge_bytes, waiter, deadline, bundle))
+            self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
+            return False
+        self._queue.append(self._charged(write, deadline))
         return True
 
-    def submit_early(
-        self, channel: bytes, kind: int, payloads: list[bytes], waiter: PublishedInMemory, deadline: float
-    ) -> bool:
-        """As `submit`, for durability `memory`. The waiter hears first that a majority has it, then how it ended."""
-        return self.submit(channel, kind, payloads, waiter, deadline, _WaitingForMajority)
-
-    def submit_bundle(self, bundle: list[Publish], waiter: PublishedBundle, deadline: float, is_early: bool) -> bool:
-        """As `submit` or `submit_early` for each of these publishes, which are of one kind."""
-        if self.pending_bytes >= self._pending_bytes_max:
-            for each in bundle:
-                self._refuse(waiter, (each.channel, len(each.payloads)))
-            return False
-        channels, kinds, runs, _ = zip(*bundle, strict=True)
-        payloads, waiting = list(chain.from_iterable(runs)), _WaitingForMajority if is_early else _Waiting
-        return self.submit(b"".join(channels), kinds[0], payloads, waiter, deadline, waiting, bundle)
-
-    def submit_write(self, noun: Command, waiter: Written, deadline: float, stored_work: int = 0) -> bool:
-        """As `submit`, for a write. It is decoded here once, as the log must have nothing that a replica can't read.
-
-        `stored_work` is what stored data adds to its work. With much of that it gets an entry of its own.
-        """
-        if self.pending_bytes >= self._pending_bytes_max:
-            return self._refuse(waiter, *_published_by(noun))
-        code, fields = encode_noun(noun)
-        try:
-            if len(fields) > limits.OPERATION_BYTES_MAX:
-                raise ValueError(f"it has {len(fields)} bytes, the limit is {limits.OPERATION_BYTES_MAX}")
-            decode_noun(code, fields)
-        except ValueError as error:
-            waiter.failed(BusError(f"the command cannot be replicated: {error}"))
-            return False
-        work = work_of(noun)
-        if stored_work:
-            work += min(stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        charge_bytes = len(fields) + limits.WRITE_BYTES * work
-        self.pending_bytes += charge_bytes
-        self._queue.append(_WaitingWrite(code, fields, work, charge_bytes, waiter, deadline, frees_space(noun)))
-        return True
-
-    def _refuse(self, waiter: Published | Written, *published: tuple[bytes, int]) -> bool:
-        self._fail_one(waiter, Overloaded("too many writes of this node wait to be committed"), *published)
-        return False
-
-    def _fail_one(self, waiter: Published | Written, error: BusError, *published: tuple[bytes, int]) -> None:
-        """`published`: the channels that were to get messages, and how many."""
-        for channel, count in published:
-            self._journal.refuse(asker_of(waiter), "publish", (channel,), str(error), count)
-        waiter.failed(error)
+    def _charged(self, write: Write, deadline: float) -> Write:
+        if not (work := write.plain_count):
+            write.size = sum(map(size_of, write.commands))
+            write.extra_work = max(0, sum(map(work_of, write.commands)) - len(write.commands))
+            work = sum(map(count_of, write.commands)) + write.extra_work
+        write.deadline, write.charge_bytes = deadline, write.size + limits.WRITE_BYTES * work
+        self.pending_bytes += write.charge_bytes
+        return write
 
     @property
     def is_full(self) -> bool:
@@ -212,7 +122,7 @@ class Route:
 
     @property
     def is_waiting(self) -> bool:
-        return bool(self._queue or self._returned)
+        return bool(self._queue)
 
     def next_batch(self, target: Target) -> tuple[int, bytes] | None:
         """Take as much from the queue as fits into one entry. Returns its number and the batch, or None.
@@ -226,56 +136,88 @@ class Route:
             self.why = FOR_ROOM  # more heavy work could end up in the same entry
             return None
         self._target = target
-        while self._queue or self._returned:
-            batch = _Batch(self._next_seq(), _new(SentBatch, (self._journal.moment, *target, self.why)))
-            builder = BatchBuilder(self._origin)
-            self._fill(batch, builder)
-            if batch.waiters:
-                items = batch.items
-                batch.deadline = items[0].deadline
-                if type(items[0]) is _WaitingForMajority and all(type(each) is _WaitingForMajority for each in items):
-                    batch.seq |= IN_MEMORY
-                self._flying[batch.seq] = batch
-                self._last_seq = batch.seq
-                self.flying_bytes += batch.charge_bytes
-                self._flying_work += batch.more_work
-                return batch.seq, builder.finish(batch.seq)
+        while self._queue:
+            batch = _Batch(self._next_seq(), SentBatch(self._journal.moment, *target, self.why))
+            self._fill(batch)
+            if not (writes := batch.writes):
+                break
+            if writes[0].ack == MEMORY and all(each.ack == MEMORY for each in writes):
+                batch.seq |= IN_MEMORY
+            if isinstance(encoded := self._encode(batch.seq, batch.commands), BusError):
+                self._refuse_invalid(writes)
+                continue
+            batch.deadline = writes[0].deadline
+            self._flying[batch.seq] = batch
+            self._last_seq = batch.seq
+            self.flying_bytes += batch.charge_bytes
+            self._flying_work += batch.extra_work
+            return batch.seq, encoded
         self.why = FOR_ROUND
         return None
 
-    def _fill(self, batch: _Batch, builder: BatchBuilder) -> None:
+    def _fill(self, batch: _Batch) -> None:
         # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
-        separates = self.is_disk_tight or self._is_leader_full
-        while queue := self._returned or self._queue:
-            waiting = queue[0]
-            if batch.charge_bytes and batch.charge_bytes + waiting.charge_bytes > limits.ENTRY_BYTES_TARGET:
+        queue, separates = self._queue, self.is_disk_tight or self._is_leader_full
+        while queue:
+            write = queue[0]
+            if write.client is not None and write.client.is_closed:
+                self.pending_bytes -= queue.popleft().charge_bytes
+                write.fail(NotAccepted("the connection was closed before the command was proposed"))
+                continue
+            if separates and _is_mixed(write.commands):
+                queue.extendleft(reversed(self._singles(queue.popleft())))
+                continue
+            if separates and batch.writes and _is_mixed((write.commands[0], batch.commands[0])):
                 break
-            if separates and batch.items and _frees_space(waiting) != _frees_space(batch.items[0]):
+            if not write.plain_count and not write.is_weighed:
+                self._weigh(write, batch)
+            if batch.charge_bytes + write.charge_bytes > limits.ENTRY_BYTES_TARGET and batch.writes:
                 break
-            queue.popleft()
-            if waiting.waiter.is_abandoned():
-                self.pending_bytes -= waiting.charge_bytes
-                for _ in getattr(waiting, "bundle", None) or (waiting,):
-                    waiting.waiter.failed(NotAccepted("the connection was closed before the command was proposed"))
-                continue
-            batch.items.append(waiting)
-            batch.charge_bytes += waiting.charge_bytes
-            if type(waiting) is _WaitingWrite:
-                batch.more_work += waiting.work - 1
-                builder.add_encoded(waiting.code, waiting.fields)
-                batch.waiters.append(waiting.waiter)
-                continue
-            if waiting.bundle is not None:
-                count = len(waiting.payloads)
-                builder.add_runs(waiting.bundle, count, waiting.charge_bytes - limits.WRITE_BYTES * count)
-                batch.bundles[len(batch.waiters)] = len(waiting.bundle)
-                batch.waiters += [[(waiting.waiter, 0)]] * len(waiting.bundle)
-                continue
-            at, offset = builder.add_run(waiting.channel, waiting.kind, waiting.payloads)
-            if at == len(batch.waiters):
-                run: list[tuple[Published, int]] = []
-                batch.waiters.append(run)
-            run.append((waiting.waiter, offset))
+            batch.writes.append(queue.popleft())
+            batch.commands += write.commands
+            batch.charge_bytes += write.charge_bytes
+            batch.extra_work += write.extra_work
+
+    def _weigh(self, write: Write, batch: _Batch) -> None:
+        """Adds the work that stored data causes. With much of that, a write gets an entry of its own."""
+        earlier, work = [], 0
+        for each in (*self._flying.values(), batch):
+            each.growth = each.growth or Growth(each.commands)
+            earlier.append(each.growth)
+        for command in write.commands:
+            work += stored_work(self._machine(), command, earlier)
+        work = min(work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
+        write.is_weighed = True
+        write.extra_work += work
+        write.charge_bytes += limits.WRITE_BYTES * work
+        self.pending_bytes += limits.WRITE_BYTES * work
+
+    def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
+        """The log must have nothing that a replica can't read, not even one of the release before."""
+        if (level := self._machine().level) < AT_HOME:
+            for command in commands:
+                if (refusal := refusal_at(level, command)) is not None:
+                    return refusal
+        try:
+            return encode_batch(self._origin, seq, commands)
+        except ValueError as error:
+            return BusError(f"the command cannot be replicated: {error}")
+
+    def _refuse_invalid(self, writes: list[Write]) -> None:
+        """Fails the commands that can't be encoded, and puts the others back."""
+        valid = []
+        for write in [single for each in writes for single in self._singles(each)]:
+            if isinstance(error := self._encode(0, write.commands), BusError):
+                self._fail_write(write, error)
+            else:
+                valid.append(write)
+        self._queue.extendleft(reversed(valid))
+
+    def _singles(self, write: Write) -> list[Write]:
+        """Replaces a write by one for each command."""
+        self.pending_bytes -= write.charge_bytes
+        write.is_weighed = False
+        return [self._charged(part, write.deadline) for part in split(write, range(len(write.commands))).values()]
 
     # --- outcomes -------------------------------------------------------------------------------------------------
 
@@ -297,20 +239,19 @@ class Route:
             if batch is not None and batch.sent.term == term and not batch.is_held:
                 self._answer_early(batch)
 
-    def on_applied_early(self, seq: int, results: Results) -> None:
+    def on_applied_early(self, applied: BatchResult) -> None:
         """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
-        if (batch := self._flying.get(seq)) is not None:
+        if (batch := self._flying.get(applied.seq)) is not None:
             self._answer_early(batch)
             if self._journal.is_on:
-                self._journal.add_sent(seq, batch.sent, batch.items, results)
+                _, messages = results_of(applied, batch.commands, self._audience)
+                self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
 
     def _answer_early(self, batch: _Batch) -> None:
-        batch.is_held = True
-        for item in batch.items:
-            if type(item) is _WaitingForMajority and not item.is_told:
-                item.is_told = True
-                for each in item.bundle or (item,):
-                    item.waiter.held(self._receivers(each.channel, item.kind))
+        batch.is_held, receivers = True, self._audience.receivers
+        for write in batch.writes:
+            if write.ack == MEMORY and not write.is_held:
+                write.hold([Repeated(receivers(name, kind), len(some)) for name, kind, some, _ in write.commands])
 
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
         """The leader did not propose the batch, so it is in no log."""
@@ -323,56 +264,34 @@ class Route:
         if code == DiskFull.code:
             self._is_leader_full = True
             # Only the last batch can be sent again in parts: any other would be overtaken.
-            if seq == self._last_seq and len(set(map(_frees_space, batch.items))) > 1:
-                del self._flying[seq]
-                self.flying_bytes -= batch.charge_bytes
-                self._flying_work -= batch.more_work
-                self._returned.extendleft(reversed(batch.items))
+            if seq == self._last_seq and _is_mixed(batch.commands):
+                self._land(seq)
+                self._queue.extendleft(reversed(batch.writes))
                 return
         self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
-    def on_applied(self, seq: int, results: Results) -> None:
-        """The batch is in the state machine: tell each waiter."""
-        batch = self._flying.pop(seq, None)
-        if batch is None:
+    def on_applied(self, applied: BatchResult) -> None:
+        """The batch is in the state machine."""
+        if (batch := self._land(applied.seq)) is None:
             return
         self.pending_bytes -= batch.charge_bytes
-        self.flying_bytes -= batch.charge_bytes
-        self._flying_work -= batch.more_work
         self._pace.done_bytes += batch.charge_bytes
-        if self._is_leader_full and seq == self._last_seq and not _frees_space(batch.items[0]):
+        if self._is_leader_full and batch.seq == self._last_seq and not frees_space(batch.commands[0]):
             self._is_leader_full = False
+        results, messages = results_of(applied, batch.commands, self._audience)
         if self._journal.is_on:
-            self._journal.add_sent(seq, batch.sent, batch.items, results)
-        if isinstance(results, Runs):
-            self._tell_published(batch, results)
-            return
-        for result, waiters in zip(results, batch.waiters, strict=True):
-            if isinstance(result, WriteResult):
-                waiters.written(said(result, self._receivers))
-                continue
-            if result.first is None:
-                error = result.error or NotAccepted("refused")
-                for waiter, _ in waiters:
-                    self._fail_one(waiter, error, (result.run.channel, 1))
-                continue
-            count = self._receivers(result.run.channel, result.run.kind)
-            first = result.first
-            for waiter, offset in waiters:
-                waiter.published(first, offset, count)
+            self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
+        hand_out(batch.writes, results, messages, self._counters)
+        if batch.writes[0].may_have_errors:
+            for write in batch.writes:
+                self._note_refusals(write)
 
-    def _tell_published(self, batch: _Batch, runs: Runs) -> None:
-        firsts, counts, at = runs.firsts(), self._receivers_of(runs), 0
-        while at < len(firsts):
-            if at in batch.bundles:
-                end = at + batch.bundles[at]
-                for waiter, _ in batch.waiters[at]:
-                    waiter.all_published(firsts[at:end], counts[at:end])
-                at = end
-            else:
-                for waiter, offset in batch.waiters[at]:
-                    waiter.published(firsts[at], offset, counts[at])
-                at += 1
+    def _land(self, seq: int) -> _Batch | None:
+        """The batch is no longer in flight."""
+        if (batch := self._flying.pop(seq, None)) is not None:
+            self.flying_bytes -= batch.charge_bytes
+            self._flying_work -= batch.extra_work
+        return batch
 
     def on_entry(self, index: int, term: int) -> bool:
         """Entry `index` is applied, and its batches' waiters know. True if others wait to be sent."""
@@ -380,14 +299,14 @@ class Route:
             self._at_index.pop(index, None)
         if self._flying and term > self._target[1]:
             self._take_back()
-        return bool(self._queue or self._returned)
+        return bool(self._queue)
 
     def _take_back(self) -> None:
         """What is flying is lost: the next leader gets it, before all that waits."""
         for seq in [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]:
             self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
-        lost = [item for batch in self._flying.values() for item in batch.items]
-        self._returned.extendleft(reversed(lost))
+        lost = [write for batch in self._flying.values() for write in batch.writes]
+        self._queue.extendleft(reversed(lost))
         self._flying.clear()
         self._at_index.clear()
         self.flying_bytes = self._flying_work = 0
@@ -411,10 +330,8 @@ class Route:
             self._expire(now, fault or NotAccepted("the shard's leader did not get to it in time; retry is safe"))
 
     def _expire(self, now: float, fault: BusError) -> None:
-        while (queue := self._returned or self._queue) and queue[0].deadline <= now:
-            waiting = queue.popleft()
-            self.pending_bytes -= waiting.charge_bytes
-            self._tell_failed(waiting, fault)
+        while self._queue and self._queue[0].deadline <= now:
+            self._fail_write(self._queue.popleft(), fault)
         # Look at all batches: what was lost and is sent again has a high number, but an early deadline.
         for batch in [batch for batch in self._flying.values() if batch.deadline <= now]:
             if batch.is_refused:
@@ -424,55 +341,30 @@ class Route:
             self._fail(batch.seq, OutcomeUnknown("not confirmed in time: the message may or may not be accepted"))
 
     def _fail(self, seq: int, error: BusError) -> None:
-        batch = self._flying.pop(seq, None)
-        if batch is not None:
-            self.pending_bytes -= batch.charge_bytes
-            self.flying_bytes -= batch.charge_bytes
-            self._flying_work -= batch.more_work
-            for item in batch.items:
-                self._tell_failed(item, error)
+        if (batch := self._land(seq)) is not None:
+            for write in batch.writes:
+                self._fail_write(write, error)
 
-    def _tell_failed(self, item: _Waiting | _WaitingWrite, error: BusError) -> None:
-        if isinstance(item, _Waiting):
-            for each in item.bundle or (item,):
-                self._fail_one(item.waiter, error, (each.channel, len(each.payloads)))
-        else:
-            self._fail_one(item.waiter, error, *_published_by(decode_noun(item.code, item.fields)))
+    def _fail_write(self, write: Write, error: BusError) -> None:
+        self.pending_bytes -= write.charge_bytes
+        write.fail(error)
+        self._note_refusals(write)
+
+    def _note_refusals(self, write: Write) -> None:
+        by = 0 if write.client is None else write.client.id
+        for command, result in zip(write.commands, write.results, strict=True):
+            if isinstance(result, BusError) and (payloads := payloads_of(command)):
+                self._journal.refuse(by, "publish", command[:1], str(result), len(payloads))
 
     def invariants(self) -> None:
-        queued = sum(waiting.charge_bytes for waiting in (*self._returned, *self._queue))
+        queued = sum(write.charge_bytes for write in self._queue)
         assert self.flying_bytes == sum(batch.charge_bytes for batch in self._flying.values())
-        assert self._flying_work == sum(batch.more_work for batch in self._flying.values())
+        assert self._flying_work == sum(batch.extra_work for batch in self._flying.values())
         assert self.pending_bytes == queued + self.flying_bytes
         seqs = [seq & ~IN_MEMORY for seq in self._flying]
         assert seqs == sorted(seqs)
 
 
-def _frees_space(item: _Waiting | _WaitingWrite) -> bool:
-    return type(item) is _WaitingWrite and item.frees_space
-
-
-def _published_by(noun: object) -> list[tuple[bytes, int]]:
-    """The channels to which a command publishes, and how many messages."""
-    if isinstance(noun, PublishRuns):
-        return list(zip(noun.channels, map(len, noun.runs), strict=True))
-    if isinstance(noun, PublishRun):
-        return [(noun.channel, len(noun.payloads))]
-    return [(noun.channel, 1)] if isinstance(noun, PublishOnce) else []
-
-
-def writes_in(batch: bytes) -> int | BusError:
-    """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
-    try:
-        return sum([part.messages if type(part) is Runs else 1 for part in decode_batch(batch).parts])
-    except UnknownEntry as unknown:
-        return BusError(f"the shard's leader is of an older version: {unknown}")
-
-
-def said(result: WriteResult, receivers: Callable[[bytes, int], int]) -> Reply:
-    """The reply. In a transaction's reply, this node fills in how many of its subscribers each publish reaches."""
-    reply = result.reply
-    if not result.runs or type(reply) is not list or type(result.op.noun) is not Transaction:
-        return reply
-    counts = [receivers(each.run.channel, each.run.kind) if each.first is not None else 0 for each in result.runs]
-    return [counts[item.run] if type(item) is Receivers else item for item in reply]
+def _is_mixed(commands: Sequence[Command]) -> bool:
+    """Some free space, and others don't."""
+    return len(set(map(frees_space, commands))) > 1

@@ -12,27 +12,24 @@ from functools import partial
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, Log, LogDamaged, Raft
-from riverbus.commands import Command, Transaction, XReadGroup
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.early import EarlyApplier
-from riverbus.core.consensus.growth import Growth
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
-from riverbus.core.consensus.route import Audience, Route
+from riverbus.core.consensus.route import Route
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
+from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
-from riverbus.core.ports import Links, Snapshots, Written
+from riverbus.core.ports import Links, Snapshots
 from riverbus.core.state.backup import Section
-from riverbus.core.state.levels import AT_HOME
+from riverbus.core.state.batches import Audience
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.rules import Rules
-from riverbus.core.state.work import WEIGHED, copied_keys, grown_by, regrouped_by, searched_keys
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5
@@ -72,38 +69,6 @@ class Shard:
     memory_acks: MemoryAcks
     early: EarlyApplier
     recovery: Recovery
-    growth: Growth = field(default_factory=Growth)
-    group_growth: Growth = field(default_factory=Growth)
-
-    def submit_write(self, noun: Command, waiter: Written, deadline: float) -> bool:
-        """Like `Route.submit_write`, but refuses a noun that would stop nodes of the release before."""
-        machine = self.replica.machine
-        if machine.level < AT_HOME and (refusal := refusal_at(machine.level, noun)) is not None:
-            waiter.failed(refusal)
-            return False
-        if type(noun) not in WEIGHED:
-            return self.route.submit_write(noun, waiter, deadline)
-        if type(noun) is XReadGroup and not self.group_growth.sizes and (work := machine.read_work(noun)) is not None:
-            return self.route.submit_write(noun, waiter, deadline, work)
-        copied, fields, searched, grown, regrouped = 0, 0, 0, [], []
-        for each in noun.commands if type(noun) is Transaction else (noun,):
-            for name in copied_keys(each):
-                copied += machine.copied_bytes(each, name)
-                fields += sum(machine.field_counts(each, name))
-                if type(each) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
-                    copied += self.growth.sizes[name]
-            for name in searched_keys(each):
-                searched += machine.group_work(each, name, self.group_growth.sizes[name])
-            grown += grown_by(each)
-            regrouped += regrouped_by(each)
-        if grown:
-            waiter = self.growth.counted(grown, waiter)
-        if regrouped:
-            waiter = self.group_growth.counted(regrouped, waiter)
-        stored_work = copied // limits.COPIED_BYTES_OF_WRITE + fields // limits.FIELDS_OF_WRITE + searched
-        if type(noun) is Transaction:
-            stored_work += machine.admission_work(noun)
-        return self.route.submit_write(noun, waiter, deadline, stored_work)
 
     def before_tick(self) -> bool:
         """True if its Raft group rests: a node that recovers begins no election."""
@@ -194,6 +159,7 @@ def open_shard(
     host: Host,
     next_seq: Callable[[], int],
     audience: Audience,
+    counters: Counters,
     journal: Journal,
 ) -> Shard:
     """`next_seq` numbers the batches of all routes."""
@@ -225,7 +191,7 @@ def open_shard(
     keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
-    route = Route(settings.origin, next_seq, audience, *shares, journal)
+    route = Route(settings.origin, next_seq, lambda: replica.machine, audience, counters, *shares, journal)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)

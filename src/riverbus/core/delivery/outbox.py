@@ -12,12 +12,13 @@ test in that loop), and its `CatchUp` (core/delivery/catch_up.py) for one that d
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
 from riverbus.commands import Command, Order
-from riverbus.messages import BusError, ErrorReply, MessageId, Repeated, Reply, RunIds, Several
+from riverbus.messages import BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
@@ -40,14 +41,6 @@ class Inbox(Protocol):
 class Owner(Protocol):
     """The owner of a command in line: a session, or the transaction that the session executes."""
 
-    @property
-    def is_closed(self) -> bool: ...
-
-    @property
-    def by(self) -> int:
-        """The session's id."""
-        ...
-
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None: ...
 
 
@@ -64,7 +57,9 @@ class PendingReply(msgspec.Struct, eq=False):
     name: str = ""  # the command's name, for INFO
     asked: Command | None = None  # the command, for SLOWLOG; none if it waits by its nature
     began: float = 0.0
-    names: tuple[bytes, ...] = ()  # keys and channels: see `InFlight`
+    writes: Sequence[Command] = ()  # all commands of a batch or a transaction
+    calls: dict[str, int] | None = None  # of a batch: `count` by the commands' names
+    names: Sequence[bytes] = ()  # keys and channels: see `InFlight`
     ordinal: int = 0
     parts: list[bytes] | None = None
     reply_bytes: int = 0
@@ -76,43 +71,6 @@ class PendingReply(msgspec.Struct, eq=False):
         owner, self.owner = self.owner, None
         assert owner is not None, "a command was answered twice"
         owner.on_resolved(self, reply)
-
-
-class PendingPublish(PendingReply, eq=False):
-    """The place of `count` pipelined publishes to one channel: one answer, said `count` times (`Published`)."""
-
-    with_ids: bool = False
-    refused: int = 0  # of a bundle: the messages that are counted as errors already
-    refused_bytes: int = 0
-
-    def published(self, run: MessageId, offset: int, receivers: int) -> None:
-        count = self.count
-        if self.with_ids:
-            self.resolve(RunIds(run.plus(offset), count))
-        else:
-            self.resolve(receivers if count == 1 else Repeated(receivers, count))
-
-    def failed(self, error: BusError) -> None:
-        reply = error_reply(error)
-        self.resolve(reply if self.count == 1 else Several((reply,) * self.count))
-
-    def is_abandoned(self) -> bool:
-        return self.owner is None or self.owner.is_closed
-
-
-class PendingWrite(PendingReply, eq=False):
-    """The place of a command that changes keys (`Written`), or of one that publishes `messages` by them."""
-
-    messages: int = 0
-
-    def written(self, reply: Reply) -> None:
-        self.resolve(reply)
-
-    def failed(self, error: BusError) -> None:
-        self.resolve(error_reply(error))
-
-    def is_abandoned(self) -> bool:
-        return self.owner is None or self.owner.is_closed
 
 
 def error_reply(error: BusError) -> ErrorReply:

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.counters import RELAY_DROPPED
 from riverbus.core.state.entries import BatchBuilder, DamagedEntry, Run, UnknownEntry, decode_batch
-from riverbus.messages import Kind
+from riverbus.core.writes import Write, hand_out
+from riverbus.messages import Kind, Repeated, Reply, Several
 from riverbus.peer_messages import Relay
 
 if TYPE_CHECKING:
@@ -31,12 +32,23 @@ class Relayer:
         self._links = links
         self._members = members
         self._fanout = registry.fanout
-        self._dropped = registry.counters.dropped
+        self._counters = registry.counters
         self._gathered = BatchBuilder(0)
         self._messages = 0  # the number of messages in `_gathered`
 
-    def publish(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        """Delivers to the subscribers here at once, and to the other nodes at the end of the turn."""
+    def publish(self, write: Write) -> None:
+        """Answers first, then delivers to the subscribers here, and to the other nodes at the end of the turn."""
+        replies: list[Reply] = []
+        counts = []
+        for channel, kind, payloads, style in write.commands:
+            counts.append(count := len(payloads))
+            receivers = self._fanout.receivers(channel, kind)
+            replies.append(Several((b"0-0",) * count) if style == "id" else Repeated(receivers, count))
+        hand_out((write,), replies, counts, self._counters)
+        for channel, kind, payloads, _ in write.commands:
+            self._deliver(channel, kind, payloads)
+
+    def _deliver(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
         self._fanout.traffic.tally.add(channel, len(payloads), sum(map(len, payloads)))
         self._fanout.deliver_now(channel, kind, payloads)
         if self._members.peers:
@@ -54,7 +66,7 @@ class Relayer:
             if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
                 self._links.send(peer, frame)
             else:
-                self._dropped[RELAY_DROPPED] += self._messages
+                self._counters.dropped[RELAY_DROPPED] += self._messages
         self._messages = 0
 
     def on_relay(self, relay: Relay) -> None:

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Hook
+from riverbus.commands import Hook, Publish
 from riverbus.core.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
 from riverbus.core.edge.rates import spend
 from riverbus.core.edge.wanted import wants
 from riverbus.core.state.levels import AT_HOME
+from riverbus.core.state.rules import NONE
+from riverbus.core.writes import submit_one
 from riverbus.edge_messages import ClientEvent, Event, Failure
 from riverbus.messages import Kind
 
@@ -37,7 +39,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
         user_id = presence.signed_id(channel, member)
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
     if not wants(session.app, "client_event", channel):
-        session.backend.relay(channel, Kind.PUBLISH, [payload])
+        submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), ack=NONE)
         return
     text = bytes(said.data).decode(errors="replace")
     data = msgspec.Raw(text.encode()) if text.startswith('"') else text  # a webhook gets text, as pages do
@@ -47,7 +49,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
 
     def tell(is_known: bool) -> None:
         if is_known:
-            session.backend.relay(channel, Kind.PUBLISH, [payload])
+            submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), ack=NONE)
         else:
             _refuse(session, said, f"the log did not take {said.event} in time: nobody has it")
 

@@ -7,15 +7,28 @@ come again, at any node, and has no second effect.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import PublishOnce
-from riverbus.core.state.rules import NONE
+from riverbus._native import size_of
+from riverbus.commands import Command, Publish, PublishOnce
+from riverbus.core.ports import Backend
+from riverbus.core.state.rules import QUORUM
+from riverbus.core.writes import NO_KEYS, Write, ack_of, first_error, split
 from riverbus.edge_messages import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
-from riverbus.messages import ID_MIN, BusError, ErrorReply, Kind, MessageId, NotAccepted, OutcomeUnknown, Reply
+from riverbus.messages import (
+    ID_MIN,
+    PUBLISH,
+    BusError,
+    ErrorReply,
+    MessageId,
+    NotAccepted,
+    OutcomeUnknown,
+    Reply,
+    RunIds,
+)
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
@@ -70,108 +83,54 @@ def _shown(name: str) -> str:
     return repr(name[: limits.PAGE_CHANNEL_LENGTH_MAX])
 
 
-class _Message(NamedTuple):
-    channel: bytes
-    payload: bytes
-    key: bytes
-    is_kept: bool
-
-
-class _Outcomes:
-    """Collects the outcome of each message. Then it calls `told` once for all."""
-
-    def __init__(self, count: int, told: Told) -> None:
-        self._ids = [ID_MIN] * count
-        self._errors: list[BusError] = []
-        self._waiting = count
-        self._told = told
-
-    def settle(self, at: int, outcome: MessageId | BusError) -> None:
-        if isinstance(outcome, BusError):
-            self._errors.append(outcome)
-        else:
-            self._ids[at] = outcome
-        self._waiting -= 1
-        if not self._waiting:
-            self._told(self._error() or self._ids)
-
-    def _error(self) -> BusError | None:
-        """The error of the whole request, if there is one."""
-        errors = self._errors
-        if not errors or (len(errors) == len(self._ids) and not any(isinstance(e, OutcomeUnknown) for e in errors)):
-            return errors[0] if errors else None
-        return OutcomeUnknown("some of its channels may have it")
-
-
-class _Waiter:
-    """`Published` and `Written` of core/ports.py, for one message."""
-
-    def __init__(self, outcomes: _Outcomes, at: int) -> None:
-        self._outcomes = outcomes
-        self._at = at
-
-    def published(self, run: MessageId, offset: int, receivers: int) -> None:
-        self._outcomes.settle(self._at, run.plus(offset))
-
-    def written(self, reply: Reply) -> None:
-        """The reply to a publish with a key. An error means that the channel did not take the message."""
-        if isinstance(reply, ErrorReply):
-            self.failed(NotAccepted(reply.text))
-        else:
-            assert isinstance(reply, bytes)
-            self._outcomes.settle(self._at, MessageId(*map(int, reply.split(b"-"))))
-
-    def failed(self, error: BusError) -> None:
-        self._outcomes.settle(self._at, error)
-
-    def is_abandoned(self) -> bool:
-        return False
-
-
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], told: Told) -> None:
     """Raises BadRequest before anything is published."""
-    _publish(registry, [message for event in events for message in _messages(registry, app, event)], told)
+    messages = []
+    for event in events:
+        payload, key = event.payload(app.data_max), (event.idempotency_key or "").encode()
+        for name in event.targets():
+            messages.append(_admit(registry.backend, app.prefix + name.encode(), payload, key, name))
+    _submit(registry.backend, messages, told)
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, told: Told) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    _publish(registry, [_message(registry, channel, payload, key, channel.decode(errors="replace"))], told)
+    _submit(registry.backend, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], told)
 
 
-def _publish(registry: Delivery, messages: Sequence[_Message], told: Told) -> None:
-    backend = registry.backend
-
-    def done(outcome: list[MessageId] | BusError) -> None:
-        if not isinstance(outcome, BusError):
-            registry.counters.published_messages += len(outcome)
-        told(outcome)
-
-    outcomes = _Outcomes(len(messages), done)
-    for at, (channel, payload, key, is_kept) in enumerate(messages):
-        if not is_kept:
-            backend.relay(channel, Kind.PUBLISH, [payload])
-            outcomes.settle(at, ID_MIN)
-        elif key:
-            backend.write(channel, PublishOnce(channel, Kind.PUBLISH, payload, key), _Waiter(outcomes, at))
-        else:
-            backend.publish(channel, Kind.PUBLISH, [payload], _Waiter(outcomes, at))
-
-
-def _messages(registry: Delivery, app: App, event: NewEvent) -> list[_Message]:
-    payload, key = event.payload(app.data_max), (event.idempotency_key or "").encode()
-    return [_message(registry, app.prefix + name.encode(), payload, key, name) for name in event.targets()]
-
-
-def _message(registry: Delivery, channel: bytes, payload: bytes, key: bytes, name: str) -> _Message:
-    """`name` is the channel's name as the caller knows it. Raises BadRequest."""
-    backend, is_kept = registry.backend, True
+def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: str) -> tuple[Command, str]:
+    """The command and its ack. `name` is the channel's name as the caller knows it. Raises BadRequest."""
     if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
-    if backend.has_special_rules:
-        rule = backend.rule_of(channel)
-        is_kept = rule.durability != NONE
-        if len(payload) > rule.payload:
-            raise BadRequest(413, f"a message of {name} has at most {rule.payload} bytes")
-        if key and not is_kept:
-            raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
-    return _Message(channel, payload, key, is_kept)
+    command = PublishOnce(channel, PUBLISH, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
+    ack = ack_of(command, backend.rule_of) if backend.has_special_rules else QUORUM
+    if ack is NO_KEYS:
+        raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
+    if isinstance(ack, ErrorReply):
+        raise BadRequest(413, f"a message of {name} has at most {backend.rule_of(channel).payload} bytes")
+    return command, ack
+
+
+def _submit(backend: Backend, messages: Sequence[tuple[Command, str]], told: Told) -> None:
+    commands, acks = zip(*messages, strict=True)
+    whole = Write(commands, _on_written, None, told, QUORUM, len(commands), sum(map(size_of, commands)))
+    for ack, part in split(whole, acks).items():
+        part.ack = ack
+        backend.submit(part)
+
+
+def _on_written(write: Write) -> None:
+    """The request has failed for certain only if all of its messages have."""
+    results = write.results
+    if not write.may_have_errors or (error := first_error(results)) is None:
+        write.slot(list(map(_id_of, results)))
+    elif all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
+        write.slot(error if isinstance(error, BusError) else NotAccepted(error.text))
+    else:
+        write.slot(OutcomeUnknown("some of its channels may have it"))
+
+
+def _id_of(reply: Reply) -> MessageId:
+    if isinstance(reply, bytes):
+        return MessageId(*map(int, reply.split(b"-")))
+    return reply.first if isinstance(reply, RunIds) else ID_MIN

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Answered, Command, MSet, Rename, Transaction, keys_of
-from riverbus.core.handlers.publish import refusal
 from riverbus.core.refusals import CROSS_SHARD
 from riverbus.core.state.levels import ALL_OR_NOTHING
+from riverbus.core.writes import ack_of
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply |
         needs_one_shard = isinstance(command, Rename) or (isinstance(command, MSet) and command.command == "msetnx")
         if needs_one_shard and len(set(map(backend.shard_of, keys_of(command)))) > 1:
             return CROSS_SHARD
-        if (error := refusal(session, command)) is not None:
+        if isinstance(error := ack_of(command, backend.rule_of), ErrorReply):
             return error
     return None
 

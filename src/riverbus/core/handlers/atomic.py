@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus import commands
-from riverbus.commands import FACTS, Command, Order, Publish, names_keys
+from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import CUT_DOWN, bounded
 from riverbus.core.handlers.channels import own_stream_first
@@ -26,8 +26,10 @@ from riverbus.core.handlers.workload import Workload
 from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
+from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.rules import NONE
 from riverbus.core.state.work import work_of
+from riverbus.core.writes import ack_of
 from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
 from riverbus.messages import XADD, ErrorReply
 
@@ -53,13 +55,15 @@ def atomic_plan(
 ) -> list[Operation] | ErrorReply | None:
     """The operations of a transaction. None: it needs none. An error: it is refused as a whole."""
     shard_of = session.backend.shard_of
-    is_needed = bool(watched) or any(type(command) in _WRITES for command in queued)
+    is_needed = bool(watched) or not _WRITES.isdisjoint(map(type, queued))
     is_wanted = is_needed or any(isinstance(command, Publish) and command.kind == XADD for command in queued)
     if not is_wanted:
         return _publishes_to_streams(session, queued)
     too_long = TRANSACTION_TOO_LONG if is_needed else None
     if len(queued) > TRANSACTION_WORK_MAX:
         return too_long or _refusal_of_publishes(session, queued)
+    if not watched and (operation := _of_plain_writes(session, queued)) is not None:
+        return [operation]
     parts: dict[int, list[tuple[int, Command]]] = {shard_of(key): [] for key in watched}
     keyed = [(at, command) for at, command in enumerate(queued) if type(command) in PARTS and not _is_message(command)]
     for at, command in keyed:
@@ -73,7 +77,7 @@ def atomic_plan(
     outside: list[Command] = []
     for at, command in enumerate(queued):
         if isinstance(command, Publish) and _is_message(command):
-            if (shard := shard_of(command.channel)) in parts:
+            if (shard := shard_of(command.channel)) in parts and not _is_ephemeral(session, command):
                 parts[shard].append((at, command))
             else:
                 outside.append(command)
@@ -92,6 +96,27 @@ def atomic_plan(
     return _refusal_of_publishes(session, outside) or _admitted(session, operations)
 
 
+def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation | None:
+    """Plain writes of one shard are an operation as they are: there is nothing to split, cut down or look up."""
+    backend = session.backend
+    if not all(map(is_plain, queued)) or len(shards := set(map(backend.shard_of, _names_of(queued)))) > 1:
+        return None
+    if backend.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
+        return None
+    noun = commands.Transaction((), tuple([with_node_size(session, command) for command in queued]))
+    is_small = Publish not in map(type, queued) or work_of(noun) <= TRANSACTION_WORK_MAX
+    return Operation(shards.pop(), noun, list(range(len(queued)))) if is_small else None
+
+
+def _names_of(plain: Sequence[Command]) -> set[bytes]:
+    return {FACTS[type(command)].keys_of(command)[0] for command in plain}
+
+
+def _is_ephemeral(session: Session, command: Command) -> bool:
+    """It is in no log, so it is published after the operations."""
+    return ack_of(command, session.backend.rule_of) == NONE
+
+
 def _admitted(session: Session, operations: list[Operation]) -> list[Operation] | ErrorReply | None:
     """The first operation is admitted by its shard, and the later ones here."""
     if len(operations) < 2:
@@ -105,16 +130,12 @@ def _admitted(session: Session, operations: list[Operation]) -> list[Operation] 
 def _publishes_to_streams(session: Session, queued: Sequence[Command]) -> list[Operation] | ErrorReply | None:
     """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
     backend = session.backend
-    publishes = [command for command in queued if type(command) is Publish]
-    names = {command.channel for command in publishes}
+    names = {command.channel for command in queued if type(command) is Publish}
     channels = (backend.machine(name).channel(name) for name in names)
     if not any(channel is not None and channel.is_explicit for channel in channels):
         return None
-    shards, noun = set(map(backend.shard_of, names)), commands.Transaction((), tuple(publishes))
-    is_small = work_of(noun) <= TRANSACTION_WORK_MAX and sum(map(command_bytes, queued)) <= TRANSACTION_BYTES_MAX
-    is_logged = all(backend.rule_of(name).durability != NONE for name in names)
-    if len(publishes) == len(queued) and len(shards) == 1 and is_small and is_logged:
-        return [Operation(shards.pop(), noun, list(range(len(queued))))]
+    if sum(map(command_bytes, queued)) <= TRANSACTION_BYTES_MAX and (operation := _of_plain_writes(session, queued)):
+        return [operation]
     return _refusal_of_publishes(session, queued)
 
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import Trim, XAdd, XAutoClaim, XClaim, XReadGroup, XTrim
-from riverbus.core.state.streams.trimming import TRIM_NODES
+from riverbus.commands import XAdd, XAutoClaim, XClaim, XReadGroup, XTrim
+from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.work import copied_keys, taken_apart
 from riverbus.limits import (
     ADD_TRIMS_MAX,
@@ -37,10 +37,9 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
         case XReadGroup():
             return _of_few_fields(session, _read_group(command, among), among)
         case XTrim():
-            return command._replace(trim=_trim(session, command.key, command.trim, items, among))
-        case XAdd() if command.trim is not None:
-            trim = _trim(session, command.key, command.trim, min(items, ADD_TRIMS_MAX), among, len(command.body))
-            return command._replace(trim=trim)
+            return _trimming(session, with_node_size(session, command), items, among)
+        case XAdd():
+            return _trimming(session, with_node_size(session, command), min(items, ADD_TRIMS_MAX), among)
         case _:
             return command
 
@@ -92,20 +91,13 @@ def _read_group(command: XReadGroup, among: int) -> XReadGroup:
     return command if command.limit and command.limit <= most else command._replace(limit=most)
 
 
-def _trim(session: Session, key: bytes, trim: Trim, items: int, among: int, added_bytes: int = 0) -> Trim:
-    """`~` keeps whole nodes, of the size that is configured where the client is, or less if entries are large.
-
-    Entries that groups are asked about (DELREF, ACKED) go one by one: then it is `~` with nodes of one entry.
-    """
-    node = 1
-    if trim.is_approximate:
-        most = session.node_entries
-        node = session.backend.machine(key).entries_of_node(key, most, added_bytes)
-        if trim.limit is None and node < most:
-            trim = trim._replace(limit=TRIM_NODES * most)
+def _trimming(session: Session, command: Any, items: int, among: int) -> Any:
+    """Entries that groups are asked about (DELREF, ACKED) go one by one: exactly is `~` with nodes of one entry."""
+    trim = command.trim
+    if trim is None or trim.references == "keepref":
+        return command
     if trim.references == "delref":  # with ACKED, a smaller part would end at the first entries that are kept
-        items = max(1, min(items, ids_to_ask_about(session, key) // among))
-    if trim.references != "keepref":
-        limit = min(trim.limit or items, items)
-        return trim._replace(is_approximate=True, node_entries=min(node, limit), limit=limit)
-    return trim._replace(node_entries=node) if trim.is_approximate else trim
+        items = max(1, min(items, ids_to_ask_about(session, command.key) // among))
+    limit = min(trim.limit or items, items)
+    node = min(trim.node_entries, limit) if trim.is_approximate else 1
+    return command._replace(trim=trim._replace(is_approximate=True, node_entries=node, limit=limit))

@@ -11,8 +11,8 @@ from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order, stor
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
-from riverbus.core.handlers.keys import write_to
 from riverbus.core.refusals import ANSWER_TOO_LARGE
+from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.channels.store import PARTITIONS
 from riverbus.core.steps import NOTHING, Steps, in_steps
 from riverbus.limits import CHANNELS_LISTED_MAX, CHANNELS_PER_STEP

@@ -1,20 +1,19 @@
 """Commands on keys: those of one shard are handed to it as they are; the others are split by shard and put together.
 
-A write becomes an operation of the shard's log (`Backend.write`), and its reply is what the state machine said. A read
+A write becomes an operation of the shard's log (sessions/writing.py), and its result is the reply. A read
 asks the local replica behind a barrier. What touches several shards is not atomic: DEL of keys of two shards is two
 operations, KEYS reads one shard after the other. SCAN's cursor names the shard that it is in.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any
 
 from xxhash import xxh3_64_intdigest
 
 from riverbus.commands import (
-    Command,
     DbSize,
     Del,
     Exists,
@@ -23,9 +22,6 @@ from riverbus.commands import (
     Keys,
     MGet,
     MSet,
-    Order,
-    PublishOnce,
-    PublishRun,
     RandomKey,
     Rename,
     Scan,
@@ -35,16 +31,16 @@ from riverbus.commands import (
     XClaim,
     XTrim,
 )
-from riverbus.core.delivery.outbox import PendingWrite
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
-from riverbus.core.handlers.parts import PartedWrite, by_shard, parts_of, put_together
-from riverbus.core.handlers.publish import refusal
+from riverbus.core.handlers.parts import by_shard, in_turn, joined, parts_of, put_together, together
 from riverbus.core.handlers.reads import read_in_steps, read_shards, room_bytes
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
+from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
 from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.work import copied_keys, searched_keys
-from riverbus.core.steps import NOTHING, Steps, in_steps
+from riverbus.core.steps import Steps, in_steps
+from riverbus.core.writes import first_error
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
@@ -52,7 +48,6 @@ if TYPE_CHECKING:
     from riverbus.core.ports import Written
     from riverbus.core.sessions.session import Session
 
-_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
 _KEYS_PER_STEP = 1024  # after so many keys of one shard, the next shard waits for the next turn
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
 _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
@@ -63,7 +58,7 @@ _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 def write(session: Session, command: Any) -> Reply:
     """Carries out any noun that changes the one key it names."""
-    return write_to(session, session.backend.shard_of(command.key), command)
+    return write_to(session, None, command)
 
 
 def write_entries(session: Session, command: Any) -> Reply:
@@ -77,7 +72,7 @@ def write_entries(session: Session, command: Any) -> Reply:
     if len(command.ids) <= most or session.pipeline.execution is not None:
         return write(session, command)
     shard = session.backend.shard_of(command.key)
-    return PartedWrite(session, [(shard, part) for part in parts_of(command, "ids", most)]).begin()
+    return write_by_plan(session, command, in_turn(zip(repeat(shard), parts_of(command, "ids", most))), is_alone=True)
 
 
 def _claim(session: Session, command: XClaim) -> Reply:
@@ -85,7 +80,8 @@ def _claim(session: Session, command: XClaim) -> Reply:
     first = next(parts)
     if len(first.ids) == len(command.ids):
         return write(session, command)
-    return PartedWrite(session, zip(repeat(session.backend.shard_of(command.key)), chain((first,), parts))).begin()
+    shard = session.backend.shard_of(command.key)
+    return write_by_plan(session, command, in_turn(zip(repeat(shard), chain((first,), parts))), is_alone=True)
 
 
 def auto_claim(session: Session, command: XAutoClaim) -> Reply:
@@ -95,34 +91,12 @@ def auto_claim(session: Session, command: XAutoClaim) -> Reply:
 
 def trimming_write(session: Session, command: XAdd | XTrim) -> Reply:
     """An exact XTRIM that asks groups is repeated while it takes out all that it may at once."""
-    if (no := refusal(session, command)) is not None:
-        return no
     part = bounded(session, command)
     if not isinstance(command, XTrim) or command.trim.is_approximate or not part.trim.is_approximate:
         return write(session, part)
     shard = session.backend.shard_of(command.key)
     parts = repeat((shard, part), _TRIMMED_MAX // part.trim.limit)
-    return PartedWrite(session, parts, until_below=part.trim.limit).begin()
-
-
-def publish_once(session: Session, command: PublishOnce) -> Reply:
-    if (no := refusal(session, command)) is not None:
-        return no
-    return write_to(session, session.backend.shard_of(command.channel), command)
-
-
-def publish_run(session: Session, command: PublishRun) -> Reply:
-    if (no := refusal(session, command)) is not None:
-        return no
-    pending = PendingWrite(
-        session.pipeline.owner,
-        Order.WRITE,
-        charge_bytes=64 + sum(map(len, command.payloads)),
-        messages=len(command.payloads),
-    )
-    session.pipeline.expect(pending)
-    session.backend.write_shard(session.backend.shard_of(command.channel), command, pending)
-    return NOTHING
+    return write_by_plan(session, command, in_turn(parts, until_below=part.trim.limit), is_alone=True)
 
 
 def rename(session: Session, command: Rename) -> Reply:
@@ -130,22 +104,6 @@ def rename(session: Session, command: Rename) -> Reply:
     if backend.shard_of(command.key) != backend.shard_of(command.new_key):
         return CROSS_SHARD
     return write(session, command)
-
-
-def write_to(session: Session, shard: int, noun: Command) -> Reply:
-    pending = PendingWrite(session.pipeline.owner, _WRITE, 1, held_bytes(noun))
-    session.pipeline.expect(pending)
-    session.backend.write_shard(shard, noun, pending)
-    return NOTHING
-
-
-def held_bytes(noun: Command) -> int:
-    """About how many bytes a command in flight holds."""
-    size = 64
-    for field in noun:
-        if type(field) is bytes:
-            size += len(field)
-    return size
 
 
 def read(session: Session, command: Any) -> Reply:
@@ -197,18 +155,6 @@ class GatheredWrite:
         return self._gather.whole.is_abandoned()
 
 
-def gather_writes(
-    session: Session, parts: Sequence[tuple[int, Command]], combine: Callable[[list[Reply]], Reply]
-) -> Reply:
-    """Writes each noun to its shard. They commit separately: none waits for another."""
-    pending = PendingWrite(session.pipeline.owner, Order.WRITE, charge_bytes=sum(held_bytes(noun) for _, noun in parts))
-    session.pipeline.expect(pending)
-    gather = Gather(pending, len(parts), combine)
-    for at, (shard, noun) in enumerate(parts):
-        session.backend.write_shard(shard, noun, GatheredWrite(gather, at))
-    return NOTHING
-
-
 def mget(session: Session, command: MGet) -> Reply:
     backend, parts = session.backend, by_shard(session, command)
 
@@ -233,21 +179,15 @@ def mset(session: Session, command: MSet) -> Reply:
         return no
     if admits_whole(session):
         parts = {shard: noun._replace(ignores_memory=True) for shard, noun in whole}
-    return gather_writes(session, list(parts.items()), lambda _: OK)
-
-
-def _sum(replies: list[Reply]) -> Reply:
-    return sum(reply for reply in replies if isinstance(reply, int))
+    return write_by_plan(session, command, together(parts))
 
 
 def delete(session: Session, command: Del) -> Reply:
     parts = by_shard(session, command)
     if len(command.keys) > WRITE_ITEMS_MAX and session.pipeline.execution is None:
         some = [(shard, each) for shard, part in parts.items() for each in parts_of(part, "keys")]
-        return PartedWrite(session, some).begin()
-    if len(parts) == 1:
-        return write_to(session, next(iter(parts)), command)
-    return gather_writes(session, list(parts.items()), _sum)
+        return write_by_plan(session, command, in_turn(some), is_alone=True)
+    return write_by_plan(session, command, together(parts, joined))
 
 
 def exists(session: Session, command: Exists) -> Reply:
@@ -267,8 +207,7 @@ def exists(session: Session, command: Exists) -> Reply:
 
 
 def flush_all(session: Session, command: FlushAll) -> Reply:
-    shards = _every_shard(session)
-    return gather_writes(session, [(shard, command) for shard in shards], lambda _: OK)
+    return write_by_plan(session, command, together(dict.fromkeys(_every_shard(session), command)))
 
 
 def has_databases(session: Session) -> bool:
@@ -279,30 +218,18 @@ def has_databases(session: Session) -> bool:
 def flush_database(session: Session, command: FlushDatabase) -> Reply:
     if not has_databases(session):
         return flush_all(session, FlushAll("flushdb"))
-    pending = PendingWrite(session.pipeline.owner, Order.WRITE, charge_bytes=held_bytes(command))
-    session.pipeline.expect_alone(pending)  # it goes on in steps, and must not meet what is written behind it
-    shards = _every_shard(session)
-    gather = Gather(pending, len(shards), lambda _: OK)
-    for shard in shards:
-        session.backend.write_shard(shard, command, _FlushedShard(gather, shard, session, command))
-    return NOTHING
 
+    def plan() -> Plan:
+        """Each shard goes on until its cursor is 0 again. It must not meet what is written behind it."""
+        cursors: dict[int, Any] = dict.fromkeys(_every_shard(session), 0)
+        while cursors:
+            results = yield {shard: command._replace(cursor=cursor) for shard, cursor in cursors.items()}
+            if error := first_error(results):
+                return error
+            cursors = {shard: at for shard, at in zip(cursors, results, strict=True) if isinstance(at, int) and at}
+        return OK
 
-class _FlushedShard(GatheredWrite):
-    """FLUSHDB of one shard, which goes on until its cursor is 0 again."""
-
-    __slots__ = ("_command", "_session")
-
-    def __init__(self, gather: Gather, shard: int, session: Session, command: FlushDatabase) -> None:
-        super().__init__(gather, shard)
-        self._session = session
-        self._command = command
-
-    def written(self, reply: Reply) -> None:
-        if isinstance(reply, int) and reply:
-            self._session.backend.write_shard(self._at, self._command._replace(cursor=reply), self)
-        else:
-            super().written(reply)
+    return write_by_plan(session, command, plan(), is_alone=True)
 
 
 def _every_shard(session: Session) -> range:

@@ -9,14 +9,14 @@ before it is done. In a transaction it stays whole.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import MGet, Order, Pairs, keys_of
-from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.steps import NOTHING
+from riverbus.commands import Command, MGet, Pairs, keys_of
+from riverbus.core.sessions.writing import Plan
+from riverbus.core.writes import first_error
 from riverbus.limits import WRITE_ITEMS_MAX
-from riverbus.messages import BusError, ErrorReply, Reply
+from riverbus.messages import OK, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -71,42 +71,20 @@ def joined(replies: list[Reply]) -> Reply:
     return sum(reply for reply in replies if isinstance(reply, int))
 
 
-class PartedWrite:
-    """A write in parts (`Written`). `parts` have their shards. A count below `until_below` ends the write."""
+def together(parts: dict[int, Command], combine: Callable[[list[Reply]], Reply] = lambda _: OK) -> Plan:
+    """Writes each part to its shard. They commit separately: none waits for another."""
+    results = yield parts
+    return first_error(results) or combine(list(results))
 
-    def __init__(self, session: Session, parts: Iterable[tuple[int, Any]], until_below: int = 0) -> None:
-        self._session = session
-        self._parts = iter(parts)
-        self._until_below = until_below
-        self._replies: list[Reply] = []
-        self._pending = PendingReply(session.pipeline.owner, Order.WRITE)
 
-    def begin(self) -> Reply:
-        self._session.pipeline.expect_alone(self._pending)
-        self._go_on()
-        return NOTHING
-
-    def _go_on(self) -> None:
-        part = next(self._parts, None)
-        if part is None:
-            self._pending.resolve(joined(self._replies))
-        else:
-            self._session.backend.write_shard(*part, self)
-
-    def written(self, reply: Reply) -> None:
-        if self._session.is_closed:
-            return
-        self._replies.append(reply)
-        if type(reply) is ErrorReply:
-            self._pending.resolve(reply)
-        elif isinstance(reply, int) and reply < self._until_below:
-            self._pending.resolve(joined(self._replies))
-        else:
-            self._go_on()
-
-    def failed(self, error: BusError) -> None:
-        if not self._session.is_closed:
-            self._pending.resolve(error_reply(error))
-
-    def is_abandoned(self) -> bool:
-        return self._session.is_closed
+def in_turn(parts: Iterable[tuple[int, Command]], until_below: int = 0) -> Plan:
+    """Writes one part after the other, each to its shard. An error ends it, and so does a count below `until_below`."""
+    replies: list[Reply] = []
+    for shard, part in parts:
+        [result] = yield {shard: part}
+        if isinstance(result, BusError | ErrorReply):
+            return result
+        replies.append(result)
+        if isinstance(result, int) and result < until_below:
+            break
+    return joined(replies)

@@ -23,16 +23,16 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
-from riverbus.core.handlers import publish as special_rules
 from riverbus.core.handlers.parts import parts_of
-from riverbus.core.handlers.publish import NO_HISTORY
 from riverbus.core.refusals import (
     ANSWER_TOO_LARGE,
+    NO_HISTORY,
     SSUBSCRIBE_IN_EXEC,
     SUBSCRIPTIONS_FULL,
     TOO_MANY_SUBSCRIPTIONS,
     TOO_MANY_TARGETS,
 )
+from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING, Steps, in_steps
 from riverbus.limits import (
@@ -42,7 +42,7 @@ from riverbus.limits import (
     SUBSCRIBE_STEPS_MAX,
     SUBSCRIPTIONS_PER_SESSION_MAX,
 )
-from riverbus.messages import Push, Reply, Several
+from riverbus.messages import ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
@@ -54,9 +54,14 @@ _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard":
 
 
 def publish(session: Session, command: Publish) -> Reply:
-    if session.backend.has_special_rules:
-        return special_rules.publish(session, command)
-    special_rules.propose(session, command)
+    """If a rule refuses some of pipelined publishes, each is judged by itself."""
+    reply = write_to(session, None, command)
+    if reply is NOTHING or len(command.payloads) == 1:
+        return reply
+    for payload in command.payloads:
+        if isinstance(reply := write_to(session, None, one := command._replace(payloads=[payload])), ErrorReply):
+            session.note_error(one, reply)
+            session.pipeline.answer(reply)
     return NOTHING
 
 

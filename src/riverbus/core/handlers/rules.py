@@ -9,49 +9,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import BusRuleGet, BusRuleList, Order, RuleDel, RulesCopy, RuleSet
-from riverbus.core.delivery.outbox import PendingWrite
-from riverbus.core.handlers.keys import Gather, GatheredWrite
+from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet
 from riverbus.core.handlers.reads import read_shards
+from riverbus.core.sessions.writing import Plan, write_by_plan
 from riverbus.core.state.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
-from riverbus.core.steps import NOTHING
-from riverbus.messages import BusError, ErrorReply, Reply
+from riverbus.core.writes import first_error
+from riverbus.messages import Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-class _Command:
-    """A change on its way (`Written`, of its first step)."""
-
-    def __init__(self, session: Session, whole: PendingWrite) -> None:
-        self._session = session
-        self._whole = whole
-
-    def written(self, reply: Reply) -> None:
-        backend = self._session.backend
-        others = [shard for shard in range(len(backend.machines)) if shard != RULES_SHARD]
-        if type(reply) is ErrorReply or not others:
-            self._whole.written(reply)
-            return
-        rules = backend.machines[RULES_SHARD].rules
-        noun = RulesCopy(rules.version, commanded_to_bytes(rules))
-        gather = Gather(self._whole, len(others), lambda _: reply)
-        for at, shard in enumerate(others):
-            backend.write_shard(shard, noun, GatheredWrite(gather, at))
-
-    def failed(self, error: BusError) -> None:
-        self._whole.failed(error)
-
-    def is_abandoned(self) -> bool:
-        return self._whole.is_abandoned()
-
-
 def change(session: Session, command: RuleSet | RuleDel) -> Reply:
-    pending = PendingWrite(session.pipeline.owner, Order.WRITE, charge_bytes=len(command.pattern))
-    session.pipeline.expect(pending)
-    session.backend.write_shard(RULES_SHARD, command, _Command(session, pending))
-    return NOTHING
+    def plan() -> Plan:
+        results = yield {RULES_SHARD: command}
+        others = [shard for shard in range(len(session.backend.machines)) if shard != RULES_SHARD]
+        if first_error(results) or not others:
+            return results[0]
+        rules = session.backend.machines[RULES_SHARD].rules
+        copies = yield dict.fromkeys(others, RulesCopy(rules.version, commanded_to_bytes(rules)))
+        return first_error(copies) or results[0]
+
+    return write_by_plan(session, command, plan())
 
 
 def get(session: Session, command: BusRuleGet) -> Reply:

@@ -352,7 +352,7 @@ class ScriptedExecution(Execution):
         assert answer is not None
         answer(reply)
 
-    def expect(self, pending: PendingReply) -> None:
+    def reserve(self, pending: PendingReply) -> None:
         """Like `answer`, but the reply comes later."""
 
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None:

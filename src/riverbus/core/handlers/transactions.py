@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import deque
 from itertools import islice, repeat
 from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import (
+    Answered,
     Command,
     Discard,
     Exec,
@@ -15,10 +16,8 @@ from riverbus.commands import (
     Order,
     Publish,
     Select,
-    Transaction,
     Unwatch,
     Watch,
-    XAddCapped,
     count_of,
     in_database,
     name_of,
@@ -35,23 +34,21 @@ from riverbus.core.refusals import (
     EXEC_ABORTED,
     EXEC_WITHOUT_MULTI,
     MULTI_NESTED,
+    REPLY_TOO_LARGE,
     TOO_MANY_WATCHED,
     TRANSACTION_TOO_LARGE,
     WATCH_IN_MULTI,
 )
-from riverbus.core.sessions.bundles import capped_adds
 from riverbus.core.sessions.transaction import (
-    AtomicWrite,
     Execution,
-    PendingExec,
     QueuedTransaction,
     aborted,
     exec_refused,
     judged,
-    names_of_exec,
 )
+from riverbus.core.sessions.writing import Plan, follow
 from riverbus.core.steps import NOTHING
-from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply
+from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -100,63 +97,47 @@ def unwatch(session: Session, _: Unwatch) -> Reply:
 def exec_(session: Session, command: Exec) -> Reply:
     if command.refusal:
         return exec_refused(session, command.refusal)
-    transaction, watched, names = session.transaction, session.watched, names_of_exec(session)
+    transaction, watched = session.transaction, session.watched
     if transaction is None:
         return EXEC_WITHOUT_MULTI
     session.transaction, session.watched = None, {}
     session.pipeline.update_plain()
     if transaction.is_failed:
         return EXEC_ABORTED
-    if not watched and (adds := _as_capped_adds(session, transaction)) is not None:
-        session.counters.commands["xadd"] += len(adds.keys)
-        names = tuple(dict.fromkeys(adds.keys))
-        return _write_whole(session, session.backend.shard_of(names[0]), adds, names, transaction.bytes)
     queued = _in_databases(session, judged(session, transaction.commands))
     if (refusal := first_refusal(session, queued)) is not None:
         return aborted(refusal.text)
-    if any(isinstance(command, SCRIPTS) for command in queued):
+    if not set(SCRIPTS).isdisjoint(map(type, queued)):
         return run_scripts(session, one_by_one(queued), watched, is_array=True)
     plan = atomic_plan(session, queued, watched)
     if isinstance(plan, ErrorReply):
         return plan
     if plan is not None and transaction.bytes > limits.TRANSACTION_BYTES_MAX:
         return TRANSACTION_TOO_LARGE
-    if names and plan is not None and plan[0].places == list(range(len(queued))):
-        [(shard, noun, _)] = plan
-        _count(session, noun)
-        return _write_whole(session, shard, noun, names, transaction.bytes)
+    for operation in plan or ():
+        for name in map(name_of, operation.noun.commands):
+            session.counters.commands[name] += 1
+    if plan is not None and len(plan) == 1 and len(plan[0].places) == len(queued):
+        pending = PendingReply(session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, writes=queued)
+        session.pipeline.expect(pending)
+        follow(session, _as_one(session, plan[0]), pending.resolve)
+        return NOTHING
     whole = PendingReply(session.pipeline, Order.FREE)
     execution = Execution(session, queued, transaction.bytes, whole)
     session.pipeline.begin_execution(execution, whole)
     if plan is None:
         execution.advance()
     else:
-        _Operations(session, execution, queued, plan).begin()
-    return NOTHING
-
-
-def _as_capped_adds(session: Session, transaction: QueuedTransaction) -> XAddCapped | None:
-    """The whole transaction, if it is nothing else. That is what a pipeline of redis-py makes of XADDs with MAXLEN."""
-    queued = transaction.commands
-    if not 0 < len(queued) <= limits.TRANSACTION_WORK_MAX or transaction.bytes > limits.TRANSACTION_BYTES_MAX:
-        return None
-    adds = capped_adds(session, queued, transaction.bytes)
-    return adds if adds is not None and len(adds.keys) == len(queued) else None
-
-
-def _write_whole(session: Session, shard: int, noun: Command, names: tuple[bytes, ...], size: int) -> Reply:
-    """The reply of this one write is that of EXEC."""
-    pending = PendingExec(session.pipeline, Order.WRITE, charge_bytes=size, names=names, session=session)
-    if isinstance(noun, XAddCapped):
-        noun, pending.is_bundle = Transaction((), (noun,)), True
-    session.pipeline.expect(pending)
-    session.backend.write_shard(shard, noun, pending)
+        execution.is_ready = False
+        follow(session, _in_turn(session, queued, plan), execution.go_on)
     return NOTHING
 
 
 def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
     """Puts each command that is queued after a SELECT into that database."""
     database = session.database
+    if not database and Select not in map(type, queued):
+        return queued
     found = []
     for command in queued:
         if isinstance(command, Select) and has_databases(session):
@@ -165,69 +146,37 @@ def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
     return found
 
 
-class _Operations:
-    """The operations of an EXEC, one after the other (`Written`). Another client may see some done and others not yet.
+def _as_one(session: Session, operation: Operation) -> Plan:
+    """The replies of an operation's commands. Anything but a list says why none of them was carried out."""
+    [result] = yield {operation.shard: operation.noun}
+    if not isinstance(result, list):
+        return aborted(result.text) if isinstance(result, ErrorReply) else result
+    for reply in result:
+        if type(reply) is ErrorReply:
+            session.counters.count_error(reply)
+    return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
 
-    When one fails, the commands of the others behind it are not carried out, and each says so in its place.
+
+def _in_turn(session: Session, queued: list[Command], operations: list[Operation]) -> Plan:
+    """One operation after the other, for `Execution.go_on`. Another client may see some done and others not yet.
+
+    When a later one fails, the commands of those behind it are not carried out, and each says so in its slot.
     """
-
-    def __init__(self, session: Session, execution: Execution, queued: list[Command], left: list[Operation]) -> None:
-        self._session = session
-        self._execution = execution
-        self._queued = queued
-        self._left = left
-        self._replies: list[list[Reply]] = [[] for _ in queued]  # the replies to the parts of each command, in order
-        execution.is_ready = False
-        for operation in left:
-            _count(session, operation.noun)
-
-    def begin(self) -> None:
-        self._session.backend.write_shard(self._left[0].shard, self._left[0].noun, self)
-
-    def written(self, reply: Reply) -> None:
-        if self._session.is_closed:
-            return
-        if isinstance(reply, list):
-            self._take(self._left.pop(0), iter(reply))
-        if isinstance(reply, list) and self._left:
-            self.begin()
-        elif isinstance(reply, ErrorReply) and any(self._replies):
-            self._fail_the_rest(reply)
-        else:
-            self._end(reply)
-
-    def _take(self, operation: Operation, replies: Iterator[Reply]) -> None:
+    parts: list[list[Reply]] = [[] for _ in queued]  # the replies to the parts of each command, in order
+    result: Reply = []
+    for operation in operations:
+        [result] = (yield {operation.shard: operation.noun}) if isinstance(result, list) else [NOT_BEGUN]
+        if not isinstance(result, list) and operation is operations[0]:
+            return aborted(result.text) if isinstance(result, ErrorReply) else result
+        result = error_reply(result) if isinstance(result, BusError) else result
+        replies = iter(result) if isinstance(result, list) else repeat(result)
         for at in operation.places:
-            self._replies[at] += islice(replies, count_of(self._queued[at]))
-
-    def failed(self, error: BusError) -> None:
-        if self._session.is_closed:
-            return
-        if any(self._replies):
-            self._fail_the_rest(error_reply(error))
-        else:
-            self._execution.end(error_reply(error))
-
-    def _fail_the_rest(self, reply: ErrorReply) -> None:
-        while self._left:
-            self._take(self._left.pop(0), repeat(reply))
-            reply = NOT_BEGUN
-        self._end([])
-
-    def _end(self, reply: Reply) -> None:
-        """A `reply` that is not an array answers the whole EXEC: it was refused, or a watched key has changed."""
-        if isinstance(reply, list):
-            found: list[Reply] = []
-            for command, replies in zip(self._queued, self._replies, strict=True):
-                if replies:
-                    found += replies if isinstance(command, Publish) else [put_together(command, replies)]
-            reply = found
-        AtomicWrite(self._session, self._execution, list(map(bool, self._replies))).written(reply)
-
-    def is_abandoned(self) -> bool:
-        return self._session.is_closed
-
-
-def _count(session: Session, operation: Transaction) -> None:
-    for command in operation.commands:
-        session.counters.commands[name_of(command)] += 1
+            parts[at] += islice(replies, count_of(queued[at]))
+    rest: deque[Command] = deque()
+    for command, some in zip(queued, parts, strict=True):
+        known = tuple(some) if not some or isinstance(command, Publish) else (put_together(command, some),)
+        for reply in known:
+            if type(reply) is ErrorReply:
+                session.counters.count_error(reply)
+        rest.append(Answered(Several(known)) if known else command)
+    return rest

@@ -13,15 +13,16 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import islice
 from struct import Struct
-from typing import Any
 
 import msgspec
 
 from riverbus._native import Runs
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
 from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
-from riverbus.core.state.machine import AppliedEntry, Results, WriteResult
+from riverbus.core.state.machine import AppliedEntry, WriteResult
+from riverbus.core.writes import Write
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
 _MS = 1 << 20  # moments in a millisecond
@@ -123,26 +124,21 @@ class Journal:
                 self._own_runs[batch.seq] = first, count
         page.run_count = count
 
-    def add_sent(self, seq: int, sent: SentBatch, items: Sequence[Any], results: Results) -> None:
-        """This node has sent a batch of the present entry. `items` are its parts: see route.py."""
+    def add_sent(self, seq: int, sent: SentBatch, writes: Sequence[Write], messages: list[int]) -> None:
+        """This node has sent a batch of the present entry. Its commands have appended so many `messages` each."""
         first, end = self._own_runs.pop(seq, (0, 0))  # none if another entry was applied in between
         if first == end:
             return  # nothing was published
         page = self._page
-        waited_ms = sent[0] // _MS - int((items[0].deadline - COMMAND_DEADLINE_S) * 1000)
+        waited_ms = sent[0] // _MS - int((writes[0].deadline - COMMAND_DEADLINE_S) * 1000)
         if waited_ms < _LATE_MS:
             waited_ms = 0
-        try:
-            # For publishes that were accepted, which is the quick way.
-            asked = [item.waiter.owner.by for item in items]
-            are_single = type(results) is Runs and results.messages == len(items)
-            counts = [] if are_single else [len(item.payloads) for item in items]
-            is_plain = end - first == len(results)
-        except AttributeError:
-            is_plain = False
-        if not is_plain:
-            asked, counts = [asker_of(item.waiter) for item in items], list(_messages(items, results))
-        packed = _encode((asked, counts, [item.deadline for item in items] if waited_ms else ()))
+        asked = [0 if write.client is None else write.client.id for write in writes]
+        if len(messages) > len(writes):
+            left = iter(messages)
+            messages = [sum(islice(left, len(write.commands))) for write in writes]
+        counts = () if messages.count(1) == len(messages) else messages
+        packed = _encode((asked, counts, [write.deadline for write in writes] if waited_ms else ()))
         page.sent.frombytes(_pack_sent(first, *sent, waited_ms, len(page.parts), len(packed)))
         page.parts += packed
         if len(page.parts) > JOURNAL_PAGE_BYTES:
@@ -222,29 +218,6 @@ class Journal:
             last.until = now
         else:
             self.refusals.append(WasRefused(by, command, tuple(names), error, count, now, now))
-
-
-def _messages(items: Sequence[Any], results: Results) -> Iterator[int]:
-    """How many messages became of each part. Those of one channel may be one result, and a bundle is several."""
-    left = iter(results)
-    unclaimed = 0  # messages of the present run that belong to later parts
-    for item in items:
-        accepted = 0
-        for part in getattr(item, "bundle", None) or (item,):
-            if not unclaimed:
-                result = next(left)
-            if isinstance(result, WriteResult):
-                accepted = sum(each.run.count for each in result.runs if each.first is not None)
-            else:
-                unclaimed = (unclaimed or result.run.count) - len(part.payloads)
-                accepted += 0 if result.first is None else len(part.payloads)
-        yield accepted
-
-
-def asker_of(waiter: object) -> int:
-    """The id of the session that waits for a write, or 0. `by` is of the waiter's owner (`Owner`), or its own."""
-    by: int = getattr(getattr(waiter, "owner", waiter), "by", 0)
-    return by
 
 
 def _bytes_of(note: Note) -> int:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus._native import Ids
-from riverbus.commands import Command, Order, Publish, XAdd, touched_by
+from riverbus._native import size_of
+from riverbus.commands import Command, Order, touched_by
 from riverbus.limits import SESSION_READS_PENDING_MAX
 
 if TYPE_CHECKING:
@@ -22,54 +22,49 @@ _FREE, _WRITE, _AFTER_WRITES, _READ = Order.FREE, Order.WRITE, Order.AFTER_WRITE
 class InFlight:
     """Commands that have started and have no reply yet. Pipelined publishes count one by one in `commands`."""
 
-    __slots__ = ("bytes", "commands", "early", "names", "reads", "unnamed", "writes")
+    __slots__ = ("_unindexed", "bytes", "commands", "names", "reads", "unnamed", "writes")
 
     def __init__(self) -> None:
         self.reads = 0
         self.writes = 0
         self.names: dict[bytes, int] = {}  # keys and channels: how many writes of each, or below 0, how many reads
         self.unnamed = 0  # reads and writes that may be about any of them
-        self.early = 0  # how many of `writes` are answered, but not known to be in the log
+        self._unindexed: dict[PendingReply, bool] = {}  # names are counted only once reads and writes meet
         self.commands = 0
         self.bytes = 0
 
     def add(self, pending: PendingReply) -> None:
-        if pending.order is _READ or pending.order is _WRITE:
-            if not pending.names and pending.asked is not None:
-                pending.names = touched_by(pending.asked)
-            self._hold(pending, 1)
+        self.writes += pending.order is _WRITE
+        self.reads += pending.order is _READ
         self.commands += pending.count
         self.bytes += pending.charge_bytes
+        self._unindexed[pending] = True
 
     def remove(self, pending: PendingReply) -> None:
-        if pending.order is _READ or pending.order is _WRITE:
-            self._hold(pending, -1)
+        self.writes -= pending.order is _WRITE
+        self.reads -= pending.order is _READ
         self.commands -= pending.count
         self.bytes -= pending.charge_bytes
+        if not self._unindexed.pop(pending, False):
+            self._count_names(pending, -1)
+        elif not self._unindexed:
+            self._unindexed.clear()  # frees its table: most connections are idle
 
-    def _hold(self, pending: PendingReply, more: int) -> None:
+    def _index(self) -> None:
+        for pending in self._unindexed:
+            each = [touched_by(command) for command in pending.writes or (pending.asked,) if command is not None]
+            pending.names = [name for names in each for name in names] if all(each) else ()
+            self._count_names(pending, 1)
+        self._unindexed.clear()
+
+    def _count_names(self, pending: PendingReply, more: int) -> None:
+        if pending.order is not _READ and pending.order is not _WRITE:
+            return
         if not pending.names:
             self.unnamed += more
-        if pending.order is _WRITE:
-            self.writes += more
-        else:
-            self.reads += more
-            more = -more
         for name in pending.names:
-            if held := self.names.get(name, 0) + more:
+            if held := self.names.pop(name, 0) + (more if pending.order is _WRITE else -more):
                 self.names[name] = held
-            else:
-                del self.names[name]
-
-    def answer_early(self, pending: PendingReply) -> None:
-        """The command has its reply, but still counts as a write until `settle`."""
-        self.early += 1
-        self.commands -= pending.count
-
-    def settle(self, pending: PendingReply) -> None:
-        self.early -= 1
-        self._hold(pending, -1)
-        self.bytes -= pending.charge_bytes
 
     def may_start(self, order: Order, names: tuple[bytes, ...] = ()) -> bool:
         """May a command start now? Without `names` it waits for all commands that its order names."""
@@ -85,11 +80,12 @@ class InFlight:
 
     def _is_elsewhere(self, names: tuple[bytes, ...], sign: int) -> bool:
         """Is no command of the other kind, which has this sign, about these names?"""
+        self._index()
         return bool(names) and not self.unnamed and all(self.names.get(name, 0) * sign <= 0 for name in names)
 
     def invariants(self) -> None:
-        assert min(self.reads, self.writes, self.early, self.commands, self.bytes) >= 0
-        assert self.commands + self.early >= self.reads + self.writes
+        assert min(self.reads, self.writes, self.commands, self.bytes) >= 0
+        assert self.commands >= self.reads
         assert not self.bytes or self.writes
         assert 0 <= self.unnamed <= self.reads + self.writes
         assert bool(self.names) <= (self.reads + self.writes > self.unnamed)
@@ -97,16 +93,4 @@ class InFlight:
 
 def command_bytes(command: Command) -> int:
     """About how much memory a command that waits to be carried out holds."""
-    size = 256
-    if type(command) is Publish:  # these two wait by the thousand
-        return size + len(command.channel) + sum(map(len, command.payloads)) + 32 * len(command.payloads)
-    if type(command) is XAdd and command.producer is None:
-        return 2 * size + len(command.key) + len(command.body)
-    for field in command:
-        if isinstance(field, bytes):
-            size += len(field)
-        elif isinstance(field, tuple | list):
-            size += sum(len(item) + 32 if isinstance(item, bytes) else 32 for item in field)
-        elif isinstance(field, Ids):
-            size += 32 * len(field)
-    return size
+    return 256 + size_of(command, 32)

@@ -1,10 +1,10 @@
 """The order in which a connection's commands are carried out.
 
 A command starts at once if what it has to wait for (`Order`) is done; else it and all behind it go to the backlog,
-which is resumed at the end of a turn, never in the middle of applying an entry. Publishes don't wait for each other:
+which is resumed at the end of a turn, never in the middle of applying an entry. Writes don't wait for each other:
 any number are in flight, and their replies keep their order by their places in the outbox. What may be asked in which
 state (not authenticated, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is looked at only while `_is_plain` is false,
-so that a publish costs little.
+so that most commands cost little.
 
 Leaves to others: what each command does (core/handlers/), and the line of replies
 (core/delivery/outbox.py). Bounds: `has_room` says when to stop reading the socket.
@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from riverbus import limits
 from riverbus.commands import (
     FACTS,
-    PUBLISH_NAMES,
     Answered,
     ClientReply,
     Command,
@@ -33,15 +32,14 @@ from riverbus.commands import (
     name_of,
     touched_by,
 )
-from riverbus.core.delivery.outbox import Owner, PendingPublish, PendingReply
+from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
-from riverbus.core.sessions.bundles import BUNDLED, next_of
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
-from riverbus.core.sessions.pending import PendingMemory, is_early_by_rule
 from riverbus.core.sessions.transaction import Execution, exec_refused, may_write, names_of_exec
+from riverbus.core.sessions.writing import start_batch
 from riverbus.core.steps import NOTHING, in_steps
-from riverbus.messages import XADD, ErrorReply, MessageId, Push, Reply, Several
+from riverbus.messages import ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
@@ -51,35 +49,6 @@ if TYPE_CHECKING:
 Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has put itself in line, or answers nothing
 
 _WRITE, _READ = Order.WRITE, Order.READ  # to look a member of an enum up takes as long as a call
-
-
-class _PlainPublish(PendingPublish, eq=False):
-    """Of `Pipeline._publish`: it is in no transaction or script, is not muted, and keeps no other command waiting."""
-
-    owner: Pipeline | None
-
-    def published(self, run: MessageId, offset: int, receivers: int) -> None:
-        """The other half of that hot path: `Pipeline.on_resolved`, without what can't be the case here."""
-        owner = self.owner
-        if owner is None or owner.is_closed or self.with_ids:
-            PendingPublish.published(self, run, offset, receivers)
-            return
-        self.owner = None
-        session, outbox, inflight, count = owner._session, owner._outbox, owner.inflight, self.count
-        inflight.writes -= 1
-        if others := inflight.names.pop(self.names[0], 0) - 1:
-            inflight.names[self.names[0]] = others
-        inflight.commands -= count
-        inflight.bytes -= self.charge_bytes
-        session.count_time(self)
-        session.counters.published_messages += count
-        session.published += count
-        session.published_bytes += self.charge_bytes
-        outbox.fill(self, outbox.encoder.encode(receivers) * count)
-        if not outbox.is_dirty:
-            session.mark_dirty()
-        if (owner._backlog and owner._may_go_on()) or session.catch_up is not None:
-            session.want_resume()
 
 
 class Pipeline:
@@ -104,20 +73,16 @@ class Pipeline:
         "_rights",
         "_session",
         "_waiting",
-        "by",
         "execution",
         "inflight",
         "is_closed",
-        "may_bundle",
         "owner",
         "reply_mode",
     )
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self.by = session.id
         self._backend = session.backend
-        self.may_bundle = len(session.backend.machines) == 1  # else few publishes in a row have the same shard
         self._admission = session.registry.admission
         self._outbox = session.outbox
         self._handlers = session.registry.handlers
@@ -182,114 +147,53 @@ class Pipeline:
 
     def handle(self, commands: Sequence[Command]) -> bool:
         """False if they were writes, whose replies are to come: there is nothing to write, or to look at, now."""
-        is_more, backend, at, end = False, self._backend, 0, len(commands)
-        while at < end:
-            command = commands[at]
-            at += 1
-            if (
-                at < end
-                and type(command) in BUNDLED
-                and not self._backlog
-                and (count := self._bundle(commands, at - 1))
-            ):
-                at += count - 1
-                continue
-            if (
-                type(command) is Publish
-                and self._is_plain
-                and not self._backlog
-                and not self.inflight.reads
-                and not backend.full_shards
-                and (not self._session.database or command.kind != XADD)
-                and (self._rights is None or self._rights.publish_denial(command) is None)
-                and (is_early := backend.has_special_rules and is_early_by_rule(backend, command)) is not None
-            ):
-                self._publish(command, is_early)
-                continue
-            if self._backlog or not self._start(command):
-                self._defer(command)
-            elif (queued := self._session.transaction) is not None:
-                at += queued.queue_alike(self._session, commands, at)
-            elif not self._outbox.unsent and FACTS[type(command)].order is _WRITE:
-                continue
-            is_more = True
-        return is_more
+        is_more, at, end = False, 0, len(commands)
+        while at < end and not self._backlog and (count := self._start(commands[at], commands, at + 1)):
+            is_more = is_more or FACTS[type(commands[at])].order is not _WRITE
+            at += count
+        if at < end and not self._session.is_closing:
+            self._backlog += commands[at:]
+            self._backlog_bytes += sum(map(command_bytes, commands[at:]))
+        return is_more or at < end or bool(self._outbox.unsent) or not self._is_plain
 
-    def _publish(self, command: Publish, is_early: bool) -> None:
-        """`run` and `expect` and the handler inlined: the hot path of a node (benchmarks/micro_sessions.py)."""
-        channel, kind, payloads, style = command
-        count = len(payloads)
-        charge_bytes = len(payloads[0]) if count == 1 else sum(map(len, payloads))
-        name = PUBLISH_NAMES[kind, style]
-        session, inflight = self._session, self.inflight
-        at, names = session.active_at, (channel,)
-        inflight.writes += 1
-        inflight.names[channel] = inflight.names.get(channel, 0) + 1
-        inflight.commands += count
-        inflight.bytes += charge_bytes
-        self._commands[name] += count
-        if is_early:
-            early = PendingMemory(self, _WRITE, count, charge_bytes, name, command, at, names, session=session)
-            self._outbox.reserve(early)
-            self._backend.publish_in_memory(channel, kind, payloads, early)
-            return
-        pending = _PlainPublish(self, _WRITE, count, charge_bytes, name, command, at, names)
-        if style == "id":
-            pending.with_ids = True
-        self._outbox.reserve(pending)
-        self._backend.publish(channel, kind, payloads, pending)
-
-    def _bundle(self, commands: Sequence[Command], at: int) -> int:
-        """Starts the commands from `at` on as a bundle, if they can be one now. Returns how many it has started."""
-        last = at + limits.BUNDLE_PUBLISHES_MIN - 1
-        if last >= len(commands) or type(commands[last]) is not type(commands[at]):
-            return 0
-        if not self._is_plain or self.inflight.reads or self._backend.full_shards:
-            return 0
-        if type(commands[at]) is Publish and not self.may_bundle:
-            return 0
-        return BUNDLED[type(commands[at])](self._session, commands, at, self, self._reserve)
-
-    def _reserve(self, pending: PendingReply) -> None:
-        self._outbox.reserve(pending)
-        self.inflight.add(pending)
-
-    def _start(self, command: Command) -> bool:
-        """Carry out a command, or return False: it must wait."""
+    def _start(self, asked: Command, behind: Sequence[Command], at: int) -> int:
+        """Carries out a command, perhaps with some from `behind[at]` on. Returns how many; 0 if it must wait."""
         session, outbox, inflight = self._session, self._outbox, self.inflight
         if session.is_closing:
-            return True
+            return 1
         if self._exclusive is not None:
-            return False
+            return 0
         if outbox.unsent_bytes + outbox.held_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
-            return False
-        facts, registry, asked = FACTS[type(command)], session.registry, command
+            return 0
+        facts, registry, queued = FACTS[type(asked)], session.registry, session.transaction
         if self._rights is not None or not self._is_plain:
-            if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, command)):
-                return False
-            if (reply := self._reply_by_state(command, facts)) is not None:
+            if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
+                return 0
+            if (reply := self._reply_by_state(asked, facts)) is not None:
                 self._answer_by_mode(reply)
-                return True
-        if session.database:
-            command = in_database(command, session.database)
+                return 1 if queued is None else 1 + queued.queue_writes(session, asked, behind, at)
+        command = in_database(asked, session.database) if session.database else asked
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
-        if order is not _WRITE or inflight.reads or self._backend.full_shards:
+        if inflight.commands or inflight.writes or session.is_blocked:
             names = touched_by(command)
             if type(command) is Exec and (names := names_of_exec(session)):
                 order = _WRITE
             if not inflight.may_start(order, names) or (order is _READ and session.is_blocked):
-                return False
+                return 0
             if order is _WRITE and self.is_held_back(inflight, names):
-                return False
+                return 0
         if registry.steps_left <= 0 or (facts.is_long and self._long_in == registry.turn):
             session.want_turn()
-            return False
+            return 0
         if facts.is_long:
             self._long_in = registry.turn
-        tracking, queued, names_read = session.tracking, session.transaction, None
+        tracking, names_read = session.tracking, None
         if tracking is not None and session.protocol == 3:
             names_read = tracking.read_by(asked, () if queued is None else queued.commands, session.database)
+        if facts.is_plain and self._is_plain and (count := start_batch(session, self, asked, behind, at)):
+            registry.steps_left -= 1 + count // 4
+            return count
         if self.reply_mode == "on":
             self._run(facts, command)
         else:
@@ -298,7 +202,7 @@ class Pipeline:
             self._waiting = asked  # whose names the user's rights are about
         if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
-        return True
+        return 1
 
     def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
         """A write that its shard has no room for yet."""
@@ -384,11 +288,6 @@ class Pipeline:
 
     # --- waiting ----------------------------------------------------------------------------------------------------
 
-    def _defer(self, command: Command) -> None:
-        if not self._session.is_closing:
-            self._backlog.append(command)
-            self._backlog_bytes += command_bytes(command)
-
     def go_on_with(self, parts: list[Command]) -> None:
         """The present command has begun. These are the rest of it, and nothing behind it is carried out before them."""
         if self.execution is not None and self.owner is self.execution:
@@ -415,24 +314,20 @@ class Pipeline:
             self.execution.advance()
         backlog, share = self._backlog, self._admission.share
         while backlog:
-            if not share:
+            if share <= 0:
                 self._admission.give_way(self._session)
                 self._session.registry.ask_for_turn()
                 break
-            has_room = registry.steps_left > 0 and self._outbox.reply_bytes <= limits.OUTBOX_HIGH_BYTES
-            if has_room and (count := self._bundle(next_of(backlog, share), 0)):
-                self._backlog_bytes -= sum([command_bytes(backlog.popleft()) for _ in range(count)])
-                registry.steps_left -= count
-                share -= count
-                continue
-            share -= 1
             command = backlog.popleft()
             size = command_bytes(command)
             self._backlog_bytes -= size
-            if not self._start(command):
+            if not (count := self._start(command, backlog, 0)):
                 backlog.appendleft(command)
                 self._backlog_bytes += size
                 break
+            share -= count
+            for _ in range(min(count - 1, len(backlog))):  # it is empty if the connection was closed meanwhile
+                self._backlog_bytes -= command_bytes(backlog.popleft())
         if not backlog:
             self._admission.line.pop(self._session, None)
 
@@ -494,8 +389,11 @@ class Pipeline:
         """Give a reply that is not known yet its place in line."""
         pending.name, pending.asked, pending.began = self._name, self._asked, self._session.active_at
         if self.execution is not None and pending.owner is self.execution:
-            self.execution.expect(pending)
-            return
+            self.execution.reserve(pending)
+        else:
+            self.reserve(pending)
+
+    def reserve(self, pending: PendingReply) -> None:
         pending.is_muted = self._is_muted
         self._outbox.reserve(pending)
         self.inflight.add(pending)

@@ -11,16 +11,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Monitor, Publish, name_of
-from riverbus.core.counters import MEMORY_UNCONFIRMED, USER_REVOKED
-from riverbus.core.delivery.outbox import PendingPublish, PendingReply, PendingWrite
+from riverbus.commands import FACTS, Command, Monitor, Publish, name_of
+from riverbus.core.counters import USER_REVOKED
+from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.sessions.describe import client_line
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.tracking import Tracking
 from riverbus.core.sessions.transaction import QueuedTransaction
-from riverbus.limits import STREAM_NODE_ENTRIES_MAX
-from riverbus.messages import NULL_ARRAY, ErrorReply, Push, Reply, Several
+from riverbus.messages import NULL_ARRAY, ErrorReply, Push, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Denial, Rights
@@ -28,8 +27,6 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.waiting import Waiting
     from riverbus.core.ports import Output, ReplyEncoder
     from riverbus.core.sessions.registry import Registry
-
-_ADDING_ONE = frozenset({"xadd", "bus.publish"})  # commands that are one write, and one message
 
 
 class Session(Subscriber):
@@ -115,8 +112,7 @@ class Session(Subscriber):
             self.active_at = self.backend.time()
             if self.registry.monitors.are_on:
                 commands = self.registry.monitors.show(self, self.database, commands)
-            last = commands[-1]
-            self.last_command = PUBLISH_NAMES[last.kind, last.style] if type(last) is Publish else name_of(last)
+            self.last_command = name_of(commands[-1])
             if self.pipeline.handle(commands):
                 self.mark_dirty()
 
@@ -126,11 +122,6 @@ class Session(Subscriber):
         if self.is_held_back:
             return False
         return self.pipeline.has_room() if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
-
-    @property
-    def node_entries(self) -> int:
-        """The most entries of a stream's node, for a trim with `~`. A setting of 0 asks for no limit."""
-        return self.registry.settings.stream_node_entries or STREAM_NODE_ENTRIES_MAX
 
     def go_on(self) -> None:
         self.pipeline.resume()
@@ -274,49 +265,19 @@ class Session(Subscriber):
             self.protocol = version
             self.pipeline.update_plain()
 
-    def count_time(self, pending: PendingReply) -> None:
-        """Counts how long a command has waited for its reply."""
-        latency, usec = self.counters.latencies[pending.name], (self.backend.time() - pending.began) * 1e6
-        latency.usec += usec * pending.count
-        latency.counts[int(usec).bit_length()] += pending.count
-        if 0 <= self.registry.settings.slow_usec <= usec and pending.asked is not None:
-            self.registry.slowlog.add(pending.asked, usec, self)
-
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
-        self.count_time(pending)
-        one = reply.replies[0] if type(reply) is Several else reply
-        if type(one) is ErrorReply:
-            self.counters.count_error(one, pending.count)
-            self.counters.failed[pending.name] += pending.count
-        elif isinstance(pending, PendingPublish):
-            self.counters.published_messages += pending.count - pending.refused
-            self.published += pending.count - pending.refused
-            self.published_bytes += pending.charge_bytes - pending.refused_bytes
-        elif type(pending) is PendingWrite:
-            self.counters.published_messages += pending.messages
-            if messages := pending.messages or pending.name in _ADDING_ONE:
-                self.published += messages
-                self.published_bytes += pending.charge_bytes
-
-    def answer_early(self, pending: PendingPublish, reply: Reply) -> bool:
-        """Answers a publish of durability `memory` before its commit. False if the client has gone."""
-        if self.is_closed:
-            return False
-        self.pipeline.inflight.answer_early(pending)
-        self.count_reply(pending, reply)
-        self.counters.early_answers += pending.count
-        self.outbox.fill(pending, b"" if pending.is_muted else self.outbox.encoder.encode(reply))
-        self.mark_dirty()
-        return True
-
-    def settle_early(self, pending: PendingPublish, unconfirmed: int) -> None:
-        """The outcome of such a publish is known: what waits behind it may go on."""
-        if unconfirmed:
-            self.counters.dropped[MEMORY_UNCONFIRMED] += unconfirmed
-        if not self.is_closed:
-            if self.pipeline.has_backlog or self.is_closing or not self.wants_read:
-                self.want_resume()
-            self.pipeline.inflight.settle(pending)
+        """Counts how long its commands have waited. The errors within a batch are counted by writing.py."""
+        usec = (self.backend.time() - pending.began) * 1e6
+        for name, count in pending.calls.items() if pending.calls else ((pending.name, pending.count),):
+            latency = self.counters.latencies[name]
+            latency.usec += usec * count
+            latency.counts[int(usec).bit_length()] += count
+        if 0 <= (slow_usec := self.registry.settings.slow_usec) <= usec and pending.asked is not None:
+            for command in pending.writes if pending.calls and not slow_usec else (pending.asked,):
+                self.registry.slowlog.add(command, usec, self)
+        if type(reply) is ErrorReply:
+            self.counters.count_error(reply)
+            self.counters.failed[pending.name] += 1
 
     def move(self, seconds: int, endpoint: str | None) -> None:
         """Tell a client that wants to know it: this node stops, and for some seconds the other address is better.

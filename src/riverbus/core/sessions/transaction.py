@@ -14,7 +14,7 @@ Only an EXEC of a few writes to one shard is like any write: see `names_of_exec`
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -28,19 +28,18 @@ from riverbus.commands import (
     Publish,
     count_of,
     in_database,
+    is_plain,
     name_of,
     touched_by,
 )
-from riverbus.core.delivery.outbox import PendingReply, PendingWrite, error_reply
+from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )
-from riverbus.core.sessions.bundles import BUNDLED, PendingBundle, next_of, start_publishes
 from riverbus.core.sessions.inflight import InFlight, command_bytes
-from riverbus.limits import OUTBOX_REPLIES_BYTES_MAX
+from riverbus.core.sessions.writing import start_batch
 from riverbus.messages import (
-    BusError,
     Encoded,
     ErrorReply,
     Repeated,
@@ -56,7 +55,6 @@ if TYPE_CHECKING:
 
 _FEW = 64
 _QUEUED = Status("QUEUED")
-_SAID_BEFORE = Encoded(b"")  # an item of the array whose bytes are those of its bundle
 
 
 class QueuedTransaction:
@@ -88,24 +86,24 @@ class QueuedTransaction:
         self.commands.append(command)
         return _QUEUED if count == 1 else Several((_QUEUED,) * count)
 
-    def queue_alike(self, session: Session, commands: Sequence[Command], at: int) -> int:
-        """If the command before `at` was queued, queues and answers those of its kind behind it. Returns how many.
+    def queue_writes(self, session: Session, before: Command, commands: Sequence[Command], at: int) -> int:
+        """If `before` is a write that was queued, queues the writes from `at` on, with one answer. Returns how many.
 
         It stops before one that `Pipeline` would refuse.
         """
-        like, queued, rights = commands[at - 1], self.commands, session.rights
-        if type(like) not in BUNDLED or not queued or queued[-1] is not like or session.pipeline.reply_mode != "on":
+        queued, rights = self.commands, session.rights
+        if not queued or queued[-1] is not before or not is_plain(before) or session.pipeline.reply_mode != "on":
             return 0
-        end, before = at, self.command_count
-        while end < len(commands) and type(each := commands[end]) is type(like):
+        end, answered = at, self.command_count
+        while end < len(commands) and FACTS[type(each := commands[end])].is_plain:
             count, size = self.command_count + count_of(each), self.bytes + command_bytes(each)
             if _is_too_large(count, size) or (rights is not None and rights.denial(each) is not None):
                 break
             self.command_count, self.bytes = count, size
+            queued.append(each)
             end += 1
         if end > at:
-            queued += commands[at:end]
-            session.pipeline.answer(Encoded(session.outbox.encoder.encode(_QUEUED) * (self.command_count - before)))
+            session.pipeline.answer(Encoded(session.outbox.encoder.encode(_QUEUED) * (self.command_count - answered)))
         return end - at
 
 
@@ -116,20 +114,18 @@ def _is_too_large(command_count: int, size: int) -> bool:
 class Execution:
     """One EXEC under way: owner of its commands' places (`Owner`), which it makes into one array.
 
-    `_known` are the replies of those that were carried out already, as one operation: the commands of `_members`.
+    A command that was carried out already, in an operation of the log, stands in its queue as a nameless `Answered`.
     """
 
     __slots__ = (
         "_command_bytes",
-        "_inflight",
         "_items",
-        "_known",
-        "_members",
         "_places",
         "_queue",
         "_reply_bytes",
         "_session",
         "_whole",
+        "inflight",
         "is_ready",
     )
 
@@ -140,19 +136,13 @@ class Execution:
         self._whole = whole
         self._items: list[Reply] = []  # None stands in for a reply that is not known yet
         self._places: dict[PendingReply, int] = {}  # the place of each missing reply in `_items`
-        self._inflight = InFlight()
+        self.inflight = InFlight()
         self._reply_bytes = 0
         self.is_ready = True
-        self._known: deque[Reply] = deque()
-        self._members: deque[bool] = deque()
 
     @property
     def is_closed(self) -> bool:
         return self._session.is_closed
-
-    @property
-    def by(self) -> int:
-        return self._session.id
 
     @property
     def held_bytes(self) -> int:
@@ -168,42 +158,32 @@ class Execution:
         session = self._session
         while self._queue and self.is_ready and not session.is_closed:
             command = self._queue[0]
+            if type(command) is Answered and not command.command:
+                self._queue.popleft()
+                self.answer(command.reply)
+                continue
             order = FACTS[type(command)].order
-            if not self._inflight.may_start(order):
+            if not self.inflight.may_start(order):
                 return
-            if order is Order.WRITE and session.pipeline.is_held_back(self._inflight, touched_by(command)):
+            if order is Order.WRITE and session.pipeline.is_held_back(self.inflight, touched_by(command)):
                 return
             if session.registry.steps_left <= 0:
                 session.want_turn()
                 return
-            if type(command) is Publish and self._bundle():
-                continue
-            self._queue.popleft()
-            if self._members and self._members.popleft():
-                for _ in range(count_of(command)):
-                    self.answer(self._known.popleft())
-            else:
+            count = start_batch(session, self, command, self._queue, 1)
+            session.registry.steps_left -= count
+            for _ in range(count or 1):
+                self._queue.popleft()
+            if not count:
                 session.pipeline.run_for(self, command)
         self._maybe_finish()
-
-    def _bundle(self) -> bool:
-        """Starts the next publishes as a bundle, if they can be one."""
-        session = self._session
-        if self._members or not session.pipeline.may_bundle or not (commands := next_of(self._queue)):
-            return False
-        count = start_publishes(session, commands, 0, self, self.expect)
-        for _ in range(count):
-            self._queue.popleft()
-        session.registry.steps_left -= count
-        return count > 0
 
     def go_on_with(self, parts: list[Command]) -> None:
         """The rest of the present command."""
         self._queue.extendleft(reversed(parts))
-        self._members.extendleft([False] * len(parts))
 
-    def expect(self, pending: PendingReply) -> None:
-        self._inflight.add(pending)
+    def reserve(self, pending: PendingReply) -> None:
+        self.inflight.add(pending)
         self._places[pending] = len(self._items)
         self._items.append(None)
 
@@ -214,12 +194,9 @@ class Execution:
         session = self._session
         if session.is_closed:
             return
-        self._inflight.remove(pending)
+        self.inflight.remove(pending)
         session.count_reply(pending, reply)
-        reply = self._bounded(reply)
-        if type(pending) is PendingBundle:
-            reply = Several((reply, *[_SAID_BEFORE if type(reply) is Encoded else reply] * (pending.count - 1)))
-        self._items[self._places.pop(pending)] = reply
+        self._items[self._places.pop(pending)] = self._bounded(reply)
         if self._queue:
             session.want_resume()
         else:
@@ -227,28 +204,22 @@ class Execution:
 
     def _bounded(self, reply: Reply) -> Reply:
         self._reply_bytes += reply_bytes(reply)
-        return reply if self._reply_bytes <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
+        if self._reply_bytes <= limits.OUTBOX_REPLIES_BYTES_MAX:
+            return reply
+        return Several((REPLY_TOO_LARGE,) * len(_flattened([reply])))
 
     def _maybe_finish(self) -> None:
         if self._queue or not self.is_ready or self._places or self.is_closed:
             return
         self.is_ready = False  # finished: nothing more to advance
-        flat: list[Reply] = []
-        for item in self._items:
-            if isinstance(item, Several):
-                flat += item.replies
-            elif isinstance(item, Repeated):
-                flat += [item.value] * item.times
-            elif isinstance(item, RunIds):
-                flat += item.to_bytes()
-            else:
-                flat.append(item)
-        self.end(flat)
+        self.end(_flattened(self._items))
 
-    def go_on(self, replies: list[Reply], members: list[bool]) -> None:
-        """The operation is done. The commands that are not in it are carried out at the end of this turn."""
-        self._known = deque(replies)
-        self._members = deque(members)
+    def go_on(self, rest: Reply) -> None:
+        """The operations are done. `rest` is the new queue, or else the reply to the whole EXEC."""
+        if not isinstance(rest, deque):
+            self.end(rest)
+            return
+        self._queue = rest
         self.is_ready = True
         self._session.want_resume()
 
@@ -258,6 +229,21 @@ class Execution:
     def end(self, reply: Reply) -> None:
         self._session.pipeline.execution = None
         self._whole.resolve(reply)
+
+
+def _flattened(items: Iterable[Reply]) -> list[Reply]:
+    """One reply for each command as the client counts them."""
+    flat: list[Reply] = []
+    for item in items:
+        if type(item) is Several:
+            flat += _flattened(item.replies)
+        elif type(item) is Repeated:
+            flat += [item.value] * item.times
+        elif type(item) is RunIds:
+            flat += item.to_bytes()
+        else:
+            flat.append(item)
+    return flat
 
 
 def names_of_exec(session: Session) -> tuple[bytes, ...]:
@@ -275,56 +261,6 @@ def names_of_exec(session: Session) -> tuple[bytes, ...]:
             return ()
         found += names
     return tuple(found) if len(set(map(session.backend.shard_of, found))) == 1 else ()
-
-
-class PendingExec(PendingWrite, eq=False, kw_only=True):
-    """The place of such an EXEC."""
-
-    session: Session
-    is_bundle: bool = False  # the operation has one command, which stands for all that were queued
-
-    def written(self, reply: Reply) -> None:
-        if self.is_bundle and isinstance(reply, list):
-            [reply] = reply
-        if not self.session.is_closed:
-            self.resolve(checked_array(self.session, reply))
-
-
-def checked_array(session: Session, reply: Reply) -> Reply:
-    """The reply of an operation that has all commands of an EXEC, or why there is none."""
-    if not isinstance(reply, list):
-        return aborted(reply.text) if isinstance(reply, ErrorReply) else reply
-    for one in reply:
-        if type(one) is ErrorReply:
-            session.counters.count_error(one)
-    return reply if reply_bytes(reply) <= OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
-
-
-class AtomicWrite:
-    """An EXEC that is one operation of the log, waiting for it (`Written`)."""
-
-    __slots__ = ("_execution", "_members", "_session", "by")
-
-    def __init__(self, session: Session, execution: Execution, members: list[bool]) -> None:
-        self._session = session
-        self._execution = execution
-        self._members = members
-        self.by = session.id
-
-    def written(self, reply: Reply) -> None:
-        if self._session.is_closed:
-            return
-        if isinstance(reply, list) and not all(self._members):
-            self._execution.go_on(reply, self._members)
-        else:
-            self._execution.end(checked_array(self._session, reply))
-
-    def failed(self, error: BusError) -> None:
-        if not self._session.is_closed:
-            self._execution.end(error_reply(error))
-
-    def is_abandoned(self) -> bool:
-        return self._session.is_closed
 
 
 def exec_refused(session: Session, refusal: str) -> ErrorReply:

@@ -19,7 +19,7 @@ import msgspec
 from xxhash import xxh3_128_digest
 
 from riverbus._native import Runs
-from riverbus.commands import Transaction, XReadGroup
+from riverbus.commands import Transaction
 from riverbus.core.access.replicated import AclState
 from riverbus.core.state.admission import execute_whole, needs_rehearsal, refusal_of
 from riverbus.core.state.attendance import Attendance
@@ -48,7 +48,7 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import append_run, next_id
-from riverbus.core.state.work import copied_bytes, field_counts, group_work, read_work, rehearsal_work
+from riverbus.core.state.work import copied_bytes, field_counts, group_work, rehearsal_work
 from riverbus.core.steps import Steps
 from riverbus.messages import ID_MIN, XADD, BusError, Message, MessageId, Reply
 
@@ -271,10 +271,6 @@ class StateMachine:
     def group_work(self, noun: Noun, name: bytes, regrouped: int) -> int:
         """See work.py."""
         return group_work(self._keyspace, noun, name, regrouped)
-
-    def read_work(self, noun: XReadGroup) -> int | None:
-        """See work.py."""
-        return read_work(self._keyspace, noun)
 
     def group_count(self, name: bytes) -> int:
         key = self._keyspace.find(name)

@@ -22,8 +22,6 @@ from riverbus.commands import (
     Move,
     MSet,
     PagesLost,
-    Publish,
-    PublishRuns,
     QueueHooks,
     Rename,
     SetString,
@@ -31,7 +29,6 @@ from riverbus.commands import (
     XAck,
     XAckDel,
     XAdd,
-    XAddCapped,
     XAutoClaim,
     XClaim,
     XDelEx,
@@ -40,6 +37,8 @@ from riverbus.commands import (
     XGroupSetId,
     XReadGroup,
     XTrim,
+    count_of,
+    is_plain,
     touched_by,
 )
 from riverbus.commands.fields import field_count
@@ -65,10 +64,9 @@ if TYPE_CHECKING:
     from riverbus.core.state.keys.keyspace import Keyspace
 
 _MAY_COPY = frozenset((GetDel, GetEx, SetString, XAutoClaim, XClaim, XReadGroup))
-_MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd, XAddCapped))
+_MAY_GROW = frozenset((Append, Move, MSet, Rename, SetString, XAdd))
 _MAY_REGROUP = frozenset((Move, Rename, XGroupCreate, XGroupSetId))
 _MAY_SEARCH = frozenset((BusAck, XAckDel, XAdd, XDelEx, XGroupDelConsumer, XReadGroup, XTrim))
-WEIGHED = _MAY_COPY | _MAY_GROW | _MAY_REGROUP | _MAY_SEARCH | {Transaction}  # stored data may add to their work
 
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
@@ -79,6 +77,8 @@ _OF_SEARCH = 256  # so many pending entries are searched for those of a consumer
 
 
 def work_of(noun: Noun) -> int:
+    if is_plain(noun):
+        return 1 + count_of(noun) // _OF_RUN
     match noun:
         case XReadGroup() if noun.claim_ms is not None or any(noun.after):
             return _OF_PENDING_READ
@@ -90,10 +90,6 @@ def work_of(noun: Noun) -> int:
             return 1 + len(noun.ids) // _OF_RUN if noun.ids else _OF_DROPPING
         case Transaction():
             return sum(map(work_of, noun.commands))
-        case Publish():
-            return 1 + len(noun.payloads) // _OF_RUN
-        case PublishRuns():
-            return len(noun.runs)
         case Attend(_, come, gone):
             return 1 + len(come) + len(gone)
         case QueueHooks(hooks=some) | HooksSeen(hooks=some) | HooksSent(numbers=some) | CountSubscribers(some):
@@ -170,25 +166,6 @@ def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
             return 0
 
 
-def read_work(space: Keyspace, noun: XReadGroup) -> int | None:
-    """The further work of a read for new entries of one stream. None for other reads.
-
-    It is what the functions below add up to, in fewer calls.
-    """
-    group_name, _, names, after, limit, _, _, claim_ms = noun
-    if after != (None,) or claim_ms is not None or not limit:
-        return None
-    key, channel = space.find(names[0]), space.store.get(names[0])
-    if type(key) is not StreamKey or channel is None or (group := key.groups.get(group_name)) is None:
-        return None
-    if group.pending.length and group.last_id < group.pending.last_id:
-        return None
-    average = channel.retained_bytes // (channel.length or 1)
-    if average * limit < COPIED_BYTES_OF_WRITE:
-        return 0
-    return min(average * min(limit, _offered(channel, group, noun)), READ_GROUP_BYTES_MAX) // COPIED_BYTES_OF_WRITE
-
-
 def copied_keys(noun: Noun) -> tuple[bytes, ...]:
     """The keys whose stored data a write answers with. The client's node copies that data, and often each replica."""
     if type(noun) not in _MAY_COPY:
@@ -218,8 +195,6 @@ def grown_by(noun: Noun) -> list[tuple[bytes, int]]:
             sizes = list(zip(noun.keys, map(len, noun.values), strict=False))
         case XAdd():
             sizes = [(noun.key, _weight_of((noun.body,)))]
-        case XAddCapped() if _weight_of(noun.bodies) >= COPIED_BYTES_OF_WRITE:
-            sizes = [(key, _weight_of((body,))) for key, body in zip(noun.keys, noun.bodies, strict=True)]
     return [each for each in sizes if each[1] >= COPIED_BYTES_OF_WRITE]
 
 

@@ -286,8 +286,7 @@ class Recorder:
         self._time(shard.install, "on_turn", Step.SNAPSHOT, number)
         self._replace(replica, "submit", partial(self._taking, number))
         self._replace(shard.route, "next_batch", partial(self._batching, number))
-        for name in ("submit", "submit_write"):
-            self._replace(shard.route, name, partial(self._arriving, number))
+        self._replace(shard.route, "submit", partial(self._arriving, number))
 
     def _arriving(self, shard: int, submit: Function) -> Function:
         waits = self._waits

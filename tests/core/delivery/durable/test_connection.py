@@ -159,7 +159,7 @@ def test_a_save_that_failed_is_tried_again_soon(make_node) -> None:
     node.advance(1)
     (save,) = node.queues[0]
     node.queues[0].clear()
-    save[-1].failed(NotAccepted("no leader"))
+    save.fail(NotAccepted("no leader"))
     node.advance(1)
     assert len(node.queues[0]) == 1
 

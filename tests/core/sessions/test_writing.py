@@ -1,4 +1,4 @@
-"""Commands that travel as a bundle have the replies, deliveries and counts that they have one by one."""
+"""Commands that travel as a batch have the replies, deliveries and counts that they have one by one."""
 
 from __future__ import annotations
 
@@ -10,14 +10,12 @@ from unittest.mock import patch
 
 import pytest
 
-from riverbus.commands import PublishRuns, XAddCapped
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.sessions.transaction import QueuedTransaction
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import AppliedEntry, WriteResult
 from riverbus.core.state.work import work_of
-from riverbus.limits import APPLIED_PER_TURN, BUNDLE_MESSAGES_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
+from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
 from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.scenario import Story
@@ -91,24 +89,19 @@ def outcome_of(lines: Sequence[str], cluster: str) -> list[object]:
 
 
 def compare(*lines: str, cluster: str = SETUP[0], least: int = 1) -> list[object]:
-    """`least`: so many commands must have been in bundles."""
+    """`least`: so many commands must have been in batches."""
     with (
-        patch("riverbus.core.sessions.bundles.BUNDLE_PUBLISHES_MIN", 10**9),
-        patch.object(QueuedTransaction, "queue_alike", return_value=0),
+        patch("riverbus.limits.BATCH_COMMANDS_MAX", 1),
+        patch.object(QueuedTransaction, "queue_writes", return_value=0),
     ):
         expected = outcome_of(lines, cluster)
-    with (
-        patch.object(Engine, "publish_bundle", autospec=True, side_effect=Engine.publish_bundle) as bundled,
-        patch.object(Engine, "write_shard", autospec=True, side_effect=Engine.write_shard) as written,
-    ):
+    with patch.object(Engine, "submit", autospec=True, side_effect=Engine.submit) as submitted:
         assert outcome_of(lines, cluster) == expected
-    sizes = [len(call.args[1]) for call in bundled.mock_calls]
-    nouns = [noun for call in written.mock_calls for noun in getattr(call.args[2], "commands", [call.args[2]])]
-    sizes += [len(noun[0]) for noun in nouns if type(noun) in (PublishRuns, XAddCapped)]
-    assert sum(sizes) >= least
-    assert max(sizes) <= BUNDLE_MESSAGES_MAX
-    for call in bundled.mock_calls:
-        assert sum(len(payload) for each in call.args[1] for payload in each.payloads) <= PUBLISH_RUN_BYTES_MAX
+    writes = [call.args[1] for call in submitted.mock_calls]
+    sizes = [len(getattr(write.commands[0], "commands", write.commands)) for write in writes]
+    assert sum(size for size in sizes if size > 1) >= least
+    assert max(sizes) <= BATCH_COMMANDS_MAX
+    assert all(write.size <= PUBLISH_RUN_BYTES_MAX for write in writes if len(write.commands) > 1)
     return expected
 
 
@@ -140,7 +133,7 @@ def test_each_publish_gets_its_own_ids() -> None:
         assert f"[{id_}, [message, m{at}]]" in say(story, f"ann: XRANGE {name} - +")[0]
 
 
-def test_a_publish_of_durability_none_is_in_no_bundle() -> None:
+def test_a_publish_of_durability_none_keeps_its_place_among_others() -> None:
     compare(*RULES, f"ann: {in_turn([*PLAIN, *PLAIN, 'gone'], 14)} ; XLEN gone")
 
 
@@ -160,7 +153,7 @@ def test_a_pipeline_that_is_longer_than_the_shard_has_room_for(form: str) -> Non
         "HELLO 3 ; SUBSCRIBE b ; MULTI ; {} ; EXEC",
     ],
 )
-def test_where_else_commands_are_a_bundle(frame: str, form: str) -> None:
+def test_where_else_commands_are_a_batch(frame: str, form: str) -> None:
     compare(f"ann: {frame.format(in_turn(PLAIN, 70, form))} ; XRANGE a - +", least=70)
 
 
@@ -220,7 +213,7 @@ def test_any_numbered_runs(seed: int, setup: Sequence[str], monkeypatch: pytest.
     compare(*setup, *(f"{client}: " + " ; ".join([*commands, "XRANGE a - +"]) for client in ("ann", "bob")))
 
 
-def test_a_numbered_run_has_the_same_ids_in_a_bundle_and_alone() -> None:
+def test_a_numbered_run_has_the_same_ids_in_a_batch_and_alone() -> None:
     story = Story()
     for line in SETUP:
         say(story, line)
@@ -233,22 +226,27 @@ def test_a_numbered_run_has_the_same_ids_in_a_bundle_and_alone() -> None:
 
 
 @pytest.mark.parametrize("form", [CAPPED, NUMBERED])
-def test_writes_of_different_shards_are_in_different_bundles(form: str) -> None:
+def test_writes_of_different_shards_keep_their_order(form: str) -> None:
     commands = in_turn("aaaaabbbbbcd", 24, form)
     reads = "XRANGE a - + ; XRANGE b - + ; XLEN c ; XLEN d"
     compare(f"ann: {commands} ; MULTI ; {commands} ; EXEC ; {reads}", cluster="cluster nodes=3 shards=4", least=20)
 
 
-@pytest.mark.parametrize("form", [CAPPED, NUMBERED])
-def test_writes_stay_single_until_an_upgrade_is_finished(form: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("riverbus.core.sessions.bundles.BUNDLED_WRITES", LEVEL + 1)
-    commands = in_turn("a", 9, form)
-    with patch.object(Engine, "write_shard", autospec=True, side_effect=Engine.write_shard) as written:
-        assert "(error)" not in str(outcome_of([f"ann: {commands} ; MULTI ; {commands} ; EXEC"], SETUP[0]))
-    assert not {PublishRuns, XAddCapped} & {type(call.args[2]) for call in written.mock_calls}
+@pytest.mark.parametrize("shards", [1, 4])
+def test_any_mix_of_plain_writes_is_one_batch(shards: int) -> None:
+    form = "SET k{0} {1} EX 60 ; XADD {0} MINID ~ 1 * f {1} ; EXPIRE {0} 60 ; INCR text ; PUBLISH {0} {1} ; DEL k{0}"
+    said = compare(f"ann: {in_turn(PLAIN, 6, form)} ; XLEN a", cluster=f"cluster nodes=3 shards={shards}", least=36)
+    assert str(said).count("not an integer") == 6
 
 
-def test_a_bundle_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
+@pytest.mark.parametrize("frame", ["{} ; PING", "MULTI ; {} ; EXEC", "MULTI ; SET k v ; {} ; GET k ; EXEC"])
+def test_a_publish_of_durability_none_is_never_logged(frame: str) -> None:
+    said = outcome_of([*RULES, f"ann: {frame.format('PUBLISH gone news')}", "ann: XLEN gone"], SETUP[0])
+    assert "gone, news" in str(said)
+    assert "(integer) 0" in said
+
+
+def test_a_batch_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
     listen = ("ann: CONFIG SET notify-keyspace-events Kt", "sue: SUBSCRIBE __keyspace@0__:s", "ann: XADD s * f v")
     said = compare(*listen, "bob: PING ; XREAD COUNT 1 BLOCK 0 STREAMS s $", f"ann: {in_turn('s', 5, CAPPED)}", "bob?")
     assert "[f, m0]" in str(said)
@@ -295,7 +293,7 @@ def test_a_node_without_room_refuses_each_publish(monkeypatch: pytest.MonkeyPatc
     engine.registry.invariants()
 
 
-def test_large_payloads_end_a_bundle() -> None:
+def test_large_payloads_end_a_batch() -> None:
     sizes = [1, 9000, 16_000, 300] * 5 + [PUBLISH_RUN_BYTES_MAX + 1] + [5] * 6
     compare(
         "ann: " + " ; ".join(f"PUBLISH {'xyz'[at % 3]} {'m' * size}" for at, size in enumerate(sizes)) + " ; XLEN x"
@@ -306,7 +304,7 @@ def test_large_payloads_end_a_bundle() -> None:
 @pytest.mark.parametrize("is_sent", [False, True], ids=["queued", "sent"])
 @pytest.mark.parametrize("frame", ["{}", "MULTI ; {} ; EXEC"])
 @pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
-def test_a_client_that_leaves_while_its_bundle_waits_leaves_nothing_behind(
+def test_a_client_that_leaves_while_its_batch_waits_leaves_nothing_behind(
     names: list[str], is_sent: bool, frame: str, form: str
 ) -> None:
     story = Story()
@@ -328,7 +326,7 @@ def test_a_client_that_leaves_while_its_bundle_waits_leaves_nothing_behind(
 
 
 @pytest.mark.parametrize("form", [CAPPED, NUMBERED])
-def test_a_node_that_catches_up_counts_each_command_of_a_bundle_as_work(form: str) -> None:
+def test_a_node_that_catches_up_counts_each_command_of_a_batch_as_work(form: str) -> None:
     story, applied = Story(), Counter[int]()
     for line in (*SETUP, "crash 3", f"ann: {in_turn(['text'], 4 * APPLIED_PER_TURN, form)}"):
         say(story, line)

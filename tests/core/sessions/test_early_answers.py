@@ -9,7 +9,8 @@ import pytest
 from riverbus.commands import Exec, Multi, Publish, XLen
 from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.state.rules import ChannelRule, Rules
-from riverbus.messages import Kind, MessageId, NotAccepted, OutcomeUnknown
+from riverbus.core.writes import Write, hand_out
+from riverbus.messages import Kind, NotAccepted, OutcomeUnknown, Repeated
 from tests.core.fakes import FakeClient, FakeNode, publish
 
 MEMORY = Rules(channels=(ChannelRule("ticks.*", durability="memory"),))
@@ -22,9 +23,11 @@ class Early(FakeNode):
         super().__init__(MEMORY, *shape)
         self.early: list[Any] = []
 
-    def publish_in_memory(self, channel: bytes, kind: int, payloads: list[bytes], waiter: Any) -> None:
-        self.early.append(waiter)
-        self.publish(channel, kind, payloads, waiter)
+    def submit(self, write: Write) -> None:
+        before = list(map(len, self.queues))
+        super().submit(write)
+        if write.ack == "memory":
+            self.early += [each for queue, at in zip(self.queues, before, strict=True) for each in queue[at:]]
 
 
 @pytest.fixture
@@ -41,7 +44,7 @@ def held(node: Early, receivers: int = 0) -> None:
     """A majority has all that was published so far."""
     early, node.early = node.early, []
     for waiter in early:
-        waiter.held(receivers)
+        waiter.hold([Repeated(receivers, len(each.payloads)) for each in waiter.commands])
     node.end_turn()
 
 
@@ -116,7 +119,7 @@ def test_a_failure_after_the_answer_is_counted_and_not_told(
     [waiter] = node.early
     held(node)
     node.queues = [[] for _ in node.queues]
-    waiter.failed(error)
+    waiter.fail(error)
     node.end_turn()
     assert client.read() == [0, 0]
     assert node.registry.counters.dropped[MEMORY_UNCONFIRMED] == 2
@@ -127,19 +130,20 @@ def test_a_failure_before_the_answer_is_told(node: Early, client: FakeClient) ->
     client.send(publish(b"ticks.a", b"1"))
     [waiter] = node.early
     node.queues = [[] for _ in node.queues]
-    waiter.failed(NotAccepted("no leader"))
+    waiter.fail(NotAccepted("no leader"))
     node.end_turn()
     assert "no leader" in str(client.read()[0])
     assert node.registry.counters.dropped[MEMORY_UNCONFIRMED] == 0
 
 
 def test_a_connection_that_is_gone_is_not_answered(node: Early, client: FakeClient) -> None:
-    client.send(publish(b"ticks.a", b"1"), publish(b"ticks.a", b"2"))
+    client.send(publish(b"ticks.a", b"1"))
+    client.send(publish(b"ticks.a", b"2"))
     first, second = node.early
-    first.held(0)
+    first.hold([0])
     node.end_turn()
     client.session.disconnect(None)
-    second.held(0)
+    second.hold([0])
     node.settle()
     assert node.registry.counters.early_answers == 1
 
@@ -153,6 +157,6 @@ def test_a_connection_that_was_too_full_to_be_read_goes_on_when_its_publishes_ar
     held(node)
     assert client.read() == [0]
     assert not client.session.wants_read
-    waiter.published(MessageId(1, 0), 0, 0)
+    hand_out([waiter], [0], [1], node.registry.counters)
     assert client.session.wants_read
     assert client.session.is_resumable

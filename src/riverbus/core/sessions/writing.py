@@ -1,0 +1,201 @@
+"""A connection's side of the write path: it admits writes, submits them, and turns their results into replies.
+
+Consecutive plain writes are one batch, whatever their commands and shards. A batch has one slot in the line of replies,
+so its bookkeeping is done once. Each command has the effect and the reply that it would have alone.
+
+A publish of durability `memory` is answered once a majority holds it. Whatever waits for the connection's writes goes
+on waiting until the commit, so that a connection sees what it has written. A failure after the answer is only counted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+from riverbus import limits
+from riverbus._native import size_of
+from riverbus.commands import FACTS, Command, Order, Publish, XAdd, XTrim, count_of, in_database, keys_of, name_of
+from riverbus.core.counters import MEMORY_UNCONFIRMED
+from riverbus.core.delivery.outbox import Owner, PendingReply, error_reply
+from riverbus.core.sessions.inflight import InFlight
+from riverbus.core.state.rules import MEMORY, QUORUM
+from riverbus.core.steps import NOTHING
+from riverbus.core.writes import Result, Write, ack_of
+from riverbus.messages import BusError, ErrorReply, Reply, Several
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+# A write in several steps. Each step yields a command for some shards, and gets their results. It returns the reply.
+Plan: TypeAlias = Generator[dict[int, Command], Sequence[Result], Result]
+
+_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
+
+
+class ReplyLine(Owner, Protocol):
+    """Where replies wait in order: a connection's pipeline, or the array of an EXEC."""
+
+    inflight: InFlight
+
+    def reserve(self, pending: PendingReply) -> None: ...
+
+
+def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Sequence[Command], at: int) -> int:
+    """Submits `command` with those from `behind[at]` on, as far as they are plain writes that may start now.
+
+    Returns how many it took. Any other command is left to its handler, also one that is refused.
+    """
+    backend = session.backend
+    is_checked = (
+        session.rights is not None
+        or session.database
+        or owner.inflight.reads
+        or backend.full_shards
+        or backend.has_special_rules
+        or session.registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
+    )
+    # A subscriber gets its own message after the reply, which therefore must not wait for another shard.
+    end = at if at < len(behind) and owner is session.pipeline and session.is_subscriber else len(behind)
+    batch: list[Command] = []
+    calls: dict[str, int] = {}
+    ack, count, size = QUORUM, 0, 0
+    while (is_plain := (facts := FACTS[type(command)]).is_plain) and (is_plain is True or is_plain(command)):
+        if is_checked:
+            admitted = _admit(session, owner, command)
+            if admitted is None or (batch and admitted[1] != ack):
+                break
+            command, ack = admitted
+        more = size_of(command)
+        if size + more > limits.PUBLISH_RUN_BYTES_MAX and batch:
+            break
+        name = facts.name if isinstance(facts.name, str) else facts.name(command)
+        times = len(command.payloads) if type(command) is Publish else 1
+        batch.append(command)
+        calls[name] = calls.get(name, 0) + times
+        count += times
+        size += more
+        if at == end or count >= limits.BATCH_COMMANDS_MAX:
+            break
+        command = behind[at]
+        at += 1
+    if batch:
+        for name, times in calls.items():
+            session.counters.commands[name] += times
+        pending = PendingReply(owner, _WRITE, count, size, name, batch[0], session.active_at, batch, calls)
+        owner.reserve(pending)
+        backend.submit(Write(batch, _on_written, session, pending, ack, count, size))
+    return len(batch)
+
+
+def _admit(session: Session, owner: ReplyLine, command: Command) -> tuple[Command, str] | None:
+    """A plain write as the log takes it, and its ack. None if it is refused, or has to wait."""
+    backend = session.backend
+    if owner is session.pipeline:  # EXEC has done this for its commands
+        if session.rights is not None and session.rights.denial(command) is not None:
+            return None
+        command = in_database(command, session.database)
+    if owner.inflight.reads and not owner.inflight.may_start(_WRITE, keys_of(command)):
+        return None
+    if backend.full_shards and backend.shard_of(keys_of(command)[0]) in backend.full_shards:
+        return None
+    ack = _ack(session, owner, command) if backend.has_special_rules else QUORUM
+    return (with_node_size(session, command), ack) if isinstance(ack, str) else None
+
+
+def _ack(session: Session, owner: Owner, command: Command) -> str | ErrorReply:
+    ack = ack_of(command, session.backend.rule_of)
+    return QUORUM if ack == MEMORY and owner is not session.pipeline else ack
+
+
+def with_node_size(session: Session, command: Command) -> Command:
+    """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit."""
+    most = session.registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
+    if most != limits.STREAM_NODE_ENTRIES and isinstance(command, XAdd | XTrim) and command.trim is not None:
+        return command._replace(trim=command.trim._replace(node_entries=most))
+    return command
+
+
+def write_to(session: Session, shard: int | None, command: Command) -> Reply:
+    """For a handler: submits a batch of one, whose result is the reply. Without a `shard`, its key decides."""
+    pipeline, backend = session.pipeline, session.backend
+    ack = _ack(session, pipeline.owner, command) if backend.has_special_rules else QUORUM
+    if isinstance(ack, ErrorReply):
+        return ack
+    size = size_of(command)
+    pending = PendingReply(pipeline.owner, _WRITE, count_of(command), size)
+    pipeline.expect(pending)
+    backend.submit(Write((command,), _on_written, session, pending, ack, 0, size, None if shard is None else (shard,)))
+    return NOTHING
+
+
+def _on_written(write: Write) -> None:
+    session: Session = write.client  # type: ignore[assignment]
+    pending, results = write.slot, write.results
+    if write.is_held and write.is_final:
+        _on_confirmed(session, write)
+        return
+    if session.is_closed:
+        return
+    if write.may_have_errors and (pending.count > 1 or isinstance(results[0], BusError)):
+        reply: Reply = _with_errors(session, write)
+    else:
+        reply = results[0] if len(results) == 1 else Several(tuple(results))
+    if not write.is_final:
+        session.counters.early_answers += pending.count
+        write.slot = PendingReply(None, _WRITE, 0, pending.charge_bytes, writes=write.commands)
+        session.pipeline.inflight.add(write.slot)
+    pending.resolve(reply)
+
+
+def _with_errors(session: Session, write: Write) -> Reply:
+    """Counts the errors of a batch, and repeats each for all publishes that its command stands for."""
+    replies: list[Reply] = []
+    for command, result in zip(write.commands, write.results, strict=True):
+        if isinstance(result, BusError | ErrorReply):
+            error, times = error_reply(result) if isinstance(result, BusError) else result, count_of(command)
+            session.counters.count_error(error, times)
+            session.counters.failed[name_of(command) or write.slot.name] += times
+            replies += [error] * times
+        else:
+            replies.append(result)
+    return Several(tuple(replies))
+
+
+def _on_confirmed(session: Session, write: Write) -> None:
+    """The outcome of a write that was answered early is known: what waits behind it may go on."""
+    if write.may_have_errors:
+        for command, result in zip(write.commands, write.results, strict=True):
+            if isinstance(result, BusError):
+                session.counters.dropped[MEMORY_UNCONFIRMED] += count_of(command)
+    if not session.is_closed:
+        if session.pipeline.has_backlog or session.is_closing or not session.wants_read:
+            session.want_resume()
+        session.pipeline.inflight.remove(write.slot)
+
+
+# --- writes in several steps ------------------------------------------------------------------------------------------
+
+
+def write_by_plan(session: Session, command: Command, plan: Plan, *, is_alone: bool = False) -> Reply:
+    """For a handler: what the plan returns is the reply. With `is_alone`, later commands wait for it."""
+    pipeline = session.pipeline
+    pending = PendingReply(pipeline.owner, _WRITE, 1, size_of(command))
+    (pipeline.expect_alone if is_alone else pipeline.expect)(pending)
+    follow(session, plan, pending.resolve)
+    return NOTHING
+
+
+def follow(
+    session: Session, plan: Plan, done: Callable[[Reply], None], results: Sequence[Result] | None = None
+) -> None:
+    """Submits one step after the other, as long as the client is there."""
+    if session.is_closed:
+        return
+    try:
+        step = next(plan) if results is None else plan.send(results)
+    except StopIteration as end:
+        done(error_reply(end.value) if isinstance(end.value, BusError) else end.value)
+    else:
+        session.backend.submit(
+            Write([*step.values()], lambda write: follow(session, plan, done, write.results), session, shards=[*step])
+        )
