@@ -21,6 +21,7 @@ from riverbus.core.access.rules import User, hashed, read_user
 from riverbus.core.delivery.relay import Relayer
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import data_status, sessions_status
+from riverbus.core.local.state import LocalState
 from riverbus.core.ports import Done, NodeAddress, Topology, Written
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.batches import encode_batch, results_of
@@ -135,6 +136,8 @@ class FakeNode:
     """The backend, its sessions, and the world around them in one. `peers` are asked PUBSUB's questions."""
 
     def __init__(self, rules: Rules | None = None, shards: int = 1, level: int = LEVEL) -> None:
+        self.history = self.local = LocalState(shards, self.shard_of, self.time_ms)
+        self.query, self.view = self.local.query, self.local.view
         self.machines = [machine_at(level, rules or Rules()) for _ in range(shards)]
         self.queues: list[list[Write]] = [[] for _ in range(shards)]
         self.now = 100.0
@@ -145,7 +148,7 @@ class FakeNode:
         self.settings: dict[str, str] = {"riverbus-version": "test"}
         self.peers: list[FakeNode] = []
         self.refusal: BusError | None = None  # of all publishes and reads
-        self.full_shards: set[int] = set()
+        self.full_shards = self.view.full_shards
         self.waiting_reads: list[Done] = []
         self.questions: list[tuple[bytes, Callable[[list[bytes]], None]]] = []
         self.timers: list[tuple[float, int, FakeTimer]] = []
@@ -156,6 +159,8 @@ class FakeNode:
         self.leaders = [1] * shards
         self.has_erased_on_disk = False
         self.registry = Registry(self, HANDLERS)
+
+    machines = property(lambda self: self.local.machines, lambda self, machines: self.local.attach(machines))
 
     # --- Backend ----------------------------------------------------------------------------------------------------
 
@@ -258,6 +263,7 @@ class FakeNode:
         machine, sessions = self.machines[shard], self.registry
         commands = [command for write in writes for command in write.commands]
         applied = machine.apply(machine.applied_index + 1, encode_entry(self.wall_ms(), [encode_batch(1, 1, commands)]))
+        self.local.push_view(shard)
         hand_out(writes, *results_of(applied.results[0], commands, sessions.fanout), sessions.counters)
         results = applied.results[0].results
         if isinstance(results, Runs):
@@ -339,6 +345,7 @@ class FakeNode:
             builder = BatchBuilder(1)
             builder.add_write(LevelSet(LEVEL))
             machine.apply(machine.applied_index + 1, encode_entry(START_MS, [builder.finish(1)]))
+        self.local.attach(self.machines)
 
     def connect(self, version: int = 2, name: str = "client") -> FakeClient:
         return FakeClient(self, version, name)

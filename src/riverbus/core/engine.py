@@ -25,7 +25,6 @@ from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.rounds import ShardTurns
-from riverbus.core.consensus.rule_book import RuleBook
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
@@ -35,6 +34,7 @@ from riverbus.core.explain.explain import Explain
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.leaving import Leaving
+from riverbus.core.local.state import LocalState
 from riverbus.core.places import Places
 from riverbus.core.ports import Done, Links, Snapshots, Topology, Written
 from riverbus.core.regrouping import Regrouping
@@ -98,6 +98,8 @@ class Engine:
         self.timers = Timers()
         self.questions = Questions(links, self.timers)
         self.members = settings.members
+        self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
+        self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS)
         self.edge = Edge(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout
@@ -116,8 +118,7 @@ class Engine:
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
         self.relayer = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `relayer` has something to send
-        self.rules = RuleBook()
-        self.has_special_rules = self.rules.renew(self.machines)
+        self._attach_machines()
         # Shards with a rule of durability `memory`, now or a short time ago. The end of every turn works for them.
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
         self._flush_delay = FlushDelay([shard.early for shard in self.shards], self.timers, touch)
@@ -137,7 +138,7 @@ class Engine:
         self.rows = Rows(self.members, self.shards[ROSTER_SHARD], self.upkeep.agreement, self.change_members)
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
         self.registry.topics.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
-        self.full_shards: set[int] = set()
+        self.full_shards = self.view.full_shards
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
 
     # --- inputs -----------------------------------------------------------------------------------------------------
@@ -330,6 +331,7 @@ class Engine:
         shard = self.shards[replica.shard]
         origin = self.settings.origin
         self.applied_entries += 1
+        self.local.push_view(replica.shard)
         is_early = index > replica.applied_index
         if self._journal.is_on:
             term = replica.term if is_early else replica.applied_term
@@ -375,17 +377,21 @@ class Engine:
         if shard.barriers.known:
             shard.barriers.on_applied()
         if applied.has_new_rules:
-            self.has_special_rules = self.rules.renew(self.machines)
+            self.has_special_rules = self.view.has_special_rules
             self.upkeep.on_rules(shard)
             self._on_memory_rules(shard)
 
     def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        self._attach_machines()
         shard = self.shards[replica.shard]
         shard.keeper.abort()
-        self.has_special_rules = self.rules.renew(self.machines)
         self.registry.on_state_replaced(replica.shard, old, replica.machine)
         shard.install.free(old)
         self.mark(shard.number)
+
+    def _attach_machines(self) -> None:
+        self.local.attach([shard.replica.machine for shard in self.shards])
+        self.has_special_rules = self.view.has_special_rules
 
     def _look_who_belongs(self) -> None:
         """Shard 0 may have another roster."""
@@ -422,11 +428,11 @@ class Engine:
         self.mark(replica.shard)
 
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
+        self._attach_machines()
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(replica.applied_index)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
-        self.has_special_rules = self.rules.renew(self.machines)
         self._look_who_belongs()
         self._on_memory_rules(shard)
         self.registry.on_state_replaced(replica.shard, old, replica.machine)
@@ -452,7 +458,7 @@ class Engine:
                 self.mark(number)
 
     def rule_of(self, channel: bytes) -> ChannelRule:
-        return self.rules.rule_of(self.machine(channel), channel)
+        return self.view.rule_of(channel)
 
     def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
         submit_one(self, None, Publish(channel, kind, payloads), ack=NONE)

@@ -6,7 +6,7 @@ Each has two users, the real world and the simulated one, or is the seam between
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
 
 from riverbus.commands import Command, Eval, ScriptLoad
 from riverbus.core.status import Status
@@ -16,8 +16,11 @@ from riverbus.peer_messages import PeerMessage
 
 if TYPE_CHECKING:
     from riverbus.core.access.users import Access
+    from riverbus.core.history import History
+    from riverbus.core.queries import Answer, Query
     from riverbus.core.state.machine import StateMachine
     from riverbus.core.state.rules import ChannelRule
+    from riverbus.core.view import View
 
 
 class ReplyEncoder(Protocol):
@@ -260,6 +263,18 @@ class Backend(Protocol):
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
         """Like `fresh`, for whole shards."""
         ...
+
+    @overload
+    def query(self, shard: int, query: Query[Answer]) -> Answer: ...
+
+    @overload
+    def query(self, shard: int, query: Command) -> Reply: ...
+
+    @property
+    def history(self) -> History: ...
+
+    @property
+    def view(self) -> View: ...
 
     def machine(self, channel: bytes) -> StateMachine:
         """The local replica's state of the shard that the channel belongs to."""

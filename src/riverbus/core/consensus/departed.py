@@ -15,6 +15,7 @@ from itertools import islice
 
 from riverbus.commands import Attend, PagesLost
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.presence import notified_count
 from riverbus.limits import ATTEND_MAX, ATTEND_TOLD_MAX, DEPARTED_S
 
 
@@ -53,7 +54,7 @@ class Departed:
         gone, told = [], 0
         for pair in islice(attendance.origins.get(origin, ()), ATTEND_MAX):
             gone.append(pair)
-            told += attendance.told_of(origin, pair)
+            told += notified_count(attendance.members(pair[0]), pair[1], origin)
             if told > ATTEND_TOLD_MAX:
                 break
         if gone:

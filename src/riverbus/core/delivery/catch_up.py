@@ -23,14 +23,14 @@ from riverbus.messages import Kind, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.state.channels.history import ReadResult
+    from riverbus.core.history import ReadResult
 
 KINDS = {
     "channel": 1 << Kind.PUBLISH,
     "pattern": 1 << Kind.PUBLISH,
     "shard": 1 << Kind.SPUBLISH,
     "bus": 1 << Kind.PUBLISH | 1 << Kind.SPUBLISH,
-}  # which kinds of messages each space receives, as the mask that `StateMachine.read_after` takes
+}  # which kinds of messages each space receives, as the mask that `History.read_after` takes
 
 
 class CatchUp:
@@ -146,8 +146,11 @@ class CatchUp:
         session = self._session
         space, channel, pattern = key
         after = self._cursors.pop(key)
-        machine = session.backend.machine(channel)
-        result = machine.read_after(channel, after, None, bytes_max, KINDS[space])
+        history = session.backend.history
+        result = history.read_after(channel, after, bytes_max, KINDS[space])
+        if result is None:  # not available yet
+            self._cursors[key] = after
+            return 0
         encoder, stream = session.outbox.encoder, session.outbox.stream
         if result.gap_until is not None:
             session.counters.drop(WINDOW_PASSED, session.label)
@@ -160,7 +163,7 @@ class CatchUp:
             size += sum(map(len, payloads))
         if result.more:
             self._cursors[key] = result.cursor
-        elif after > machine.end(channel):
+        elif after > history.end(channel):
             self._sleeping[key] = after
         elif space == "pattern":
             self._pattern_cursors -= 1

@@ -19,6 +19,7 @@ from riverbus.core.delivery import census
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.core.edge.writing import write
+from riverbus.core.queries import LoggedCounts
 from riverbus.core.state.levels import AT_HOME
 from riverbus.edge_messages import Told
 
@@ -107,9 +108,8 @@ class SubscriberCounts:
         if not self._is_looking:
             return
         self._backend.schedule(self._backend.time() + _LOOK_S, self._look_for_hooks)
-        ours = [
-            machine.attendance.counted for at, machine in enumerate(self._backend.machines) if self._backend.leads(at)
-        ]
+        led = filter(self._backend.leads, self._backend.view.shards)
+        ours = [self._backend.query(shard, LoggedCounts()) for shard in led]
         most, total = limits.COUNTED_CHANNELS_MAX, sum(map(len, ours))
         self._next = self._next if self._next < total else 0
         channels = list(islice(chain.from_iterable(ours), self._next, self._next + most))
@@ -123,7 +123,7 @@ class SubscriberCounts:
         self._written = {channel: at for channel, at in self._written.items() if now - at < _LARGE_S}
         new: defaultdict[int, list[tuple[bytes, int]]] = defaultdict(list)
         for channel, count in counts.items():
-            known = self._backend.machine(channel).attendance.counted.get(channel, count)
+            known = self._backend.query(self._backend.shard_of(channel), LoggedCounts()).get(channel, count)
             if count != known and (count <= _LARGE or channel not in self._written):
                 new[self._backend.shard_of(channel)].append((channel, count))
                 self._written[channel] = now

@@ -29,6 +29,7 @@ from riverbus.commands import Hook, HooksSent
 from riverbus.core.counters import HOOK_REFUSED
 from riverbus.core.edge.wanted import is_for, webhooks_of
 from riverbus.core.edge.writing import write
+from riverbus.core.queries import QueuedHooks
 
 if TYPE_CHECKING:
     from riverbus.core.edge.ports import Poster
@@ -125,7 +126,7 @@ class Hooks:
             self._open[job.shard, job.number] -= 1
             job.life = _NO_LIFE
         for shard, seen in self._seen.items():
-            for number, hook in self._backend.machines[shard].hooks.after(0):
+            for number, hook in self._backend.query(shard, QueuedHooks(0))[0]:
                 if number <= seen and (shard, number) in self._open:
                     self._take(shard, number, hook, new)
 
@@ -141,14 +142,14 @@ class Hooks:
         """The log may have new hooks, and the shards other leaders."""
         if not self._receivers or self.poster is None:
             return
-        for shard, machine in enumerate(self._backend.machines):
+        for shard in self._backend.view.shards:
             if not self._backend.leads(shard):
                 self._forget(shard)
                 continue
-            dropped = machine.hooks.dropped
+            hooks, dropped = self._backend.query(shard, QueuedHooks(self._seen.get(shard, 0)))
             self._counters.dropped[HOOK_REFUSED] += max(dropped - self._dropped.get(shard, dropped), 0)
             self._dropped[shard] = dropped
-            for number, hook in machine.hooks.after(self._seen.get(shard, 0)):
+            for number, hook in hooks:
                 self._seen[shard] = number
                 self._take(shard, number, hook)
         for receiver in self._receivers:

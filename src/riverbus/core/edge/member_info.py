@@ -15,7 +15,7 @@ from riverbus import limits
 from riverbus.edge_messages import decode_json
 
 if TYPE_CHECKING:
-    from riverbus.core.state.attendance import Present
+    from riverbus.core.presence import Present
 
 _MIDDLE = b',"user_info":'  # within JSON text the quotes would have a backslash
 

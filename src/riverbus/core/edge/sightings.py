@@ -71,10 +71,10 @@ class Sightings:
         if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
             session.tell(CACHE_MISS, {}, name)
             return
-        last = self._backend.machine(channel).last_id(channel)
+        last = self._backend.history.last_id(channel)
 
         def tell() -> None:
-            if channel in session.subscribed["bus"] and self._backend.machine(channel).last_id(channel) == last:
+            if channel in session.subscribed["bus"] and self._backend.history.last_id(channel) == last:
                 session.tell(CACHE_MISS, {}, name)
 
         waiting = self._missing.setdefault(channel, [])
@@ -106,14 +106,14 @@ class Sightings:
     def _write(self, shard: int) -> None:
         sequence, some = self._writing[shard]
         hooks = tuple([each.hook for each in some])
-        is_known = self._backend.machines[shard].level >= AT_HOME
+        is_known = self._backend.view.levels[shard] >= AT_HOME
         noun = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
         write(self._backend, shard, noun, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
         """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
         now, oldest = self._backend.time(), self._writing[shard][1][0].at
-        counts_once = self._backend.machines[shard].level >= AT_HOME
+        counts_once = self._backend.view.levels[shard] >= AT_HOME
         can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)
         if can_repeat and now - oldest < limits.PAGE_JOIN_S:
             self._backend.schedule(now + _RETRY_S, partial(self._write, shard))

@@ -16,19 +16,11 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Attend, Attendee, CountSubscribers
+from riverbus.core.presence import MemberChange, Pair, Present
 from riverbus.limits import ATTENDEES_MAX
 
 ATTENDEE_COST = 600  # the memory of an origin that holds a member, without names and info
 ROOM_COST = 400
-
-Pair = tuple[bytes, bytes]  # channel and member
-
-
-class Present(msgspec.Struct, frozen=True, gc=False):
-    """A member that is present. `info` comes from the first origin; later origins do not change it."""
-
-    info: bytes
-    origins: tuple[int, ...]
 
 
 class Room(msgspec.Struct):
@@ -37,14 +29,6 @@ class Room(msgspec.Struct):
     epoch: int
     members: dict[bytes, Present]
     hooks: int = 0
-
-
-class MemberChange(NamedTuple):
-    channel: bytes
-    member: bytes
-    info: bytes
-    has_come: bool
-    hooks: tuple[str, ...] = ()  # the names of the hooks that the app wants for this change
 
 
 class FrozenRoom(NamedTuple):

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import NamedTuple, cast
 
+from riverbus.core.history import ReadResult
 from riverbus.core.state.channels.channel import Channel, Head
 from riverbus.core.state.channels.chunks import FIRST_ID, PIECE_BYTES, Piece, lengths_of, summarize, walk
 from riverbus.messages import SEQ_MAX, Message, MessageId
@@ -22,15 +23,6 @@ PIECES_PER_READ_MAX = 4096  # one `read_after` looks at no more pieces, even if 
 STEPS_TO_NEXT_ID_MAX = 32  # pieces that `read_ids` passes over before it searches again
 NOTHING = Head(0, 0, 0, 0)
 first_id_of = cast("Callable[[bytes | None], tuple[int, int]]", FIRST_ID.unpack_from)  # of a chunk that is not freed
-
-
-class ReadResult(NamedTuple):
-    """Messages after the asked id up to `gap_until` were dropped. If there are `more`, read on after `cursor`."""
-
-    gap_until: MessageId | None
-    runs: list[tuple[int, MessageId, list[bytes]]]
-    cursor: MessageId
-    more: bool
 
 
 class Stored(NamedTuple):

@@ -1,0 +1,53 @@
+"""Answers the queries of core/queries.py from a state machine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from riverbus.core import queries
+from riverbus.core.state.channels.history import dropped_until, pieces_from
+from riverbus.core.state.machine import StateMachine
+
+
+def _subscriber_lag(
+    machine: StateMachine, query: queries.SubscriberLag, now_ms: int
+) -> tuple[float, float | None] | None:
+    """Assumes that messages keep coming at their past rate. At a limit of the rule, each drops the oldest one."""
+    if (view := machine.view(query.channel)) is None:
+        return None
+    channel, cut_ms = view
+    if (unread := next(pieces_from(channel, *max(query.after.next(), (cut_ms + 1, 0))), None)) is None:
+        return None
+    if dropped_until(channel, cut_ms) > query.after:
+        return max(0, now_ms - query.after.ms) / 1000, 0.0
+    late_s = max(0, now_ms - unread.ms) / 1000
+    if channel.is_explicit:  # a stream is trimmed by its clients
+        return late_s, None
+    oldest, rule = next(pieces_from(channel, cut_ms + 1, 0)), machine.rule_of(query.channel)
+    covered_s = max(1, now_ms - oldest.ms) / 1000
+    ahead_s = (unread.ms - oldest.ms) / 1000  # for so long, older messages are dropped first
+    left = [(unread.ms + rule.age_ms - now_ms) / 1000]
+    for size, most in ((channel.length, rule.count), (channel.retained_bytes, rule.bytes)):
+        if size:
+            left.append(ahead_s + max(0, most - size) / size * covered_s)
+    return late_s, max(0.0, round(min(left), 1))
+
+
+def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: int) -> queries.Changes:
+    channels = machine.partition(query.partition)
+    last_ids = [(channel.name, channel.last_id) for channel in channels if channel.last_ms > query.after.ms]
+    last_ids += machine.forgotten_after(query.after, query.partition)
+    return queries.Changes(last_ids, len(channels), machine.forgotten_until)
+
+
+ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
+    queries.AppliedIndex: lambda machine, *_: machine.applied_index,
+    queries.AppliedTime: lambda machine, *_: machine.time_ms,
+    queries.Members: lambda machine, query, _: machine.attendance.members(query.channel),
+    queries.IsPresenceFull: lambda machine, *_: machine.attendance.is_full,
+    queries.LoggedCounts: lambda machine, *_: machine.attendance.counted,
+    queries.QueuedHooks: lambda machine, query, _: (machine.hooks.after(query.after), machine.hooks.dropped),
+    queries.SubscriberLag: _subscriber_lag,
+    queries.ChangedChannels: _changed_channels,
+}

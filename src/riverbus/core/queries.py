@@ -1,0 +1,69 @@
+"""What sessions ask about a shard with `Backend.query`, besides commands that read. core/local/answers.py answers.
+
+Queries and answers are plain data. An answer is read-only, and valid until the shard applies its next entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Generic, NamedTuple, TypeVar
+
+from msgspec import Struct
+
+from riverbus.commands import Hook
+from riverbus.core.presence import Present
+from riverbus.messages import MessageId
+
+Answer = TypeVar("Answer")
+
+
+class Query(Struct, Generic[Answer]):
+    """The parameter is the type of the answer."""
+
+
+class AppliedIndex(Query[int]):
+    """The index of the last entry that was applied."""
+
+
+class AppliedTime(Query[int]):
+    """The time of the last entry that was applied, in milliseconds."""
+
+
+class Members(Query[Mapping[bytes, Present]]):
+    """The members of a presence channel by id, in the order in which they joined."""
+
+    channel: bytes
+
+
+class IsPresenceFull(Query[bool]):
+    """Does the shard have as many members as it may?"""
+
+
+class LoggedCounts(Query[Mapping[bytes, int]]):
+    """The last logged count of each channel whose app has a webhook for it."""
+
+
+class QueuedHooks(Query[tuple[list[tuple[int, Hook]], int]]):
+    """The waiting webhook events with numbers above `after`, and how many the queue has ever dropped."""
+
+    after: int
+
+
+class SubscriberLag(Query[tuple[float, float | None] | None]):
+    """How many seconds a subscriber is behind, and in how many it loses messages, if ever. None: it is not behind."""
+
+    channel: bytes
+    after: MessageId
+
+
+class Changes(NamedTuple):
+    last_ids: list[tuple[bytes, MessageId]]
+    scanned: int  # channels
+    forgotten_until: MessageId  # channels whose names the shard has forgotten had no id above this
+
+
+class ChangedChannels(Query[Changes]):
+    """The channels with messages after an id, among those whose `crc32(name) % PARTITIONS` is `partition`."""
+
+    partition: int
+    after: MessageId
