@@ -7,15 +7,14 @@ with `--admin` the ports of any nodes, which want the operator's token.
 from __future__ import annotations
 
 import asyncio
-import http.client
 import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from glob import iglob
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
@@ -23,8 +22,11 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.options import TlsFiles, secret_in, tls_options, with_options
-from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in
+from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_address, parse_duration
+
+if TYPE_CHECKING:
+    import httpx
 
 TIMEOUT_S = 2.0
 _CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
@@ -218,7 +220,7 @@ def ask(
 ) -> tuple[int, Any]:
     """The status code, and the answer as decoded JSON or text. Uses HTTPS if `tls` is given. Raises OSError."""
     with requested(place, path, token, tls, method, given, timeout_s) as response:
-        return response.status, decoded(response.read())
+        return response.status_code, decoded(response.read())
 
 
 def decoded(body: bytes) -> Any:
@@ -238,26 +240,44 @@ def requested(
     method: str = "GET",
     given: Mapping[str, object] | None = None,
     timeout_s: float = TIMEOUT_S,
-) -> Iterator[http.client.HTTPResponse]:
+) -> Iterator[httpx.Response]:
     """The response, to read its body within the block. `given` is sent as JSON. Raises OSError, also in the block."""
-    headers = {} if token is None else {"Authorization": f"Bearer {token}"}
-    connection = _connection(place, tls, timeout_s)
-    try:
+    import httpx  # the import takes a tenth of a second, which commands that ask no node should not pay
+
+    if isinstance(place, Path):
+        connect_in(place, timeout_s).close()  # explains a failure, after which httpx would also leak its socket
+    origin = "http://localhost" if isinstance(place, Path) else f"{'https' if tls else 'http'}://{place}"
+    headers = {} if token is None else {b"Authorization": f"Bearer {token}".encode("latin-1", "replace")}
+    body = None if given is None else msgspec.json.encode(given)
+    extensions = {"timeout": httpx.Timeout(timeout_s).as_dict()}
+    with ExitStack() as stack:
         try:
-            connection.request(method, path, None if given is None else msgspec.json.encode(given), headers)
-            response = connection.getresponse()
-        except (ConnectionResetError, BrokenPipeError, ssl.SSLError) as error:
+            socket = stack.enter_context(named_in(place)) if isinstance(place, Path) else None
+            # A bare transport uses no proxy. Without TLS, verify=False only saves loading the system's certificates.
+            transport = stack.enter_context(httpx.HTTPTransport(verify=tls or False, uds=socket))
+            request = httpx.Request(method, origin + path, headers=headers, content=body, extensions=extensions)
+            response = stack.enter_context(closing(transport.handle_request(request)))
+        except httpx.LocalProtocolError:  # its text would show the token
+            raise OSError("the token has characters that an HTTP header cannot hold") from None
+        except (httpx.RemoteProtocolError, httpx.ReadError, httpx.WriteError) as error:
             raise OSError(_why_closed(error, place, tls)) from error
-        yield response
-    except http.client.IncompleteRead as error:
-        raise OSError(f"{place} did not finish its answer") from error
-    except http.client.HTTPException as error:
-        raise OSError(f"{place} does not speak HTTP: is this the port of admin.listen?") from error
-    finally:
-        connection.close()
+        except (httpx.TransportError, httpx.InvalidURL) as error:
+            raise OSError(_why_unanswered(error, place, tls)) from error
+        try:
+            yield response
+        except httpx.TransportError as error:
+            raise OSError(f"{place} did not finish its answer") from error
 
 
-def _why_closed(error: OSError, place: Place, tls: ssl.SSLContext | None) -> str:
+def _why_unanswered(error: BaseException, place: Place, tls: ssl.SSLContext | None) -> str:
+    while not isinstance(error, OSError) and error.__context__ is not None:  # httpx wraps the socket's error
+        error = error.__context__
+    if isinstance(error, ConnectionResetError | BrokenPipeError | ssl.SSLError):
+        return _why_closed(error, place, tls)
+    return output.reason(error)
+
+
+def _why_closed(error: BaseException, place: Place, tls: ssl.SSLContext | None) -> str:
     """A node with TLS says nothing to a client without TLS, or without the certificate that it wants."""
     if isinstance(place, Path):
         return f"{place} closed the connection without an answer"
@@ -266,7 +286,7 @@ def _why_closed(error: OSError, place: Place, tls: ssl.SSLContext | None) -> str
     if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return "it does not speak TLS: leave out --tls-ca, or is this not the port of admin.listen?"
     if tls is None:
-        return "it closed the connection without an answer: if it uses admin.tls, give --tls-ca"
+        return "it does not speak HTTP: if it uses admin.tls, give --tls-ca, or is this not the port of admin.listen?"
     return (
         "it closed the connection: if it uses admin.tls.ca, it wants a certificate (--tls-cert), and its log says more"
     )
@@ -277,20 +297,3 @@ def reasons_of(status: int, answer: Any) -> list[str]:
     if status == 401:
         return [f"{answer}: see --token-file, or set {TOKEN_VARIABLE}"]
     return [str(reason) for reason in answer["reasons"]] if isinstance(answer, dict) else [str(answer)]
-
-
-def _connection(place: Place, tls: ssl.SSLContext | None, timeout_s: float) -> http.client.HTTPConnection:
-    if isinstance(place, Path):
-        return _SocketConnection(place, timeout_s)
-    if tls is None:
-        return http.client.HTTPConnection(place.host, place.port, timeout=timeout_s)
-    return http.client.HTTPSConnection(place.host, place.port, timeout=timeout_s, context=tls)
-
-
-class _SocketConnection(http.client.HTTPConnection):
-    def __init__(self, data: Path, timeout_s: float) -> None:
-        super().__init__("localhost", timeout=timeout_s)
-        self._data = data
-
-    def connect(self) -> None:
-        self.sock = connect_in(self._data, self.timeout)

@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from datetime import UTC, datetime
-from http.client import HTTPResponse
+from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
@@ -29,7 +29,7 @@ from riverbus.quoting import shell_word
 from riverbus.runtime.disk.snapshot_format import uncache
 
 if TYPE_CHECKING:
-    from riverbus.core.state.backup import Header, Readable
+    from riverbus.core.state.backup import Header
     from riverbus.runtime.disk.salvage import Salvage
 
 _HEED_SIGNALS_S = 1.0
@@ -56,9 +56,9 @@ def save(cluster: Cluster, file: File, json: Json = False) -> None:
     begun_at = time.monotonic()
     try:
         with nullcontext(sys.stdout.buffer) if file == "-" else new_file(Path(file)) as target:
-            opened, response = _begin(cluster)
+            opened, chunks = _begin(cluster)
             with opened:
-                reader = BackupReader(_Copied(response, target, file != "-"))
+                reader = BackupReader(_Copied(chunks, target, file != "-"))
                 rows = [
                     {"shard": section.shard, "entry": section.index, "bytes": sum(map(len, slices))}
                     for section, slices in reader.sections()
@@ -80,14 +80,18 @@ class _Copied:
     A file is synced again and again: one flush at the end would stall the log of a node that uses the same disk.
     """
 
-    def __init__(self, source: Readable, target: BinaryIO, is_file: bool) -> None:
-        self._source = source
+    def __init__(self, chunks: Iterator[bytes], target: BinaryIO, is_file: bool) -> None:
+        self._chunks = chunks
+        self._chunk = BytesIO()
         self._target = target
         self._is_file = is_file
         self._unsynced = 0
 
     def read(self, size: int) -> bytes:
-        data = self._source.read(size)
+        data = self._chunk.read(size)
+        if size and not data:
+            self._chunk = BytesIO(next(self._chunks, b""))
+            data = self._chunk.read(size)
         self._target.write(data)
         self._unsynced += len(data)
         if self._is_file and self._unsynced >= SNAPSHOT_SYNC_BYTES:
@@ -98,16 +102,16 @@ class _Copied:
         return data
 
 
-def _begin(cluster: Cluster) -> tuple[ExitStack, HTTPResponse]:
-    """The response of the first node that can make a backup now. Ends the command if none can."""
+def _begin(cluster: Cluster) -> tuple[ExitStack, Iterator[bytes]]:
+    """The response body of the first node that can make a backup now. Ends the command if none can."""
     problems = []
     for place in cluster.places:
         opened = ExitStack()
         try:
             response = opened.enter_context(requested(place, "/backup", cluster.token, cluster.tls, timeout_s=_STALL_S))
-            if response.status == 200:
-                return opened, response
-            problems += [f"{place}: {reason}" for reason in reasons_of(response.status, decoded(response.read()))]
+            if response.status_code == 200:
+                return opened, response.iter_raw(_MIB)
+            problems += [f"{place}: {reason}" for reason in reasons_of(response.status_code, decoded(response.read()))]
         except OSError as error:
             problems.append(f"{place}: {output.reason(error)}")
         opened.close()
