@@ -131,6 +131,7 @@ check: setup
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/python -m tools.check_house
 	cargo fmt --manifest-path native/Cargo.toml --check
 	cargo clippy --manifest-path native/Cargo.toml --locked --all-targets --quiet -- -D warnings
@@ -146,7 +147,7 @@ wheel: setup $(VENV)/.zig
 	rm -rf dist
 	PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR="$(CURDIR)/native/target" MATURIN_NO_MISSING_BUILD_BACKEND_WARNING=1 \
 		maturin build --release --locked --sdist --zig --compatibility manylinux_2_28 --out dist
-	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --no-cache-dir \
+	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --no-cache --no-logo-dir \
 		--config-settings native=false --wheel-dir dist dist/*.tar.gz
 	$(PYTEST) -m long -v tests/deploy/test_packages.py
 

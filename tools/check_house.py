@@ -1,6 +1,6 @@
 """Checks the rules of this repository that no linter knows. `make check` runs it.
 
-- Imports go one way, and pure parts stay pure: see tools/check_imports.py.
+- Every module is used, and core/ and wire/ have no coroutines. The rules for imports are in pyproject.toml.
 - Calls that differ between systems stay in one module: see tools/check_portable.py.
 - Functions, files and headers have a greatest length.
 - A class name is used once in commands/ and core/.
@@ -18,13 +18,14 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools import check_imports, check_portable
+from tools import check_portable
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
 FILE_LINES_MAX = 600
 HEADER_LINES_MAX = 12
 
+PROGRAMS = frozenset({"riverbus", "riverbus.cli.__main__", "riverbus.cli.main"})
 DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md")
 _FILE_NAME = re.compile(r"(?<![\w./~-])[\w.-][\w./-]*\.(?:py|rs|md|toml|lock|txt)\b")  # not absolute paths
 _COMMENT = re.compile(r"(?:^|\s)(?:#|//).*")
@@ -36,9 +37,9 @@ def check(root: Path) -> list[str]:
     """All that breaks a rule, one line each."""
     found = modules(root)
     package = [module for module in found if module.is_package_file]
-    problems = [*check_imports.check(package), *check_portable.check(root, package), *repeated_classes(package)]
+    problems = [*dead_modules(package), *check_portable.check(root, package), *repeated_classes(package)]
     for module in package:
-        problems += header(module)
+        problems += [*header(module), *coroutines(module)]
     for module in found:
         problems += [*lengths(module), *left_to_do(module)]
         if module.path.parts[0] == "tests":
@@ -80,6 +81,35 @@ def sleeps(module: Module) -> Iterator[str]:
             yield f"{module.path}:{node.lineno}: a test waits for the thing itself, not for time"
         if isinstance(node, ast.ImportFrom) and node.module == "time" and any(a.name == "sleep" for a in node.names):
             yield f"{module.path}:{node.lineno}: a test waits for the thing itself, not for time"
+
+
+def coroutines(module: Module) -> Iterator[str]:
+    """The simulator runs the core and the codecs without an event loop."""
+    if (layer := module.path.parts[2]) in ("core", "wire"):
+        for node in module.nodes:
+            if isinstance(node, ast.AsyncFunctionDef | ast.Await):
+                yield f"{module.path}:{node.lineno}: {layer}/ never waits"
+
+
+def dead_modules(package: list[Module]) -> Iterator[str]:
+    """Modules that no other one of the package imports; tests don't count."""
+    used = {name for module in package for name in _lazily_imported(module)}
+    for module in package:
+        for _, name in module.imported:
+            used |= {name, name.rpartition(".")[0]} - {module.name}
+    for module in package:
+        is_used = (
+            module.name in used or module.path.name == "__init__.py" or module.name.startswith("riverbus.contrib.")
+        )
+        if not is_used and module.name not in PROGRAMS:
+            yield f"{module.path}: nothing imports it"
+
+
+def _lazily_imported(module: Module) -> Iterator[str]:
+    """Dotted names in strings, as in the table of `riverbus/__init__.py`."""
+    for node in module.nodes:
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node.value.startswith("riverbus."):
+            yield node.value
 
 
 def repeated_classes(package: list[Module]) -> Iterator[str]:
