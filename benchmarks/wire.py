@@ -44,6 +44,20 @@ REQUESTS: dict[str, list[bytes]] = {
     "PUBLISH, one channel, 100 B with CRLF": [encode(b"PUBLISH", b"chan", b"x" * 98 + b"\r\n")] * COUNT,
     "PUBLISH, 50 channels, 60-140 B": [encode(b"PUBLISH", b"chan%d" % (n % 50), varied(n)) for n in range(COUNT)],
     "XADD, one field of 100 B": [encode(b"XADD", b"chan", b"*", b"f", b"x" * 100)] * COUNT,
+    **{
+        line: [encode(*line.replace("#", str(n + 1)).encode().split()) for n in range(COUNT)]
+        for line in (
+            "XADD s# MAXLEN ~ 5000 * f v#",
+            "XADD s# #-1 f v#",
+            "SET k# v# EX 60",
+            "SET k# v# PX #",
+            "EXPIRE k# 60",
+            "XACK s# g #-0",
+            "XREAD BLOCK 0 STREAMS s# #-0",
+            "XREADGROUP GROUP g c# STREAMS s# >",
+            "EVALSHA digest 1 k# v#",
+        )
+    },
     "PING": [encode(b"PING")] * COUNT,
 }
 

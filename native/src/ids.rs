@@ -8,7 +8,14 @@ use pyo3::types::{PyBytes, PyIterator, PyList, PySlice, PyTuple};
 use rmp::{decode, encode};
 
 use crate::nouns::{message_id, Id};
-use crate::requests::number;
+use crate::resp::number;
+
+/// `ms-seq`, in canonical form.
+pub fn parse_id(text: &[u8]) -> Option<Id> {
+    let (ms, rest) = number(text)?;
+    let (seq, []) = number(rest.strip_prefix(b"-")?)? else { return None };
+    Some((ms, seq))
+}
 
 #[pyclass(frozen, sequence, module = "riverbus._native")]
 pub struct Ids(pub Vec<Id>);
@@ -23,13 +30,7 @@ impl Ids {
 impl Ids {
     #[staticmethod]
     fn parse(arguments: &Bound<'_, PyList>) -> Option<Ids> {
-        let mut ids = Vec::with_capacity(arguments.len());
-        for argument in arguments {
-            let (ms, rest) = number(argument.extract::<&[u8]>().ok()?)?;
-            let (seq, []) = number(rest.strip_prefix(b"-")?)? else { return None };
-            ids.push((ms, seq));
-        }
-        Some(Ids(ids))
+        arguments.iter().map(|argument| parse_id(argument.extract().ok()?)).collect::<Option<_>>().map(Ids)
     }
 
     #[staticmethod]

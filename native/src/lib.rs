@@ -1,6 +1,6 @@
 //! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
 //! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
-//! entry (runs.rs), the messages of a run (payloads.rs) and the arguments of a request (requests.rs). The retained
+//! entry (runs.rs) and the messages of a run (payloads.rs). The RESP codec is in resp/. The retained
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
@@ -52,7 +52,6 @@ mod pending;
 mod raft;
 mod random;
 mod removal;
-mod requests;
 mod resp;
 mod runs;
 mod sizes;
@@ -68,6 +67,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<log::Log>()?;
     module.add_class::<resp::replies::RespEncoder>()?;
+    module.add_class::<resp::requests::RequestBuffer>()?;
+    module.add_class::<resp::requests::RequestReader>()?;
+    module.add_class::<resp::templates::Templates>()?;
     module.add_class::<raft::Raft>()?;
     module.add_class::<raft::groups::Groups>()?;
     module.add_class::<raft::ready::Ready>()?;
@@ -79,7 +81,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<pending::PendingEntry>()?;
     module.add_class::<runs::Runs>()?;
     module.add_class::<tally::Tally>()?;
-    module.add_class::<requests::PublishModel>()?;
     module.add_function(wrap_pyfunction!(channel::append::append_runs, module)?)?;
     module.add_function(wrap_pyfunction!(channel::append::append_capped, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
@@ -88,9 +89,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
-    module.add_function(wrap_pyfunction!(requests::resp_bulks, module)?)?;
-    module.add_function(wrap_pyfunction!(requests::resp_commands, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
+    module.add("ProtocolError", py.get_type::<resp::requests::ProtocolError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
     module.add("ProposalDropped", py.get_type::<errors::ProposalDropped>())?;
     module.add("BadMessage", py.get_type::<errors::BadMessage>())?;

@@ -65,18 +65,6 @@ pub fn split<'py>(
     PyList::new(py, payloads.ok_or_else(damaged)?)
 }
 
-fn write_header(out: &mut Vec<u8>, mark: u8, number: usize) {
-    out.push(mark);
-    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-    out.extend_from_slice(b"\r\n");
-}
-
-pub fn write_bulk(out: &mut Vec<u8>, item: &[u8]) {
-    write_header(out, b'$', item.len());
-    out.extend_from_slice(item);
-    out.extend_from_slice(b"\r\n");
-}
-
 pub fn slices_of<'a>(payloads: &'a Bound<'_, PyTuple>) -> PyResult<Vec<&'a [u8]>> {
     let mut slices = Vec::with_capacity(payloads.len());
     for payload in payloads.iter_borrowed() {

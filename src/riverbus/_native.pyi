@@ -1,10 +1,10 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self, final, overload
 
-from riverbus.commands import Command, Publish, XAdd, XAddCapped
+from riverbus.commands import Command, Publish, XAddCapped
 from riverbus.core.state.channels.channel import ChannelKey
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.entries import Run, RunResult
@@ -391,34 +391,41 @@ def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | N
     Raises ValueError if they do not fit into `data`.
     """
 
-def resp_bulks(data: bytes, at: int, count: int, bulk_bytes_max: int) -> tuple[list[bytes], int]:
-    """At most `count` bulk strings from `at` on, and where they end.
+class ProtocolError(Exception):
+    """The client broke the protocol. The text is for the client."""
 
-    It stops before one that is incomplete, longer than `bulk_bytes_max`, or not in canonical form.
-    """
+class RequestBuffer:
+    """One connection's bytes that are not commands yet."""
 
-def resp_commands(
-    data: bytes, at: int, window_bytes: int, enough_args: int, bulk_bytes_max: int
-) -> tuple[list[list[bytes]], int]:
-    """The arrays of such bulk strings at the start of `data[at:at + window_bytes]`, and where they end.
-
-    It stops before an empty array, and when those so far have `enough_args` together.
-    """
+    held_bytes: int
+    has_more: bool  # some of them have not been looked at
+    is_broken: bool  # after a ProtocolError, all input is ignored
+    def hold(self, data: bytes) -> None:
+        """Keeps `data` for a later read."""
 
 @final
-class PublishModel:
-    """Reads commands that are `name`, a channel and a payload, as nouns `like` the given one.
+class RequestReader:
+    """`split` gives the arguments of an inline command. `refuse` gives the stand-in for a command that is too large."""
 
-    With `options` they are XADDs: `name`, a key, these options with the id, and any fields. `bounds` is the `_Bounds`
-    of wire/redis/protocol.py.
-    """
+    def __new__(
+        cls,
+        limits: object,
+        parser: Callable[[list[bytes]], Command],
+        split: Callable[[bytes], tuple[bytes, ...]],
+        refuse: Callable[[str], Command],
+        stop_after: Sequence[type],
+    ) -> RequestReader: ...
+    def read(self, buffer: RequestBuffer, data: bytes, commands: list[Command]) -> None:
+        """Appends the commands that `data` completes, and leaves the rest in `buffer`. Raises ProtocolError."""
 
-    def __new__(cls, like: Publish | XAdd, name: bytes, options: tuple[bytes, ...], bounds: object) -> PublishModel: ...
-    def read(self, data: bytes, at: int, nouns: list[Command], open_bytes: int | None, /) -> tuple[int, int]:
-        """Appends the publishes from `at` on. Returns where they end, and the bytes of the last noun's payloads.
+@final
+class Templates:
+    """`parse` with a cache. `layouts` are the commands' names, each with its `CommandRow.layout`."""
 
-        With `open_bytes`, the last noun is such a publish already, has so many bytes, and may grow.
-        """
+    def __new__(
+        cls, layouts: list[tuple[bytes, str]], parse: Callable[[list[bytes]], Command], publish: type, limits: object
+    ) -> Templates: ...
+    def __call__(self, args: Sequence[bytes]) -> Command: ...
 
 class RespEncoder:
     """`types` are the classes of replies. `database_prefix`: how the prefix of a stored key begins, and its length."""

@@ -1,5 +1,7 @@
 """`Ids` is what a tuple of ids is: in Python, and in the log."""
 
+import re
+
 import msgspec
 import pytest
 from hypothesis import given
@@ -32,3 +34,9 @@ def test_damaged_bytes_are_judged_as_msgspec_does(plain: tuple[MessageId, ...], 
     if (ids := Ids.unpack(packed)) is not None:
         assert tuple(ids) == msgspec.msgpack.decode(packed, type=tuple[MessageId, ...])
     assert Ids.unpack(b"\xdd\xff\xff\xff\xff" + packed) is None
+
+
+@given(st.from_regex(rb"[0-9]{0,22}-?[0-9]{0,22}[ x]?", fullmatch=True) | st.just(b"%d-%d" % (2**64 - 1, 2**64 - 1)))
+def test_only_whole_ids_of_64_bits_are_parsed(id_: bytes) -> None:
+    parts = re.fullmatch(rb"(0|[1-9][0-9]*)-(0|[1-9][0-9]*)", id_)
+    assert (Ids.parse([b"1-1", id_]) is not None) == (parts is not None and max(map(int, parts.groups())) < 2**64)

@@ -6,10 +6,10 @@ use pyo3::exceptions::{PyBufferError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
 
+use super::CRLF;
 use crate::nouns::Id;
 use crate::payloads::{damaged, items, length_of, LENGTH_BYTES};
 
-const CRLF: &[u8] = b"\r\n";
 /// `Kind.XADD`: the body of such a message holds fields.
 const XADD: u8 = 2;
 /// A string of this size bypasses the buffer, so that it is copied only once.
@@ -77,7 +77,7 @@ fn ids((ms, first): Id) -> impl Iterator<Item = Id> {
 struct Output<'a, 'py> {
     encoder: &'a RespEncoder,
     buffer: Vec<u8>,
-    /// Large strings, each with the offset in `buffer` where it belongs.
+    /// Large strings, each with its offset in `buffer`. Also one that may be the whole reply, and then is not copied.
     large: Vec<(usize, Bound<'py, PyBytes>)>,
     large_bytes: usize,
     bytes_max: usize,
@@ -129,7 +129,7 @@ impl<'a, 'py> Output<'a, 'py> {
     fn raw(&mut self, data: &Value<'py>) -> PyResult<()> {
         let data = data.cast::<PyBytes>()?;
         match data.as_bytes() {
-            small if small.len() < LARGE_BYTES => self.buffer.extend(small),
+            small if small.len() < LARGE_BYTES && !self.buffer.is_empty() => self.buffer.extend_from_slice(small),
             large => {
                 self.large_bytes += large.len();
                 self.large.push((self.buffer.len(), data.clone()));
@@ -139,14 +139,14 @@ impl<'a, 'py> Output<'a, 'py> {
     }
 
     fn either(&mut self, resp2: &[u8], resp3: &[u8]) -> PyResult<()> {
-        self.buffer.extend(if self.encoder.is_resp3 { resp3 } else { resp2 });
+        self.buffer.extend_from_slice(if self.encoder.is_resp3 { resp3 } else { resp2 });
         Ok(())
     }
 
     fn header(&mut self, mark: u8, number: impl itoa::Integer) {
         self.buffer.push(mark);
-        self.buffer.extend(itoa::Buffer::new().format(number).as_bytes());
-        self.buffer.extend(CRLF);
+        self.buffer.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        self.buffer.extend_from_slice(CRLF);
     }
 
     /// In RESP2, every aggregate is an array.
@@ -156,18 +156,18 @@ impl<'a, 'py> Output<'a, 'py> {
 
     fn string<const N: usize>(&mut self, mark: u8, parts: [&[u8]; N]) {
         self.header(mark, parts.iter().map(|part| part.len()).sum::<usize>());
-        parts.into_iter().for_each(|part| self.buffer.extend(part));
-        self.buffer.extend(CRLF);
+        parts.into_iter().for_each(|part| self.buffer.extend_from_slice(part));
+        self.buffer.extend_from_slice(CRLF);
     }
 
     fn bulk(&mut self, data: &Value<'py>) -> PyResult<()> {
         self.header(b'$', data.len()?);
-        self.raw(data).map(|()| self.buffer.extend(CRLF))
+        self.raw(data).map(|()| self.buffer.extend_from_slice(CRLF))
     }
 
     fn line(&mut self, mark: u8, text: &Value<'py>) -> PyResult<()> {
         self.buffer.push(mark);
-        self.raw(&utf8(text)?).map(|()| self.buffer.extend(CRLF))
+        self.raw(&utf8(text)?).map(|()| self.buffer.extend_from_slice(CRLF))
     }
 
     fn id(&mut self, (ms, seq): Id) {
@@ -183,7 +183,7 @@ impl<'a, 'py> Output<'a, 'py> {
     }
 
     fn repeated(&mut self, value: i64, times: usize) {
-        self.buffer.extend(format!(":{value}\r\n").repeat(times).as_bytes());
+        self.buffer.extend_from_slice(format!(":{value}\r\n").repeat(times).as_bytes());
     }
 
     /// The shortest digits that read back the same; a whole number has no point.
@@ -234,12 +234,12 @@ impl<'a, 'py> Output<'a, 'py> {
         for (id, body) in ids(first).zip(bodies.try_iter()?) {
             let body = body?;
             self.check_room(body.len()?)?;
-            self.buffer.extend(b"*2\r\n");
+            self.buffer.extend_from_slice(b"*2\r\n");
             self.id(id);
             if kind == XADD {
                 self.fields(body.extract()?).ok_or_else(damaged)?;
             } else {
-                self.buffer.extend(b"*2\r\n$7\r\nmessage\r\n");
+                self.buffer.extend_from_slice(b"*2\r\n$7\r\nmessage\r\n");
                 self.bulk(&body)?;
             }
         }
@@ -314,8 +314,9 @@ impl RespEncoder {
         head.aggregate_header(b'>', length);
         [kind.as_bytes()].into_iter().chain(pattern).chain([channel]).for_each(|name| head.string(b'$', [name]));
         let mut out = Output::new(self);
+        out.buffer.reserve(payloads.len()? * LARGE_BYTES / 2);
         for payload in payloads.try_iter()? {
-            out.buffer.extend(&head.buffer);
+            out.buffer.extend_from_slice(&head.buffer);
             if let Some(id) = ids.as_mut().and_then(Iterator::next) {
                 out.id(id);
             }

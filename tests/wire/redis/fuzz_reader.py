@@ -16,7 +16,7 @@ from riverbus.commands import Answered, Command, Malformed, Publish
 from riverbus.limits import CHANNEL_BYTES_MAX, COMMAND_BYTES_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.protocol import RedisProtocol
-from riverbus.wire.redis.table import ROWS, noun_of
+from riverbus.wire.redis.table import ROWS, parse
 from tests.wire.redis import slow_reader as resp_reference
 
 TOKENS = [
@@ -56,7 +56,7 @@ def received(data: bytes, cuts: Iterable[int], *, authenticated: bool) -> list[C
 def expected(data: bytes, *, authenticated: bool) -> list[Command]:
     parsed = resp_reference.parse(data, is_trusted=authenticated)
     nouns = [
-        Answered(ErrorReply(f"ERR {args}")) if isinstance(args, str) else noun_of(args, is_stranger=not authenticated)
+        Answered(ErrorReply(f"ERR {args}")) if isinstance(args, str) else parse(args, is_authenticated=authenticated)
         for args in parsed.commands
     ]
     if parsed.error is not None:

@@ -14,7 +14,7 @@ from riverbus.limits import (
     INLINE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
 )
-from riverbus.wire.redis.reader import (
+from riverbus.wire.redis.protocol import (
     HEADER_BYTES_MAX,
     UNAUTHENTICATED_ARGS_MAX,
     UNAUTHENTICATED_BULK_BYTES_MAX,

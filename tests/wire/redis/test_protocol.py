@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from riverbus.commands import Command, Publish, Traced
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from riverbus.wire.redis.protocol import RedisProtocol
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import parse
 from tests.wire.redis.fuzz_reader import check_runs
 from tests.wire.redis.slow_reader import encode
 
@@ -91,7 +91,7 @@ def test_runs_say_what_their_commands_say_alone(chunks: list[list[tuple[list[byt
         singles: list[Command] = []
         for noun in nouns:
             singles += [noun._replace(payloads=[each]) for each in noun.payloads] if type(noun) is Publish else [noun]
-        assert singles == list(map(noun_of, commands))
+        assert singles == list(map(parse, commands))
 
 
 def test_a_monitor_sees_publishes_that_are_like_earlier_ones() -> None:

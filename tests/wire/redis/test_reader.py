@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
 
 import pytest
@@ -19,9 +20,8 @@ from riverbus.limits import (
     MIB,
 )
 from riverbus.messages import ErrorReply
+from riverbus.wire.redis.inline import ProtocolError, split_line
 from riverbus.wire.redis.protocol import RedisProtocol
-from riverbus.wire.redis.reader import ProtocolError, split_line
-from tests.kit.work import Work
 from tests.wire.redis import fuzz_reader as fuzz_resp
 from tests.wire.redis import slow_reader as resp_reference
 from tests.wire.redis.slow_reader import encode
@@ -56,6 +56,9 @@ def error_of(data: bytes, *, authenticated: bool = True) -> str:
         (b"*\r\n", "invalid multibulk length"),
         (b"*1.5\r\n", "invalid multibulk length"),
         (b"*2147483648\r\n", "invalid multibulk length"),
+        (b"*18446744073709551617\r\n", "invalid multibulk length"),
+        (b"*1\r\n$18446744073709551617\r\n", "invalid bulk length"),
+        (b"*1\r\n$-0\r\n", "invalid bulk length"),
         (b"*99999999999999999999999999\r\n", "invalid multibulk length"),
         (b"*1\r\n+PING\r\n", "expected '$', got '+'"),
         (b"*1\r\n:1\r\n", "expected '$', got ':'"),
@@ -310,12 +313,9 @@ def test_an_error_reply_never_breaks_its_line() -> None:
         assert not set(noun.reply.text) & set("\r\n")
 
 
-def test_what_a_half_read_command_holds_is_known_without_a_look_at_its_arguments() -> None:
-    protocol = RedisProtocol(authenticated=True)
-    protocol.receive_data(b"*60000\r\n" + b"$2\r\nab\r\n" * 50_000)
-    assert protocol.held_bytes > 50_000 * 40, "short arguments take more than their bytes"
-    held = protocol.held_bytes
-    protocol._reader._args = range(50_000)  # as many arguments, but none has a length to add up
-    with Work() as work:
-        assert protocol.held_bytes == held
-    assert work.lines < 10
+def test_a_half_read_command_takes_no_more_memory_than_is_counted() -> None:
+    protocol, data = RedisProtocol(authenticated=True), b"*60000\r\n" + b"$2\r\nab\r\n" * 50_000
+    blocks = sys.getallocatedblocks()
+    protocol.receive_data(data)
+    assert sys.getallocatedblocks() - blocks < 100, "its arguments are no objects yet"
+    assert protocol.held_bytes == len(data)

@@ -248,7 +248,7 @@ CONNECTION: list[CommandRow] = [
                 "Choose the protocol's version; log in and name the connection on the way."),
     _connection("auth", -2, _HANDSHAKE, parse_auth, "1.0.0", "O(1)", "Log in."),
     _connection("ping", -1, "fast", parse_ping, "1.0.0", "O(1)", "Answer, or say the argument back.",
-                tips="request_policy:all_shards response_policy:all_succeeded"),
+                tips="request_policy:all_shards response_policy:all_succeeded", layout=""),
     _connection("echo", 2, "loading stale fast", parse_echo, "1.0.0", "O(1)",
                 "Say the argument back."),
     _connection("quit", -1, _HANDSHAKE, always(commands.Quit()), "1.0.0", "O(1)", "Close the connection."),

@@ -40,8 +40,11 @@ def row(
     key_keyword: str = "",
     key_keyword_from: int = 1,
     key_count_at: int = 0,
+    layout: str | None = None,
     tips: str = "",
 ) -> CommandRow:
+    if layout is None:
+        layout = "" if arity == 1 else {ONE: "key", ALL: "keys"}.get(keys)
     return CommandRow(
         name=name,
         arity=arity,
@@ -58,6 +61,7 @@ def row(
         key_keyword=key_keyword,
         key_keyword_from=key_keyword_from,
         key_count_at=key_count_at,
+        layout=layout,
         tips=tuple(tips.split()),
     )
 

@@ -6,14 +6,14 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Command
-from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
+from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import PUBLISH, SPUBLISH
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
-    RESERVED_PREFIX,
     SYNTAX_ERROR,
     CommandError,
     LimitError,
+    checked_body,
     checked_channel,
     checked_pattern,
     integer,
@@ -23,7 +23,6 @@ from riverbus.wire.redis.parsing import (
 )
 from riverbus.wire.redis.row import CommandRow
 
-_new_tuple = tuple.__new__
 _SEQUENCE_ERROR = "ERR sequence is not an integer of 0 or more"
 
 # --- publishing -------------------------------------------------------------------------------------------------------
@@ -31,21 +30,17 @@ _SEQUENCE_ERROR = "ERR sequence is not an integer of 0 or more"
 
 def parse_publish(args: list[bytes]) -> Command:
     """PUBLISH channel message"""
-    _, channel, message = args
-    if len(message) > MESSAGE_BYTES_MAX or len(channel) > CHANNEL_BYTES_MAX or channel.startswith(RESERVED_PREFIX):
-        _writable(channel, len(message))
-    # Half the time of Publish(...), on the hottest path (benchmarks/wire.py).
-    return _new_tuple(commands.Publish, (channel, PUBLISH, [message], "receivers"))
+    return commands.Publish(_writable(args[1], args[2]), PUBLISH, [args[2]])
 
 
 def parse_spublish(args: list[bytes]) -> Command:
     """SPUBLISH shardchannel message"""
-    return commands.Publish(_writable(args[1], len(args[2])), SPUBLISH, [args[2]])
+    return commands.Publish(_writable(args[1], args[2]), SPUBLISH, [args[2]])
 
 
 def parse_bus_publish(args: list[bytes]) -> Command:
     """BUS.PUBLISH channel message [KEY key]: PUBLISH, answered with the message's id; once for each key"""
-    channel = _writable(args[1], len(args[2]))
+    channel = _writable(args[1], args[2])
     if len(args) == 3:
         return commands.Publish(channel, PUBLISH, [args[2]], "id")
     if len(args) != 5 or args[3].upper() != b"KEY":
@@ -71,9 +66,8 @@ def parse_bus_publishrun(args: list[bytes]) -> Command:
     return commands.PublishRun(channel, producer, integer(sequence, _SEQUENCE_ERROR, 0), payloads)
 
 
-def _writable(channel: bytes, message_bytes: int) -> bytes:
-    if message_bytes > MESSAGE_BYTES_MAX:
-        raise LimitError(f"ERR message of {message_bytes} bytes, the limit is {MESSAGE_BYTES_MAX}")
+def _writable(channel: bytes, message: bytes) -> bytes:
+    checked_body(message)
     return writable_key(channel)
 
 
@@ -149,10 +143,11 @@ _SUBSCRIBE = "pubsub noscript loading stale"
 
 PUBSUB: list[CommandRow] = [
     _pubsub("publish", 3, "pubsub loading stale fast", parse_publish, "2.0.0",
-            "O(N) over the receivers", "Send a message to a channel, and keep it in the channel's history."),
+            "O(N) over the receivers", "Send a message to a channel, and keep it in the channel's history.",
+            layout="key value"),
     _pubsub("spublish", 3, "pubsub loading stale fast", parse_spublish, "7.0.0",
             "O(N) over the receivers", "Send a message to a shard channel.",
-            keys=(1, 1, 1), key_flags="not_key"),
+            keys=(1, 1, 1), key_flags="not_key", layout="key value"),
     _pubsub("subscribe", -2, _SUBSCRIBE, parse_subscribe, "2.0.0", "O(N) over the channels",
             "Get what is published to channels from now on."),
     _pubsub("unsubscribe", -1, _SUBSCRIBE, parse_unsubscribe, "2.0.0", "O(N) over the channels",
@@ -183,7 +178,7 @@ PUBSUB: list[CommandRow] = [
 BUS: list[CommandRow] = [
     _bus("bus.publish", -3, "pubsub loading stale fast", parse_bus_publish, "0.1.0",
          "O(N) over the receivers", "PUBLISH that answers with the message's id, and has one effect for each key.",
-         "<channel> <message> [KEY <key>]"),
+         "<channel> <message> [KEY <key>]", layout="key value"),
     _bus("bus.publishrun", -5, "pubsub loading stale fast", parse_bus_publishrun, "0.1.0",
          "O(N) over the messages and the receivers",
          "Publish messages that their producer has numbered. Each number has one effect.",

@@ -1,6 +1,18 @@
 """One command as a row of the table: its name, its arguments, who may use it, and how it becomes a noun.
 
 introspection.py answers all questions of clients about commands from these fields.
+
+A row's `layout` tells the template cache (native/src/resp/templates.rs) which arguments are data: the parser only
+checks them, and puts them into the command's first fields, in order. Arguments behind the layout are options.
+
+    key, value      one argument; `key` is also a channel, a group or a consumer
+    keys, values    all remaining arguments, as a tuple
+    fields, ids     all remaining arguments, as the body of an entry or as `Ids`
+    numkeys         a count, and that many keys
+    streams         the first half of the remaining arguments
+    offsets         the second half, if all are complete ids
+    _               one option
+    ..*, ..STREAMS  options, up to and including that word
 """
 
 from __future__ import annotations
@@ -32,6 +44,7 @@ class CommandRow:
     key_keyword: str = ""  # keys are the first half of what follows this argument (XREAD's STREAMS)
     key_keyword_from: int = 1  # where it is looked for from
     key_count_at: int = 0  # the keys follow their number, which stands here (EVAL)
+    layout: str | None = None  # None: the command is never cached
     tips: tuple[str, ...] = ()
     subcommands: dict[bytes, CommandRow] = field(default_factory=dict)  # by lower-case last part of their names
 

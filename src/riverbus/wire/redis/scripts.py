@@ -41,20 +41,21 @@ def parse_flush(args: list[bytes]) -> Command:
 # fmt: off
 
 _scripting = partial(row, group="scripting", categories="scripting")
+_eval = partial(_scripting, key_count_at=2, layout="value numkeys values")
 _EVAL = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 _KEYS = "RW access update"
 _USAGE = "<numkeys> [<key> ...] [<arg> ...]"
 
 SCRIPTS: list[CommandRow] = [
-    _scripting("eval", -3, _EVAL, parse_eval, "2.6.0", "As the script", "Run a script in Lua.", f"<script> {_USAGE}",
-               key_flags=_KEYS, key_count_at=2),
-    _scripting("evalsha", -3, _EVAL, parse_eval, "2.6.0", "As the script", "Run a script that the cluster knows.",
-               f"<sha1> {_USAGE}", key_flags=_KEYS, key_count_at=2),
-    _scripting("eval_ro", -3, f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
-               "Run a script that changes nothing.", f"<script> {_USAGE}", key_flags="RO access", key_count_at=2),
-    _scripting("evalsha_ro", -3, f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
-               "Run a script that the cluster knows and that changes nothing.", f"<sha1> {_USAGE}",
-               key_flags="RO access", key_count_at=2),
+    _eval("eval", -3, _EVAL, parse_eval, "2.6.0", "As the script", "Run a script in Lua.", f"<script> {_USAGE}",
+          key_flags=_KEYS),
+    _eval("evalsha", -3, _EVAL, parse_eval, "2.6.0", "As the script", "Run a script that the cluster knows.",
+          f"<sha1> {_USAGE}", key_flags=_KEYS),
+    _eval("eval_ro", -3, f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
+          "Run a script that changes nothing.", f"<script> {_USAGE}", key_flags="RO access"),
+    _eval("evalsha_ro", -3, f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
+          "Run a script that the cluster knows and that changes nothing.", f"<sha1> {_USAGE}",
+          key_flags="RO access"),
     container(_scripting("script", -2, "", NO_CONTAINER, "2.6.0", "", "About the scripts that are known.",
                          categories=""),
               "scripting", [

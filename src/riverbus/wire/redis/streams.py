@@ -333,7 +333,7 @@ STREAMS: list[CommandRow] = [
             "Append an entry of fields to a channel's log.",
             "<key> [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO <producer>|IDMP <producer> <id>] "
             "[MAXLEN|MINID [=|~] <threshold> [LIMIT <count>]] <*|id> <field> <value> [<field> <value> ...]",
-            keys=ONE, key_flags="RW update", tips="nondeterministic_output"),
+            keys=ONE, key_flags="RW update", tips="nondeterministic_output", layout="key ..* fields"),
     _stream("xlen", 2, "readonly fast", parse_xlen, "5.0.0", "O(1)",
             "How many messages of a channel are kept.", "<key>", keys=ONE, key_flags="RO"),
     _stream("xrange", -4, "readonly", parse_xrange, "5.0.0", RETURNED,
@@ -345,7 +345,7 @@ STREAMS: list[CommandRow] = [
     _stream("xread", -4, "readonly blocking movablekeys", parse_xread, "5.0.0",
             RETURNED, "Messages of channels after ids, waiting for the first if asked to.",
             "[COUNT <count>] [BLOCK <milliseconds>] STREAMS <key> [<key> ...] <id|$|+> [<id|$|+> ...]",
-            key_flags="RO access", key_keyword="STREAMS"),
+            key_flags="RO access", key_keyword="STREAMS", layout="..STREAMS streams offsets"),
     _stream("xdel", -3, "write fast", parse_xdel, "5.0.0", PER_ID,
             "Delete entries of a stream.", "<key> <id> [<id> ...]", keys=ONE, key_flags="RW delete"),
     _stream("xdelex", -5, "write fast", parse_xdelex, "8.2.0", PER_ID,

@@ -1,4 +1,4 @@
-"""The table of all commands, and `noun_of`, which makes a noun of a command's arguments.
+"""The table of all commands, and `parse`, which makes a command of its arguments. `noun_of` is `parse` with a cache.
 
 Names, numbers of arguments, flags and keys are those of Redis 7.2, because clients plan by them. The answers of
 COMMAND, and the errors for a wrong name or number of arguments, follow from the rows. A command without a row does not
@@ -7,8 +7,12 @@ exist.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from riverbus import commands
+from riverbus._native import Templates
 from riverbus.commands import FACTS, Answered, Command, Order
+from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis import introspection
 from riverbus.wire.redis.channels import CHANNELS
@@ -16,9 +20,9 @@ from riverbus.wire.redis.connection import CONNECTION
 from riverbus.wire.redis.figures import FIGURES
 from riverbus.wire.redis.groups import GROUPS
 from riverbus.wire.redis.keys import KEYS
-from riverbus.wire.redis.parsing import CommandError, LimitError, text_of, wrong_arity
+from riverbus.wire.redis.parsing import RESERVED_PREFIX, CommandError, LimitError, text_of, wrong_arity
 from riverbus.wire.redis.pubsub import BUS, PUBSUB
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import CommandRow, Parse
 from riverbus.wire.redis.rules import RULES
 from riverbus.wire.redis.scripts import SCRIPTS
 from riverbus.wire.redis.server import SERVER, command_rows
@@ -29,7 +33,6 @@ from riverbus.wire.redis.transactions import TRANSACTIONS
 from riverbus.wire.redis.users import acl_rows
 
 ROWS: dict[bytes, CommandRow] = {}  # by lower-case name, in the order of COMMAND LIST; filled below
-_ANY_CASE: dict[bytes, CommandRow] = {}  # lower and upper case, as nearly every client writes them
 _UNKNOWN_ARGS_BYTES_MAX = 128  # so much of an unknown command is repeated in its error
 _NO_AUTH = ErrorReply("NOAUTH Authentication required.")
 _ARITY_IN_SCRIPT = ErrorReply("ERR Wrong number of args calling Redis command from script")
@@ -37,27 +40,33 @@ _NOT_IN_SCRIPT = ErrorReply("ERR This Redis command is not allowed from script")
 _WRITE_IN_SCRIPT = ErrorReply("ERR Write commands are not allowed from read-only scripts.")
 
 
-def noun_of(args: list[bytes], *, is_stranger: bool = False) -> Command:
-    """The noun of one command, which has at least a name. It never raises: an error becomes `Answered`.
+class _TemplateLimits(NamedTuple):
+    """A command beyond these bypasses the cache."""
+
+    reserved_prefix: bytes = RESERVED_PREFIX
+    key_bytes: int = CHANNEL_BYTES_MAX
+    value_bytes: int = MESSAGE_BYTES_MAX
+    options_bytes: int = 128
+    templates: int = 256  # for each row; one more empties that row's cache
+
+
+def parse(args: list[bytes], *, is_authenticated: bool = True) -> Command:
+    """Parses one command, which has at least a name. It never raises: an error becomes `Answered`.
 
     If the client has not logged in and may not use the command, only its name and arity are checked.
     """
-    row = _ANY_CASE.get(args[0])
+    row = ROWS.get(args[0].lower())
     if row is None:
-        # A name in mixed case, or no command.
-        row = ROWS.get(args[0].lower())
-        if row is None:
-            return Answered(ErrorReply(f"ERR unknown command {_beginning_of(args)}"))
+        return Answered(ErrorReply(f"ERR unknown command {_beginning_of(args)}"))
     if row.subcommands and len(args) > 1:
         container = row.name.upper()
         row = row.subcommands.get(args[1].lower())
         if row is None:
             return Answered(ErrorReply(f"ERR unknown subcommand '{text_of(args[1])}'. Try {container} HELP."))
-    count, arity = len(args), row.arity
-    if count != arity and (arity > 0 or count < -arity):
+    if not row.takes(len(args)):
         wrong = str(wrong_arity(row.name))
         return commands.Exec(wrong) if row.name == "exec" else Answered(ErrorReply(wrong))
-    if is_stranger and "no_auth" not in row.flags and row.name != "exec":
+    if not is_authenticated and "no_auth" not in row.flags and row.name != "exec":
         return Answered(_NO_AUTH, row.name)
     try:
         return row.parse(args)
@@ -111,7 +120,7 @@ def _beginning_of(args: list[bytes]) -> str:
 
 _TABLE: list[CommandRow] = [
     *CONNECTION,
-    acl_rows(ROWS, noun_of),
+    acl_rows(ROWS, parse),
     command_rows(ROWS),
     *SERVER,
     *FIGURES,
@@ -131,4 +140,6 @@ _TABLE: list[CommandRow] = [
 for _one in _TABLE:
     assert _one.name.encode() not in ROWS
     ROWS[_one.name.encode()] = _one
-    _ANY_CASE[_one.name.encode()] = _ANY_CASE[_one.name.upper().encode()] = _one
+
+_LAYOUTS = [(name, row.layout) for name, row in ROWS.items() if row.layout is not None]
+noun_of: Parse = Templates(_LAYOUTS, parse, commands.Publish, _TemplateLimits())

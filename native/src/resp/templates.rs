@@ -1,0 +1,283 @@
+//! A cache in front of the Python command parser, like a database's cache of prepared statements.
+//!
+//! A command's layout (wire/redis/row.py) divides its arguments into data, such as keys and values, and options. The
+//! Python parser runs once for each distinct list of options. Its result is the template for later commands with the
+//! same options: their data replaces its first fields. Whatever does not fit its layout goes to the Python parser.
+
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Range;
+use std::sync::Mutex;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList, PySequence, PyTuple, PyType};
+
+use super::number;
+use crate::ids::{parse_id, Ids};
+use crate::nouns::{message_id, noun};
+use crate::payloads::{encode_fields, slices_of, LENGTH_BYTES};
+
+/// The index of `Publish.payloads`.
+pub const PAYLOADS_AT: usize = 2;
+
+type Value<'py> = Bound<'py, PyAny>;
+
+/// A word of a layout.
+#[derive(Clone, Copy, PartialEq)]
+enum Part {
+    Option,
+    OptionsThrough(&'static str),
+    Key,
+    Keys,
+    CountedKeys,
+    Streams,
+    Offsets,
+    Value,
+    Values,
+    Fields,
+    Ids,
+}
+
+fn part_of(word: &str) -> PyResult<Part> {
+    Ok(match word {
+        "_" => Part::Option,
+        "..*" => Part::OptionsThrough("*"),
+        "..STREAMS" => Part::OptionsThrough("STREAMS"),
+        "key" => Part::Key,
+        "keys" => Part::Keys,
+        "numkeys" => Part::CountedKeys,
+        "streams" => Part::Streams,
+        "offsets" => Part::Offsets,
+        "value" => Part::Value,
+        "values" => Part::Values,
+        "fields" => Part::Fields,
+        "ids" => Part::Ids,
+        _ => return Err(PyValueError::new_err(format!("{word} is no part of a layout"))),
+    })
+}
+
+/// `_TemplateLimits` in wire/redis/table.py.
+#[derive(FromPyObject)]
+struct Limits {
+    reserved_prefix: Vec<u8>,
+    key_bytes: usize,
+    value_bytes: usize,
+    options_bytes: u8,
+    templates: usize,
+}
+
+/// One command's arguments, divided by its layout. It is reused for the next command.
+#[derive(Default)]
+pub struct Parts {
+    /// Each has its length in front. This is the key of the cache.
+    options: Vec<u8>,
+    data: Vec<(Part, Range<usize>)>,
+    body: Vec<u8>,
+}
+
+impl Parts {
+    /// None unless the arguments fit the layout, and the Python parser would accept all data as it is.
+    fn divide(&mut self, layout: &[Part], args: &[&[u8]], limits: &Limits) -> Option<()> {
+        self.options.clear();
+        self.options.push(0); // comparing two unallocated vectors takes glibc 200 ns on some processors
+        self.data.clear();
+        let is_key = |key: &&[u8]| key.len() <= limits.key_bytes && !key.starts_with(&limits.reserved_prefix);
+        let are_ids = |ids: &[&[u8]]| !ids.is_empty() && ids.iter().all(|id| parse_id(id).is_some());
+        let mut at = 1;
+        for &part in layout {
+            let rest = &args[at..];
+            let count = match part {
+                Part::Option | Part::Key | Part::Value => 1,
+                Part::OptionsThrough(last) => {
+                    1 + rest.iter().position(|arg| arg.eq_ignore_ascii_case(last.as_bytes()))?
+                }
+                Part::CountedKeys => {
+                    let (count, []) = number(rest.first()?)? else { return None };
+                    at += 1;
+                    count.try_into().ok()?
+                }
+                Part::Streams => (rest.len() % 2 == 0).then_some(rest.len() / 2)?,
+                Part::Offsets if !are_ids(rest) => break,
+                Part::Keys | Part::Offsets | Part::Values | Part::Fields | Part::Ids => rest.len(),
+            };
+            let taken = args[at..].get(..count)?;
+            at += count;
+            let is_valid = match part {
+                Part::Option | Part::OptionsThrough(_) => {
+                    self.add_options(taken, limits)?;
+                    continue;
+                }
+                Part::Key | Part::CountedKeys => taken.iter().all(is_key),
+                Part::Keys => count > 0 && taken.iter().all(is_key),
+                Part::Streams => count > 0 && taken.iter().all(is_key) && are_distinct(taken),
+                Part::Value => taken[0].len() <= limits.value_bytes,
+                Part::Fields => {
+                    let size = taken.iter().fold(LENGTH_BYTES, |size, field| size + LENGTH_BYTES + field.len());
+                    count > 0 && count % 2 == 0 && size <= limits.value_bytes
+                }
+                Part::Ids => are_ids(taken),
+                Part::Offsets | Part::Values => true,
+            };
+            is_valid.then(|| self.data.push((part, at - count..at)))?;
+        }
+        self.add_options(&args[at..], limits)
+    }
+
+    fn add_options(&mut self, options: &[&[u8]], limits: &Limits) -> Option<()> {
+        for option in options {
+            if self.options.len() + option.len() >= limits.options_bytes.into() {
+                return None;
+            }
+            self.options.push(option.len() as u8);
+            self.options.extend(*option);
+        }
+        Some(())
+    }
+
+    /// Does an option equal a key? Then a parsed command does not show which of the two the parser has taken.
+    fn is_ambiguous(&self, args: &[&[u8]]) -> bool {
+        let options = (1..args.len()).filter(|at| !self.data.iter().any(|(_, range)| range.contains(at)));
+        let mut keys = self.data.iter().filter(|(part, _)| *part == Part::Key);
+        keys.any(|(_, key)| options.clone().any(|at| args[at] == args[key.start]))
+    }
+
+    /// The data for the command's field number `at`.
+    pub fn value<'py>(&mut self, py: Python<'py>, args: &[&[u8]], at: usize) -> PyResult<Value<'py>> {
+        let (part, range) = self.data[at].clone();
+        let args = &args[range];
+        let ids = args.iter().filter_map(|id| parse_id(id));
+        Ok(match part {
+            Part::Key | Part::Value => PyBytes::new(py, args[0]).into_any(),
+            Part::Fields => PyBytes::new(py, encode_fields(&mut self.body, args)?).into_any(),
+            Part::Ids => Bound::new(py, Ids(ids.collect()))?.into_any(),
+            Part::Offsets => {
+                PyTuple::new(py, ids.map(|id| message_id(py, id)).collect::<PyResult<Vec<_>>>()?)?.into_any()
+            }
+            _ => PyTuple::new(py, args.iter().map(|arg| PyBytes::new(py, arg)))?.into_any(),
+        })
+    }
+
+    fn values<'py>(&mut self, py: Python<'py>, args: &[&[u8]]) -> PyResult<Vec<Value<'py>>> {
+        (0..self.data.len()).map(|at| self.value(py, args, at)).collect()
+    }
+}
+
+fn are_distinct(keys: &[&[u8]]) -> bool {
+    keys.len() == 1 || keys.iter().collect::<HashSet<_>>().len() == keys.len()
+}
+
+pub fn list_of<'py>(py: Python<'py>, args: &[&[u8]]) -> PyResult<Bound<'py, PyList>> {
+    PyList::new(py, args.iter().map(|arg| PyBytes::new(py, arg)))
+}
+
+fn with_first_fields<'py>(template: &Bound<'py, PyTuple>, first: &[Value<'py>]) -> PyResult<Bound<'py, PyTuple>> {
+    let fields = template.iter().enumerate().map(|(at, field)| first.get(at).cloned().unwrap_or(field));
+    Ok(noun(&template.get_type(), PyTuple::new(template.py(), fields)?)?.cast_into()?)
+}
+
+/// A `Publish` holds its payload in a list, behind its kind.
+pub fn publish<'py>(
+    template: &Bound<'py, PyTuple>,
+    channel: &Value<'py>,
+    payload: &Value<'py>,
+) -> PyResult<Bound<'py, PyTuple>> {
+    let payloads = PyList::new(template.py(), [payload])?.into_any();
+    with_first_fields(template, &[channel.clone(), template.get_item(1)?, payloads])
+}
+
+pub enum Parsed<'py> {
+    Command(Value<'py>),
+    /// Only the template, because the payload may join the previous command.
+    Publish(Bound<'py, PyTuple>),
+}
+
+struct Row {
+    name: Vec<u8>,
+    layout: Vec<Part>,
+    /// By options. Embedded nodes on several threads share it, so it is never locked while Python code runs.
+    templates: Mutex<BTreeMap<Vec<u8>, Py<PyTuple>>>,
+}
+
+#[pyclass(frozen, module = "riverbus._native")]
+pub struct Templates {
+    /// By the length of the name.
+    rows: Vec<Vec<Row>>,
+    parse: Py<PyAny>,
+    publish: Py<PyType>,
+    limits: Limits,
+}
+
+impl Templates {
+    pub fn find<'py>(&self, py: Python<'py>, args: &[&[u8]], parts: &mut Parts) -> PyResult<Parsed<'py>> {
+        let parse = || self.parse.bind(py).call1((list_of(py, args)?,));
+        let row = args.first().and_then(|name| self.row(name));
+        let Some(row) = row.filter(|row| parts.divide(&row.layout, args, &self.limits).is_some()) else {
+            return parse().map(Parsed::Command);
+        };
+        let cached = row.templates.lock().unwrap().get(&parts.options).map(|template| template.bind(py).clone());
+        Ok(match cached {
+            Some(template) if self.is_publish(&template) => Parsed::Publish(template),
+            Some(template) => Parsed::Command(self.fill(&template, &parts.values(py, args)?)?.into_any()),
+            None => self.learn(row, parse()?.cast_into()?, args, parts)?,
+        })
+    }
+
+    fn row(&self, name: &[u8]) -> Option<&Row> {
+        self.rows.get(name.len())?.iter().find(|row| row.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Keeps the parser's result as a template, if it has the data where the layout says. An error has not.
+    fn learn<'py>(
+        &self,
+        row: &Row,
+        command: Bound<'py, PyTuple>,
+        args: &[&[u8]],
+        parts: &mut Parts,
+    ) -> PyResult<Parsed<'py>> {
+        let (py, values) = (command.py(), parts.values(command.py(), args)?);
+        if parts.is_ambiguous(args) || self.fill(&command, &values)?.ne(&command)? {
+            return Ok(Parsed::Command(command.into_any()));
+        }
+        let template = self.fill(&command, &vec![py.None().into_bound(py); values.len()])?;
+        let mut templates = row.templates.lock().unwrap();
+        if templates.len() >= self.limits.templates {
+            templates.clear();
+        }
+        templates.insert(parts.options.clone(), template.clone().unbind());
+        Ok(if self.is_publish(&template) { Parsed::Publish(template) } else { Parsed::Command(command.into_any()) })
+    }
+
+    fn is_publish(&self, template: &Bound<'_, PyTuple>) -> bool {
+        template.get_type_ptr() == self.publish.as_ptr().cast()
+    }
+
+    fn fill<'py>(&self, template: &Bound<'py, PyTuple>, values: &[Value<'py>]) -> PyResult<Bound<'py, PyTuple>> {
+        match values {
+            [channel, payload] if self.is_publish(template) => publish(template, channel, payload),
+            _ => with_first_fields(template, values),
+        }
+    }
+}
+
+#[pymethods]
+impl Templates {
+    #[new]
+    fn new(layouts: Vec<(Vec<u8>, String)>, parse: Py<PyAny>, publish: Py<PyType>, limits: Limits) -> PyResult<Self> {
+        let mut rows = Vec::new();
+        for (name, layout) in layouts {
+            let layout = layout.split_whitespace().map(part_of).collect::<PyResult<_>>()?;
+            rows.resize_with(rows.len().max(name.len() + 1), Vec::new);
+            rows[name.len()].push(Row { name, layout, templates: Mutex::default() });
+        }
+        Ok(Templates { rows, parse, publish, limits })
+    }
+
+    fn __call__<'py>(&self, args: &Bound<'py, PySequence>) -> PyResult<Value<'py>> {
+        let (py, args, mut parts) = (args.py(), args.to_tuple()?, Parts::default());
+        let args = slices_of(&args)?;
+        match self.find(py, &args, &mut parts)? {
+            Parsed::Command(command) => Ok(command),
+            Parsed::Publish(template) => Ok(self.fill(&template, &parts.values(py, &args)?)?.into_any()),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+"""A command that is made from a template equals what the Python parser makes, whatever came before it."""
+
+from __future__ import annotations
+
+import tracemalloc
+from random import Random
+
+import pytest
+
+from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, REPEATS_MAX
+from riverbus.wire.redis.table import ROWS, noun_of, parse
+from tests.kit.work import Work
+
+COMMON = [  # each # is data
+    "PUBLISH c# m#", "SPUBLISH c# m#", "BUS.PUBLISH c# m#", "XADD s# * f# v#", "XADD s# MAXLEN ~ 50 * f v# g# w",
+    "XADD s# NOMKSTREAM MINID ~ 1 LIMIT 5 * f v#", "XADD s# IDMPAUTO p * f v#", "XTRIM s# MAXLEN 5", "SET k# v#",
+    "SET k# v# NX EX 60", "SETEX k# 60 v#", "SETNX k# v#", "APPEND k# v#", "GET k#", "MGET a# b#", "DEL k#", "INCR k#",
+    "EXPIRE k# 60", "XACK s# g# #-0 #-1", "BUS.ACK s# g# #-0", "XREAD COUNT 9 BLOCK 0 STREAMS s# #-#",
+    "XREAD STREAMS s# t# $ 0", "XREADGROUP GROUP g# c# COUNT 1 STREAMS s# >", "XREADGROUP GROUP g c STREAMS s# #-1",
+    "EVALSHA a# 2 k# l# x#", "EVAL a# 0", "MULTI", "PING",
+]  # fmt: skip
+WORDS = [
+    *b"* $ > + ~ 0 1 2 -1 01 1-1 1-* 01-1 1-18446744073709551616 18446744073709551615 g1 c1 s1".split(),
+    *b"GROUP STREAMS streams NOACK COUNT IDMP IDMPAUTO KEY EX NX __riverbus__:a __riverbus__:db01:a".split(),
+    b"", b"k" * CHANNEL_BYTES_MAX, b"k" * (CHANNEL_BYTES_MAX + 1),
+]  # fmt: skip
+
+
+def args_of(line, number=1):
+    return line.replace("#", str(number)).encode().split()
+
+
+def check(args):
+    assert repr(noun_of(args)) == repr(parse(args)), args
+
+
+@pytest.mark.parametrize("line", COMMON)
+def test_a_command_with_known_options_runs_no_python(line):
+    noun_of(args_of(line))
+    args = args_of(line, 22)
+    with Work() as work:
+        noun_of(args)
+    assert work.lines == 1, "the line that stops the count"
+    check(args)
+
+
+@pytest.mark.parametrize("line", COMMON)
+def test_mutated_commands_are_parsed_alike(line):
+    random = Random(line)
+    for _ in range(1000):
+        args = args_of(line, random.randrange(3))
+        for _ in range(random.randrange(4)):
+            at = random.randint(1, len(args))
+            args[at : at + random.randrange(3)] = random.choices(WORDS, k=random.randrange(3))
+        check(args)
+
+
+def test_every_row_with_a_layout_is_parsed_alike():
+    random = Random(1)
+    for name, row in ROWS.items():
+        for _ in range(0 if row.layout is None else 100):
+            rest = random.choices(WORDS, k=max(0, abs(row.arity) - random.randint(1, 3)))
+            for key in ([b"key"], [random.choice(WORDS)], []):
+                check([random.choice([name, name.upper(), name.title()]), *key, *rest])
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("XREADGROUP GROUP g c GROUP g c STREAMS s >", "XREADGROUP GROUP x y GROUP g c STREAMS s >"),
+        ("XREADGROUP NOACK COUNT 1 GROUP COUNT 1 STREAMS s >", "XREADGROUP NOACK COUNT 2 GROUP COUNT 1 STREAMS s >"),
+        ("XADD s IDMP * a * f v", "XADD s IDMP * b * f v"),
+        ("XADD s 1-1 f * g v", "XADD s 1-1 f * h w"),
+        (
+            "XREADGROUP GROUP g c STREAMS s 1-1",
+            "XREADGROUP GROUP g c STREAMS" + " s" * (REPEATS_MAX + 2) + " 1-1" * (REPEATS_MAX + 2),
+        ),
+    ],
+)
+def test_a_command_that_only_resembles_its_layout_misleads_no_other(first, second):
+    check(args_of(first))
+    check(args_of(second))
+
+
+@pytest.mark.parametrize(("line", "overhead"), [("SET k", 0), ("PUBLISH c", 0), ("XADD s * f", 13)])
+def test_the_limit_of_a_value_holds_to_the_byte(line, overhead):
+    for size in (1, MESSAGE_BYTES_MAX - overhead, MESSAGE_BYTES_MAX - overhead + 1):
+        args = [*args_of(line), bytes(size)]
+        assert noun_of(args) == parse(args)
+
+
+def test_the_cache_is_bounded_and_keeps_no_data():
+    tracemalloc.start()
+    for seconds in range(1, 10_000):
+        noun_of([b"SET", b"k", bytes(10_000), b"EX", b"%d" % seconds])
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < MIB / 2
