@@ -45,7 +45,7 @@ def entries_for(node: Node, client: Client, data: bytes) -> int:
     before = node.engine.applied_entries
     send(node, client, data)
     assert not node.counts["errors"]
-    assert not node.engine.shards[0].group_growth.sizes
+    assert not node.engine.shards[0].route.pending_bytes
     return node.engine.applied_entries - before
 
 

@@ -134,7 +134,7 @@ def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> 
     send(node, client, b"")
     assert node.engine.applied_entries - before >= 10
     assert not node.counts["errors"]
-    assert not node.engine.shards[0].growth.sizes
+    assert not node.engine.shards[0].route.pending_bytes
 
 
 def test_claims_of_one_large_entry_among_small_ones_do_not_share_an_entry_by_the_hundred() -> None:

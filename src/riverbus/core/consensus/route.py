@@ -13,7 +13,7 @@ is unknown.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
@@ -22,7 +22,7 @@ from riverbus._native import size_of
 from riverbus.commands import Command, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
-from riverbus.core.consensus.weighing import Growth, stored_work
+from riverbus.core.consensus.weighing import Scale
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
@@ -56,7 +56,6 @@ class _Batch(msgspec.Struct, eq=False):
     extra_work: int = 0
     writes: list[Write] = []
     commands: list[Command] = []  # of all these
-    growth: Growth | None = None
 
 
 class Route:
@@ -88,6 +87,7 @@ class Route:
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._flying_work = 0  # `extra_work` of those
+        self._scale = Scale(self._newest_first)
         self._pace = Pace(under_way_bytes_min)
         self.pending_bytes = 0
         self.room_bytes: float = pending_bytes_max  # for what is pending; see `is_full`
@@ -110,6 +110,7 @@ class Route:
         if not (work := write.plain_count):
             write.size = sum(map(size_of, write.commands))
             write.extra_work = max(0, sum(map(work_of, write.commands)) - len(write.commands))
+            write.extra_work += self._scale.weigh(self._machine(), write)
             work = sum(map(count_of, write.commands)) + write.extra_work
         write.deadline, write.charge_bytes = deadline, write.size + limits.WRITE_BYTES * work
         self.pending_bytes += write.charge_bytes
@@ -169,8 +170,6 @@ class Route:
                 continue
             if separates and batch.writes and _is_mixed((write.commands[0], batch.commands[0])):
                 break
-            if not write.plain_count and not write.is_weighed:
-                self._weigh(write, batch)
             if batch.charge_bytes + write.charge_bytes > limits.ENTRY_BYTES_TARGET and batch.writes:
                 break
             batch.writes.append(queue.popleft())
@@ -178,19 +177,10 @@ class Route:
             batch.charge_bytes += write.charge_bytes
             batch.extra_work += write.extra_work
 
-    def _weigh(self, write: Write, batch: _Batch) -> None:
-        """Adds the work that stored data causes. With much of that, a write gets an entry of its own."""
-        earlier, work = [], 0
-        for each in (*self._flying.values(), batch):
-            each.growth = each.growth or Growth(each.commands)
-            earlier.append(each.growth)
-        for command in write.commands:
-            work += stored_work(self._machine(), command, earlier)
-        work = min(work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        write.is_weighed = True
-        write.extra_work += work
-        write.charge_bytes += limits.WRITE_BYTES * work
-        self.pending_bytes += limits.WRITE_BYTES * work
+    def _newest_first(self) -> Iterator[Write]:
+        yield from reversed(self._queue)
+        for batch in reversed(self._flying.values()):
+            yield from reversed(batch.writes)
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
@@ -216,7 +206,6 @@ class Route:
     def _singles(self, write: Write) -> list[Write]:
         """Replaces a write by one for each command."""
         self.pending_bytes -= write.charge_bytes
-        write.is_weighed = False
         return [self._charged(part, write.deadline) for part in split(write, range(len(write.commands))).values()]
 
     # --- outcomes -------------------------------------------------------------------------------------------------
@@ -323,6 +312,7 @@ class Route:
 
     def on_tick(self, now: float, fault: BusError | None) -> None:
         """`fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for."""
+        self._scale.on_tick()
         oldest = next(iter(self._flying.values()), None)
         self._pace.on_tick(now, oldest is not None and oldest.deadline - now < limits.COMMAND_DEADLINE_S / 2)
         self.room_bytes = self._pace.room_bytes if fault is None else self._pending_bytes_max / 2

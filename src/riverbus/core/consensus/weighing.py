@@ -5,45 +5,80 @@ It is looked up when earlier writes may still be under way: RENAME, and behind i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import filterfalse
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+from itertools import filterfalse, takewhile
 
 from riverbus import limits
 from riverbus.commands import Command, Transaction, XReadGroup, is_plain
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.work import copied_keys, grown_by, regrouped_by, searched_keys
+from riverbus.core.writes import Write
 
-Measure = Callable[[Command], list[tuple[bytes, int]]]
 
+class _Growth:
+    """The most that writes under way add to each name."""
 
-class Growth:
-    """The most that the commands of a batch add to each name. It is measured on demand; the list may still grow."""
+    def __init__(self, measure: Callable[[Command], list[tuple[bytes, int]]]) -> None:
+        self._measure = measure
+        self._sums: Counter[bytes] = Counter()
+        self._counted: deque[tuple[Write, bytes, int]] = deque()
 
-    def __init__(self, commands: list[Command]) -> None:
-        self._commands = commands
-        self._measured: dict[Measure, tuple[int, dict[bytes, int]]] = {}
-
-    def of(self, name: bytes, measure: Measure) -> int:
-        seen, sums = self._measured.get(measure) or (0, {})
-        for command in self._commands[seen:]:
+    def add(self, write: Write) -> None:
+        for command in write.commands:
             for each in command.commands if type(command) is Transaction else (command,):
-                for grown, amount in measure(each):
-                    sums[grown] = sums.get(grown, 0) + amount
-        self._measured[measure] = len(self._commands), sums
-        return sums.get(name, 0)
+                for name, amount in self._measure(each):
+                    self._sums[name] += amount
+                    self._counted.append((write, name, amount))
+
+    def of(self, name: bytes) -> int:
+        if self._counted:
+            self.forget_finished()
+        return self._sums.get(name, 0)
+
+    def forget_finished(self) -> None:
+        while self._counted and self._counted[0][0].is_final:
+            _, name, amount = self._counted.popleft()
+            if left := self._sums.pop(name) - amount:
+                self._sums[name] = left
 
 
-def stored_work(machine: StateMachine, command: Command, earlier: Sequence[Growth]) -> int:
-    if type(command) is Transaction:
-        weighed = filterfalse(is_plain, command.commands)
-        return machine.admission_work(command) + sum([stored_work(machine, each, earlier) for each in weighed])
-    work = 0
-    for name in copied_keys(command):
-        copied = machine.copied_bytes(command, name)
-        if type(command) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
-            copied += sum([batch.of(name, grown_by) for batch in earlier])
-        work += copied // limits.COPIED_BYTES_OF_WRITE
-        work += sum(machine.field_counts(command, name)) // limits.FIELDS_OF_WRITE
-    for name in searched_keys(command):
-        work += machine.group_work(command, name, sum([batch.of(name, regrouped_by) for batch in earlier]))
-    return work
+class Scale:
+    """Of one route. `under_way` gives its writes, the newest first. Plain ones are looked at only on demand."""
+
+    def __init__(self, under_way: Callable[[], Iterable[Write]]) -> None:
+        self._under_way = under_way
+        self._bytes, self._groups = _Growth(grown_by), _Growth(regrouped_by)
+
+    def weigh(self, machine: StateMachine, write: Write) -> int:
+        """Call it for each write that is not plain. With the most that it returns, a write gets its own entry."""
+        work = 0
+        for command in write.commands:
+            work += self._work_of(machine, command)
+        self._groups.add(write)
+        return min(work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
+
+    def _work_of(self, machine: StateMachine, command: Command) -> int:
+        if type(command) is Transaction:
+            weighed = filterfalse(is_plain, command.commands)
+            return machine.admission_work(command) + sum([self._work_of(machine, each) for each in weighed])
+        work = 0
+        for name in copied_keys(command):
+            copied = machine.copied_bytes(command, name)
+            if type(command) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
+                copied += self._coming_bytes(name)
+            work += copied // limits.COPIED_BYTES_OF_WRITE
+            work += sum(machine.field_counts(command, name)) // limits.FIELDS_OF_WRITE
+        for name in searched_keys(command):
+            work += machine.group_work(command, name, self._groups.of(name))
+        return work
+
+    def _coming_bytes(self, name: bytes) -> int:
+        for write in reversed(list(takewhile(lambda each: not each.is_measured, self._under_way()))):
+            write.is_measured = True
+            self._bytes.add(write)
+        return self._bytes.of(name)
+
+    def on_tick(self) -> None:
+        self._bytes.forget_finished()
+        self._groups.forget_finished()
