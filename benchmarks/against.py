@@ -112,12 +112,14 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     riverbus_cluster: {
         "pipelined": partial(_publish, window=256),
         "pipelined-1k": partial(_publish, window=256, bytes=1024),
+        "pipelined-follower": partial(_publish, nodes=slice(1, 2), window=256),
         "lone": _publish,
         "many": partial(_publish, connections=50),
         "spread": _spread,
         "channels": partial(_go_round, publishers=50, window=1),
         "channels-pipelined": partial(_go_round, publishers=1, window=256),
         "forwarded": partial(_publish, nodes=slice(1, 2), connections=10),
+        **{f"forwarded-{count}": partial(_publish, nodes=slice(1, 2), connections=count) for count in (1, 2, 50, 200)},
         "latency": partial(_deliver, rate=10_000),
         "steady": partial(_offer, rate=20_000),
         "xadd": _add,
@@ -143,6 +145,11 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "fanout-short": partial(_fan_out, subscribers=10, bytes=100, window=256),
         "fanout-1k": partial(_fan_out, subscribers=10, bytes=1024),
         "fanout-wide": partial(_fan_out, subscribers=1000, bytes=100),
+        "fanout-wide-1k": partial(_fan_out, subscribers=1000, bytes=1024),
+        "fanout-100": partial(_fan_out, subscribers=100, bytes=100),
+        "fanout-100-1k": partial(_fan_out, subscribers=100, bytes=1024),
+        "fanout-short-1k": partial(_fan_out, subscribers=10, bytes=1024, window=256),
+        "fanout-shortest": partial(_fan_out, subscribers=10, bytes=100, window=64),
     },
     partial(riverbus_node, publish_none.RULES): {
         "none": partial(_publish, window=publish_none.WINDOW),
@@ -150,6 +157,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     },
     partial(riverbus_node, pause.CONFIG % pause.RETAINED): {"pause": _pause},
 }
+_NO_RATE_ROW = ("latency", "one-latency", "steady", "pause", "memory-", "spread-")  # prefixes of loads
 
 
 def compare(loads: dict[str, Load], start: Start, other: Checkout, starts: int, pairs: int) -> None:
@@ -183,6 +191,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="benchmarks.against", description=__doc__)
     parser.add_argument("checkout", type=Path)
     parser.add_argument("loads", nargs="*", metavar="LOAD", default=known, help=", ".join(known))
+    parser.add_argument("--rates", action="store_true", help="only loads that have a throughput row in the results")
     parser.add_argument("--starts", type=int, default=2, help="how often the servers are started")
     parser.add_argument("--pairs", type=int, default=TURN.pairs, help="after each start; at least 2")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="for the other's nodes")
@@ -194,8 +203,9 @@ def main() -> None:
     if not all("=" in variable for variable in options.set):
         parser.error("--set takes a variable of the environment, such as RIVERBUS_JOURNAL_SIZE=0")
     other = Checkout(options.checkout.resolve(), tuple(options.set))
+    names = [name for name in options.loads if not (options.rates and name.startswith(_NO_RATE_ROW))]
     for start, loads in LOADS.items():
-        if chosen := {name: loads[name] for name in options.loads if name in loads}:
+        if chosen := {name: loads[name] for name in names if name in loads}:
             compare(chosen, start, other, options.starts, options.pairs)
 
 

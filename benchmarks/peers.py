@@ -297,6 +297,7 @@ def riverbus_nodes(config: str = "", checkout: Checkout = THIS, shards: int = 1)
             for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
                 command += [flag, f"127.0.0.1:{resp + offset}"]
             process = stack.enter_context(child(command, log))
+            stack.callback(process.kill)  # stopping all nodes gracefully, one by one, takes many seconds
             nodes.append((Cluster("resp", resp, [], process.pid, resp + 2, resp + 1), process, log))
         for cluster, process, log in nodes:
             wait_until(partial(_is_publishing, cluster.leader), "riverbus serve", process, log)

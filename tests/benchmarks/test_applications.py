@@ -1,0 +1,66 @@
+"""The application loads run against real servers, and a run whose messages don't all arrive once is void."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from benchmarks import applications
+from benchmarks.application_loads import MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS
+from benchmarks.harness import QUICK, BenchmarkError
+from benchmarks.peers import CHANNEL, resp_call, riverbus_node
+from tests.benchmarks.test_quick import missing
+
+pytestmark = pytest.mark.needs("cc")
+STREAMS = [f"{CHANNEL}.{number:04}" for number in range(QUICK.scaled(NAMES))]
+
+
+@pytest.fixture
+def node():
+    with riverbus_node() as started:
+        yield started
+
+
+@pytest.mark.needs("redis-server")
+def test_a_row_is_printed_with_its_peer_costs_and_profile(capsys):
+    assert applications.main(["--quick", "--profile", "scripts"]) == 0
+    shown = capsys.readouterr().out
+    for text in ("one EVAL", "redis-server, fsync always", "Python calls", "peer's CPU us", "core/"):
+        assert text in shown
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", applications.CASES)
+def test_every_row_is_measured(name):
+    row = applications.compare(applications.CASES[name], QUICK)
+    assert row.ratio or row.error.startswith(tuple(missing("redis-server", "nats-server", "centrifugo"))), row.error
+    assert row.details[applications.CALLS] > 0
+
+
+@pytest.mark.parametrize("load", [TOKENS, MINID], ids=["tokens", "minid"])
+def test_the_generator_counts_what_the_server_stored(node, load):
+    with load([node], QUICK) as run:
+        counted = run(0.05).messages + run(0.05).messages
+    assert counted == sum(int(resp_call(node.leader, "XLEN", stream)[1:]) for stream in STREAMS) > 0
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"commands": (f"PUBLISH elsewhere {PAYLOAD}",), "patience_seconds": 2}, r"[1-9]\d* messages never arrived"),
+        ({"commands": ROOMS.commands * 2}, "came twice"),
+        ({"commands": (f"PUBLISH {STREAMS[0]} {PAYLOAD}",)}, "wrong reader"),
+        ({"commands": (f"PUBLISH {NAME} {PAYLOAD.upper()}",)}, "not what was sent"),
+        ({"commands": (f"PUBLISH {NAME}",)}, "refused: -ERR wrong number"),
+    ],
+)
+def test_a_message_that_does_not_arrive_as_sent_voids_the_run(node, changes, reason):
+    with replace(ROOMS, **changes)([node], QUICK) as run, pytest.raises(BenchmarkError, match=reason):
+        run(0.05)
+
+
+@pytest.mark.parametrize("arguments", [["token"], ["--pairs", "0"], ["--seconds", "inf"], ["--checkout", "nowhere"]])
+def test_bad_arguments_are_refused(arguments):
+    with pytest.raises(SystemExit, match="2"):
+        applications.main(arguments)
