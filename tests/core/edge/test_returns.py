@@ -203,6 +203,28 @@ def test_a_slow_page_that_keeps_up_again_is_as_any_other(node: FakeNode) -> None
     assert 0 < len(heard(page)) <= 2 * limits.PAGE_MARK_S + 2
 
 
+@pytest.mark.parametrize("before", ["nothing", "lost", "lagging"])
+def test_the_last_checkpoint_is_retried_and_replaces_earlier_ones_that_failed(node: FakeNode, before: str) -> None:
+    edge = attending.edge_of(node)
+    page = Named(edge, "news")
+    let(node, page, seconds=8)
+    if before == "lost":
+        submit_one(node, 0, PagesLost(7, (b"1:x7k2",)))
+        node.settle()
+    elif before == "lagging":
+        page.session.on_blocked()
+    node.refusal = NotAccepted("no majority")
+    let(node, page, seconds=25)
+    page.session.on_closed()
+    let(node, seconds=3)
+    assert not edge.returns.is_settled
+    node.refusal = None
+    let(node, seconds=3)
+    assert edge.returns.is_settled
+    place = node.machines[0].pages.places[b"1:x7k2"]
+    assert (place.origin, place.mark, len(place.digests)) == (0, page.session.mark, 1)
+
+
 def test_a_page_is_greeted_when_the_log_knows_it_and_else_sent_elsewhere(node: FakeNode) -> None:
     edge = attending.edge_of(node)
     node.refusal = NotAccepted("no majority")

@@ -1,24 +1,26 @@
-"""Pages that resume without code. pusher-js puts `wsPath: "/page/NAME"` into each connection of one page, and no other.
+"""WebSocket clients that resume by name. pusher-js sends its `wsPath: "/page/NAME"` with each reconnect.
 
-Such a page can't say which event it had last. So it is asked now and then by `pusher:ping`, which pusher-js answers by
-itself: then all that was sent before has arrived. The answer confirms a *mark* (core/state/places.py), and the log gets
-it when the connection ends. When the page is back, at any node, its channels go on after the mark: nothing is missing,
-and some events come again. Until all of its channels are back, the mark stays where it is.
+Such a client can't say which event it had last. So it gets a `pusher:ping` now and then, which pusher-js answers by
+itself: then all that was sent before has arrived. The pong confirms a *mark* (core/state/places.py), which is saved as
+a checkpoint when the connection ends. When the client is back, at any node, its channels resume after the mark: nothing
+is missing, and some events come again. Until all of its channels are back, the mark stays where it is.
 
-If a node dies, its pages go on from where the slowest of them was. A page that is far behind is *aside*: it has a place
-of its own in the log, so that it holds back no other page.
+If a node dies, its clients resume from where the slowest of them was. A *lagging* client is saved as if it had left, so
+that it holds back no others.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from riverbus import limits
-from riverbus.commands import PageLeft, PageOpen, PagesAt, PagesLost
+from riverbus.commands import Command, PageLeft, PageOpen, PagesAt, PagesLost
+from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.writing import write
 from riverbus.core.state.levels import AT_HOME
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
     from riverbus.core.state.places import Mark, PagePlace
     from riverbus.messages import BusError
 
-_RETRY_S = 0.2
+_RETRY_MS = 1000
 _OPEN_PINGS_MAX = 4  # a client may stay for ever by answering ping frames alone
 _AWAY_S = limits.PAGE_AWAY_MS / 1000
 
@@ -48,12 +50,14 @@ class NamedSession(EdgeSession):
         "quiet_bytes",
         "resumed",
         "returns",
+        "shard",
     )
 
     def __init__(self, returns: Returns, page: bytes, *known: Any, **more: Any) -> None:
         super().__init__(*known, **more)
         self.returns = returns
         self.page = page
+        self.shard = self.backend.shard_of(page)
         self.began_at = self.heard_at
         self.number = 0  # the number of its place in the log; 0: it has none yet
         self.mark: Mark = ()  # what the page has confirmed
@@ -134,24 +138,19 @@ class NamedSession(EdgeSession):
         super().on_end()
 
 
-class Returns:
+class Returns(Checkpoints[NamedSession]):
     """The pages of a node that have names."""
 
     def __init__(self, registry: Registry, origin: int) -> None:
         """`origin` names this life of the node in the log."""
+        super().__init__(registry, _RETRY_MS)
         self.mark: Mark = ()  # the mark of all that was sent by now to pages that keep up
-        self._registry = registry
-        self._backend = registry.backend
         self._origin = origin
         self._pages: dict[bytes, NamedSession] = {}
         self._early: list[NamedSession] = []  # looked at every second, until they are asked for the first time
         self._line: deque[NamedSession] = deque()  # the pages in the order in which they are asked
-        # Pages that have left, which the log does not know yet. Each has the write for the next look; None: it was
-        # sent.
-        self._leaving: dict[NamedSession, PageLeft | None] = {}
-        self._lost: dict[NamedSession, None] = {}  # the log believes that they are away
-        # Pages that have a place of their own in the log, as if they were away. False: the log may not have it yet.
-        self._aside: dict[NamedSession, bool] = {}
+        self._leaving: dict[NamedSession, PageLeft] = {}  # the last checkpoints of ended sessions, until they are saved
+        self._lagging: dict[NamedSession, bool] = {}  # False: its checkpoint may not be saved yet
         self._unsure: dict[NamedSession, int] = {}  # each with a shard whose log may have places unknown here
         self._numbers: dict[int, int] = {}  # by shard: the newest place
         self._told: dict[int, PagesAt] = {}  # by shard
@@ -178,12 +177,11 @@ class Returns:
         if not session.page:  # another connection has taken the name: this page is like any other
             greet()
             return
-        shard = self._backend.shard_of(session.page)
         if not self._is_at_level(session.page):  # or this node has just started, and does not know yet
-            self._backend.fresh_shards((shard,), partial(self._on_fresh, session, greet))
+            self._backend.fresh_shards((session.shard,), partial(self._on_fresh, session, greet))
             return
         noun = PageOpen(session.page, session.socket_id.encode(), self._origin, self.mark)
-        write(self._backend, shard, noun, partial(self._on_opened, session, greet), AT_HOME)
+        write(self._backend, session.shard, noun, partial(self._on_opened, session, greet), AT_HOME)
 
     def _is_at_level(self, page: bytes) -> bool:
         return self._backend.machine(page).level >= AT_HOME
@@ -200,10 +198,7 @@ class Returns:
             greet()
 
     def _try_again(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        now = self._backend.time()
-        if now - session.began_at < limits.PAGE_JOIN_S:
-            self._backend.schedule(now + _RETRY_S, partial(self._open, session, greet))
-        else:
+        if not self.retry_open(partial(self._open, session, greet), session.began_at + limits.PAGE_JOIN_S):
             session.fail(Failure(4100, "this client's resume position is unavailable now"))
 
     def _on_opened(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
@@ -211,7 +206,7 @@ class Returns:
             greet()
             return
         if error is not None:
-            self._unsure[session] = self._backend.shard_of(session.page)
+            self._unsure[session] = session.shard
             self._try_again(session, greet)
             return
         self._unsure.pop(session, None)
@@ -228,8 +223,7 @@ class Returns:
         place = self._backend.machine(session.page).pages.places.get(session.page)
         if place is None or place.sockets[-1] != session.socket_id.encode():
             return None
-        shard = self._backend.shard_of(session.page)
-        self._numbers[shard] = max(place.number, self._numbers.get(shard, 0))
+        self._numbers[session.shard] = max(place.number, self._numbers.get(session.shard, 0))
         return place
 
     def on_end(self, session: NamedSession) -> None:
@@ -237,44 +231,51 @@ class Returns:
         if not page:
             return
         del self._pages[page]
-        self._aside.pop(session, None)
+        self._lagging.pop(session, None)
         if not self._is_at_level(page):
             return
         noun = PageLeft(page, session.socket_id.encode())
         if session.number:
             noun = noun._replace(mark=session.mark, digests=session.digests_now())
         else:
-            self._unsure[session] = self._backend.shard_of(page)
-        self._leave(session, noun)
-
-    def _leave(self, session: NamedSession, noun: PageLeft) -> None:
-        self._leaving[session] = None
-        write(self._backend, self._backend.shard_of(noun.page), noun, partial(self._on_left, session, noun), AT_HOME)
-
-    def _on_left(self, session: NamedSession, noun: PageLeft, error: BusError | None) -> None:
-        if error is None:
-            del self._leaving[session]
-            self._unsure.pop(session, None)
-        else:
-            self._leaving[session] = noun
+            self._unsure[session] = session.shard
+        self._leaving[session] = noun
+        self.save_now(session)  # ahead of the PageOpen of the client's next connection
 
     def on_lost(self, noun: PagesLost) -> None:
-        """This node was only cut off: its pages are still here, and the next look says so."""
-        if noun.origin == self._origin:
-            self._lost |= dict.fromkeys([self._pages[page] for page in noun.pages if page in self._pages])
+        """This node was only cut off: its clients are still here, and the next flush says so."""
+        for page in noun.pages if noun.origin == self._origin else ():
+            if (session := self._pages.get(page)) is not None:
+                self._lagging.pop(session, None)
+                self.want_saved(session)
 
-    def _say_again(self, session: NamedSession) -> None:
-        def on_said(error: BusError | None) -> None:
-            if error is not None:
-                self._lost[session] = None
-            elif session.page:
-                self._place_of(session)
+    # --- checkpoints --------------------------------------------------------------------------------------------------
 
-        del self._lost[session]
-        self._aside.pop(session, None)
-        if session.page:
-            noun = PageOpen(session.page, session.socket_id.encode(), self._origin, session.mark)
-            write(self._backend, self._backend.shard_of(session.page), noun, on_said, AT_HOME)
+    def _encode(self, checkpoints: Iterable[NamedSession]) -> list[tuple[Command, list[NamedSession]]]:
+        return [(self._checkpoint_of(session), [session]) for session in islice(checkpoints, limits.ATTEND_MAX)]
+
+    def _checkpoint_of(self, session: NamedSession) -> Command:
+        if not session.page:
+            return self._leaving[session]
+        if session in self._lagging:
+            return PageLeft(session.page, session.socket_id.encode(), session.mark, session.digests_now())
+        return PageOpen(session.page, session.socket_id.encode(), self._origin, session.mark)
+
+    def _on_saved(self, session: NamedSession, command: Command) -> None:
+        if not session.page:
+            if command is self._leaving.get(session):
+                del self._leaving[session]
+                self._unsure.pop(session, None)
+        elif isinstance(command, PageOpen):
+            self._place_of(session)
+        elif session in self._lagging:
+            self._lagging[session] = True
+        else:  # it has caught up meanwhile
+            self.want_saved(session)
+
+    def _on_unsaved(self, session: NamedSession, command: Command) -> None:
+        if session.page or command is self._leaving.get(session):  # else its last checkpoint has replaced this one
+            self.want_saved(session)
 
     # --- how far they have come ---------------------------------------------------------------------------------------
 
@@ -283,11 +284,7 @@ class Returns:
         if not self.is_busy:
             return
         self._look_at_logs()
-        unsaid = [(session, noun) for session, noun in self._leaving.items() if noun is not None]
-        for session, noun in unsaid[: limits.ATTEND_MAX]:
-            self._leave(session, noun)
-        for session in list(self._lost)[: limits.ATTEND_MAX]:
-            self._say_again(session)
+        self._flush()
         early, self._early = self._early, []
         for session in early:
             if session.page:
@@ -303,34 +300,22 @@ class Returns:
             self._tell_at = now + limits.PAGE_MARK_S
             behind = [session for session in (*self._early, *self._line) if self._is_behind(session, now)]
             for session in sorted(behind, key=lambda session: session.marked_at)[: limits.ATTEND_MAX]:
-                self._set_aside(session)
+                self._lagging.setdefault(session, False)
+                self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
             self._tell()
 
     def _is_behind(self, session: NamedSession, now: float) -> bool:
         return session.number > 0 and session.page != b"" and session.marked_at + limits.PAGE_BEHIND_S < now
 
-    def _set_aside(self, session: NamedSession) -> None:
-        """Gives the page a place of its own. A page that has one is written again, or the log would forget it."""
-
-        def on_said(error: BusError | None) -> None:
-            if session not in self._aside:  # it has caught up meanwhile
-                self._lost[session] = None
-            elif error is None:
-                self._aside[session] = True
-
-        self._aside.setdefault(session, False)
-        noun = PageLeft(session.page, session.socket_id.encode(), session.mark, session.digests_now())
-        write(self._backend, self._backend.shard_of(session.page), noun, on_said, AT_HOME)
-
     def take_back(self, session: NamedSession) -> None:
         """The page keeps up again. If the log believes that it is away, the next look says that it is here."""
-        if self._aside.pop(session, None) is not None:
-            self._lost[session] = None
+        if self._lagging.pop(session, None) is not None:
+            self.want_saved(session)
 
     def _tell(self) -> None:
         """Tells the log how far the slowest page has come. If this node dies, its pages go on from there."""
         here = (*self._early, *self._line, *self._leaving)
-        marks = {session.mark for session in here if session.number and not self._aside.get(session)}
+        marks = {session.mark for session in here if session.number and not self._lagging.get(session)}
         if not marks:
             return
         oldest = tuple(map(min, zip(*marks, strict=True)))

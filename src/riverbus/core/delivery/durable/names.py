@@ -10,13 +10,14 @@ kernel had not acknowledged can come twice. Nothing can be skipped (docs/use/dur
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice, product
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.commands import DurableCursor, DurablePlace, DurableSave, DurableTarget
+from riverbus.commands import Command, DurableCursor, DurablePlace, DurableSave, DurableTarget
 from riverbus.core.counters import CURSORS_UNSAVED
+from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress
 from riverbus.core.delivery.durable.opening import Opened, Opening
 from riverbus.core.delivery.outbox import PendingReply
@@ -29,7 +30,7 @@ from riverbus.limits import (
     DURABLE_NAME_BYTES_MAX,
     DURABLE_SAVE_BYTES_TARGET,
 )
-from riverbus.messages import ID_MIN, BusError, ErrorReply, Reply
+from riverbus.messages import ID_MIN, ErrorReply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery, Subscriber
@@ -38,7 +39,6 @@ PREFIX = b"durable:"
 BAD_NAME = ErrorReply(f"ERR a durable name is 'durable:' and 1 to {DURABLE_NAME_BYTES_MAX} characters")
 NAME_IN_USE = ErrorReply("ERR the name of a connection with subscriptions cannot become, or cease to be, a durable one")
 
-_SPACING_S = 0.01  # the time between the saves of connections that end one after the other
 _REFRESHES = 4  # a cursor that does not move is saved so many times within its lifetime
 _CURSOR_BYTES = 64
 _LEFT_PER_TURN = 1024  # places given up in a turn: 2 ms
@@ -46,21 +46,15 @@ _LEFT_PER_TURN = 1024  # places given up in a turn: 2 ms
 Left = tuple[tuple[bytes, bytes], int, DurableTarget, int]  # a place's owner, token, target and shard
 
 
-class DurableNames:
+class DurableNames(Checkpoints[DurableProgress]):
     """Each node has one, in its `Registry`. The code that puts the node together sets the configuration."""
 
     def __init__(self, registry: Delivery) -> None:
+        super().__init__(registry, limits.DURABLE_SAVE_MS_DEFAULT)
         self.keep_ms = limits.DURABLE_KEEP_MS_DEFAULT
-        self.save_ms = limits.DURABLE_SAVE_MS_DEFAULT
         self.marker = b""  # marks a gap in the subscriber's own channel; empty: gaps are told as to other subscribers
-        self.saves = 0
-        self._registry = registry
         self._connections: dict[DurableConnection, None] = {}
-        self._unsaved: dict[int, dict[DurableProgress, None]] = {}  # by shard, in order; ended connections too
         self._left: dict[Left, float] = {}  # places left by UNSUBSCRIBE, and when each is given up, earliest first
-        self._saving = 0  # writes on their way
-        self._saved_at = float("-inf")
-        self._planned: set[Callable[[], None]] = set()  # the tasks that have a timer
 
     # --- names --------------------------------------------------------------------------------------------------------
 
@@ -80,7 +74,7 @@ class DurableNames:
         return None
 
     def _join(self, session: Subscriber, name: bytes) -> None:
-        token = (self._registry.backend.topology().node << 40 | session.id) % 2**63
+        token = (self._backend.topology().node << 40 | session.id) % 2**63
         session.durable = DurableConnection(self, session, name, token)
         self._connections[session.durable] = None
         self._plan(self._refresh, self._refresh_s)
@@ -98,10 +92,10 @@ class DurableNames:
             if other.name == connection.name:
                 other.look()
         if self._left:  # this connection may have left the target: then it goes on where it was
-            shards = range(len(self._registry.backend.machines))
+            shards = range(len(self._backend.machines))
             for left in product([connection.owner], [connection.token], targets, shards):
                 self._left.pop(left, None)
-        self._save()
+        self._flush()
         Opening(connection, targets, pending, opened).start()
 
     # --- UNSUBSCRIBE --------------------------------------------------------------------------------------------------
@@ -113,7 +107,7 @@ class DurableNames:
         not know. What it must know is whether the same connection subscribes again (`subscribe`).
         """
         self.save_soon()
-        backend = self._registry.backend
+        backend = self._backend
         machine = backend.machines[progress.shard]
         cursors = len(machine.cursors.names.get(progress.owner, ()))
         if machine.level < AT_HOME or cursors > DURABLE_LEAVE_CURSORS_MAX or len(self._left) >= DURABLE_LEFT_MAX:
@@ -125,7 +119,7 @@ class DurableNames:
 
     def _give_up(self) -> None:
         """Gives up the places whose time has come, some at a time."""
-        now = self._registry.backend.time()
+        now = self._backend.time()
         for left, due in list(islice(self._left.items(), _LEFT_PER_TURN)):
             if due > now:
                 break
@@ -135,16 +129,9 @@ class DurableNames:
             self.want_saved(progress)
             self.save_soon()
         if self._left:
-            self._plan(self._give_up, max(next(iter(self._left.values())) - now, _SPACING_S))
+            self._plan(self._give_up, max(next(iter(self._left.values())) - now, SPACING_S))
 
     # --- saving -------------------------------------------------------------------------------------------------------
-
-    def want_saved(self, progress: DurableProgress) -> None:
-        """Marks the progress for the next save."""
-        self._unsaved.setdefault(progress.shard, {})[progress] = None
-
-    def save_soon(self) -> None:
-        self._plan(self._save, max(0.0, self._saved_at + _SPACING_S - self._registry.backend.time()))
 
     def look_later(self) -> None:
         """Something is on its way to a client."""
@@ -155,7 +142,7 @@ class DurableNames:
         self._registry.fanout.spill()
         for connection in self._connections:
             connection.look()
-        self._save()
+        self._flush()
 
     @property
     def _refresh_s(self) -> float:
@@ -166,59 +153,29 @@ class DurableNames:
         for connection in self._connections:
             connection.save_again()
             self._plan(self._refresh, self._refresh_s)
-        self._save()
+        self._flush()
 
-    def _plan(self, task: Callable[[], None], within_s: float) -> None:
-        """Sets a timer for the task, unless it has one already."""
-        if task not in self._planned:
-            self._planned.add(task)
-            backend = self._registry.backend
-            backend.schedule(backend.time() + within_s, lambda: self._carry_out(task))
-
-    def _carry_out(self, task: Callable[[], None]) -> None:
-        self._planned.remove(task)
-        task()
-
-    def _save(self) -> None:
-        for shard, waiting in self._unsaved.items():
-            if waiting:
-                self._save_in(shard, waiting)
-
-    def _save_in(self, shard: int, waiting: dict[DurableProgress, None]) -> None:
-        """Saves as much as one write may hold. The rest follows soon."""
-        self._saved_at = self._registry.backend.time()
+    def _encode(self, checkpoints: Iterable[DurableProgress]) -> list[tuple[Command, list[DurableProgress]]]:
         size = 0
         taken: list[DurableProgress] = []
         cursors: list[DurableCursor] = []
-        for progress in waiting:
+        for progress in checkpoints:
             said = progress.cursors(self.keep_ms)
             size += sum(map(_size_of, said))
             if taken and size > DURABLE_SAVE_BYTES_TARGET:
                 break
             taken.append(progress)
             cursors += said
-        for progress in taken:
-            del waiting[progress]
-        if waiting:
-            self.save_soon()
-        self.saves += 1
-        self._saving += 1
-        self._registry.backend.write_shard(shard, DurableSave(tuple(cursors)), _Save(self, taken))
+        return [(DurableSave(tuple(cursors)), taken)]
 
-    def on_saved(self, saved: list[DurableProgress]) -> None:
-        self._saving -= 1
-        for progress in saved:
-            progress.is_set_back = False
+    def _on_saved(self, progress: DurableProgress, command: Command) -> None:
+        progress.is_set_back = False
 
-    def on_unsaved(self, unsaved: list[DurableProgress]) -> None:
-        """A save has failed. It is tried again later."""
-        self._saving -= 1
-        for progress in unsaved:
-            if len(self._unsaved[progress.shard]) < DURABLE_CURSORS_MAX:
-                self.want_saved(progress)
-            else:
-                self._registry.counters.dropped[CURSORS_UNSAVED] += 1
-        self.look_later()
+    def _on_unsaved(self, progress: DurableProgress, command: Command) -> None:
+        if len(self._unsaved[progress.shard]) < DURABLE_CURSORS_MAX:
+            self.want_saved(progress)
+        else:
+            self._registry.counters.dropped[CURSORS_UNSAVED] += 1
 
     # --- what the log did ---------------------------------------------------------------------------------------------
 
@@ -243,36 +200,12 @@ class DurableNames:
 
     # --- for people ---------------------------------------------------------------------------------------------------
 
-    @property
-    def is_settled(self) -> bool:
-        """Nothing is left to be saved."""
-        return not self._saving and not any(self._unsaved.values())
-
     def status(self) -> dict[str, object]:
         return {
             "connections": len(self._connections),
             "saves": self.saves,
             "unsaved": sum(map(len, self._unsaved.values())),
         }
-
-
-class _Save:
-    """A DurableSave on its way (`Written`)."""
-
-    __slots__ = ("_names", "_progress")
-
-    def __init__(self, names: DurableNames, progress: list[DurableProgress]) -> None:
-        self._names = names
-        self._progress = progress
-
-    def written(self, reply: Reply) -> None:
-        self._names.on_saved(self._progress)
-
-    def failed(self, error: BusError) -> None:
-        self._names.on_unsaved(self._progress)
-
-    def is_abandoned(self) -> bool:
-        return False
 
 
 def _size_of(cursor: DurableCursor) -> int:

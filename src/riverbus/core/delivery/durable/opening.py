@@ -7,22 +7,21 @@ from then on. SUBSCRIBE is confirmed after that: a majority of the nodes knows w
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from riverbus.commands import DurableOpen, DurablePlace, DurableTarget
 from riverbus.core.counters import DURABLE_UNAVAILABLE
 from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.writes import Result, submit_one
 from riverbus.limits import DURABLE_OPEN_S
-from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Reply
+from riverbus.messages import BusError, NotAccepted, OutcomeUnknown, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
 
 Begin = tuple[DurablePlace, bool]  # where a target's subscriber goes on in a shard, and whether the shard knew the name
 Opened = Callable[[dict[DurableTarget, dict[int, Begin]]], Reply]  # by shard
-
-_WEATHER = (NotAccepted, OutcomeUnknown, Overloaded, DiskFull)  # these errors pass, and a retry does no harm
-_RETRY_S = 0.1
 
 
 class Opening:
@@ -31,12 +30,12 @@ class Opening:
     def __init__(
         self, connection: DurableConnection, targets: Sequence[DurableTarget], pending: PendingReply, opened: Opened
     ) -> None:
-        self.connection = connection
-        self.backend = connection.session.backend
+        self._connection = connection
+        self._backend = connection.session.backend
         self._session = connection.session
         self._pending = pending
         self._opened = opened
-        self._deadline = self.backend.time() + DURABLE_OPEN_S
+        self._deadline = self._backend.time() + DURABLE_OPEN_S
         self._begins: dict[DurableTarget, dict[int, Begin]] = {target: {} for target in targets}
         self._unanswered = 0
         self._is_over = False
@@ -45,64 +44,37 @@ class Opening:
         by_shard: dict[int, list[DurableTarget]] = {}
         for target in self._begins:
             is_everywhere = target.space == "pattern"
-            shards = range(len(self.backend.machines)) if is_everywhere else (self.backend.shard_of(target.name),)
+            shards = range(len(self._backend.machines)) if is_everywhere else (self._backend.shard_of(target.name),)
             for shard in shards:
                 by_shard.setdefault(shard, []).append(target)
         self._unanswered = len(by_shard)
         for shard, targets in sorted(by_shard.items()):
-            _Question(self, shard, targets).ask()
+            self._ask(shard, tuple(targets))
 
-    @property
-    def is_over(self) -> bool:
-        return self._is_over or self._session.is_closed
+    def _ask(self, shard: int, targets: tuple[DurableTarget, ...]) -> None:
+        if self._is_over or self._session.is_closed:
+            return
+        connection = self._connection
+        command = DurableOpen(*connection.owner, connection.token, connection.names.keep_ms, targets)
+        submit_one(self._backend, shard, command, partial(self._on_result, shard, targets), self._session)
 
-    def on_answer(self, shard: int, begins: dict[DurableTarget, Begin]) -> None:
-        for target, begin in begins.items():
-            self._begins[target][shard] = begin
-        self._unanswered -= 1
-        if not self._unanswered:
-            self._end(self._opened(self._begins))
-
-    def on_error(self, question: _Question, error: BusError) -> None:
-        now = self.backend.time()
-        if not isinstance(error, _WEATHER):
-            self._end(error_reply(error))
-        elif now < self._deadline:
-            self.backend.schedule(now + _RETRY_S, question.ask)
-        else:  # the client comes back, perhaps to a node that has a majority
-            self._is_over = True
-            self._session.disconnect(DURABLE_UNAVAILABLE)
+    def _on_result(self, shard: int, targets: tuple[DurableTarget, ...], result: Result) -> None:
+        if self._is_over or self._session.is_closed:
+            return
+        if isinstance(result, NotAccepted | OutcomeUnknown):  # these are transient, and a retry does no harm
+            if not self._connection.names.retry_open(partial(self._ask, shard, targets), self._deadline):
+                self._is_over = True
+                self._session.disconnect(DURABLE_UNAVAILABLE)
+        elif isinstance(result, BusError):
+            self._end(error_reply(result))
+        else:
+            assert isinstance(result, list)
+            for target, begin in zip(targets, result, strict=True):
+                self._begins[target][shard] = begin
+            self._unanswered -= 1
+            if not self._unanswered:
+                self._end(self._opened(self._begins))
 
     def _end(self, reply: Reply) -> None:
         self._is_over = True
         self._pending.resolve(reply)
-
-
-class _Question:
-    """A question to one shard (a `Written`)."""
-
-    __slots__ = ("_opening", "_shard", "_targets")
-
-    def __init__(self, opening: Opening, shard: int, targets: list[DurableTarget]) -> None:
-        self._opening = opening
-        self._shard = shard
-        self._targets = targets
-
-    def ask(self) -> None:
-        if not self.is_abandoned():
-            connection = self._opening.connection
-            keep_ms = connection.names.keep_ms
-            noun = DurableOpen(*connection.owner, connection.token, keep_ms, tuple(self._targets))
-            self._opening.backend.write_shard(self._shard, noun, self)
-
-    def written(self, reply: Reply) -> None:
-        assert isinstance(reply, list)
-        if not self.is_abandoned():
-            self._opening.on_answer(self._shard, dict(zip(self._targets, reply, strict=True)))
-
-    def failed(self, error: BusError) -> None:
-        if not self.is_abandoned():
-            self._opening.on_error(self, error)
-
-    def is_abandoned(self) -> bool:
-        return self._opening.is_over
