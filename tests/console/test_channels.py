@@ -46,7 +46,7 @@ def test_the_order_decides_which_come_first_and_all_are_counted(node: FakeNode, 
 
 
 def test_more_channels_than_one_turn_looks_at(node: FakeNode) -> None:
-    count = 3 * limits.ANSWER_NAMES_PER_STEP
+    count = 3 * limits.QUANTUM_US
     node.connect().do(*[publish(b"%06d" % number, b"x") for number in range(count)])
     found = told(node, "channels", match="0", order="name", limit="3")
     assert ([channel["name"] for channel in found["channels"]], found["count"]) == (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 
@@ -125,8 +126,12 @@ def test_reads_that_one_large_entry_wakes_take_turns(monkeypatch: pytest.MonkeyP
     while node.engine.registry.blocked.count < len(readers):
         node.turn()
     counts = fields_by_turn(monkeypatch, node)
-    send(node, client, entry)
-    for reader in readers:
-        send(node, reader, b"")
-    assert max(counts.values()) <= counts.total() / 2
+    node.turn(lambda: client.send(entry))
+    blocked = [len(readers)]
+    for _ in range(50):
+        blocked.append(node.engine.registry.blocked.count)
+        node.turn()
+    assert blocked[-1] == 0
+    assert max(before - after for before, after in pairwise(blocked)) <= len(readers) / 2
+    assert counts.total() == (FIELDS if entry is WIDE else 2), "it is encoded once"
     assert not node.counts["errors"]

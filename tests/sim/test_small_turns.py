@@ -13,7 +13,7 @@ from riverbus.sim.world import Options
 def test_what_waits_for_the_next_turn_is_neither_lost_nor_twice_nor_out_of_order(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for bound in ("APPLIED_PER_TURN", "RECEIVERS_PER_TURN", "BEHIND_SESSIONS_PER_TURN", "STEPS_PER_TURN"):
+    for bound in ("APPLIED_PER_TURN", "RECEIVERS_PER_TURN", "QUANTUM_US", "TURN_BUDGET_US"):
         monkeypatch.setattr(limits, bound, 1)
     outcome = run_seed(Options(seed, chaos_s=15.0, changes={"burst": 20, "in_flight": 64}))
     assert outcome.problems == []

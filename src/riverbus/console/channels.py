@@ -5,8 +5,8 @@ Names are text as in core/delivery/topics.py. What clients said is only data her
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Iterator, Mapping
+from itertools import chain, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -17,12 +17,12 @@ from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
 from riverbus.core.glob import Glob
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import PARTITIONS
-from riverbus.limits import ANSWER_NAMES_PER_STEP, CHANNELS_FOUND_MAX, DATABASES, SUBSCRIBERS_SHOWN_MAX
+from riverbus.core.steps import Task, slices
+from riverbus.limits import CHANNELS_FOUND_MAX, DATABASES, SUBSCRIBERS_SHOWN_MAX
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery, Subscriber
 
-_PARTITIONS_PER_STEP = 512  # most are empty where there are few channels
 _SPECIAL = frozenset(b"*?[\\")
 _OTHERS = range(1, DATABASES)  # whose keys are in the same store
 
@@ -64,7 +64,7 @@ def number_of(given: Given, name: str, default: int, most: int) -> int:
 # --- a search ---------------------------------------------------------------------------------------------------------
 
 
-def find(registry: Delivery, given: Given) -> Generator[None, None, object]:
+def find(registry: Delivery, given: Given) -> Task[object]:
     """`match`: a part of the name, or a pattern with `*`, `?` or `[`; `order`: a key of _RANKS; `limit`.
 
     `count` is of all that match and keep messages, or have a subscriber here.
@@ -89,9 +89,8 @@ def find(registry: Delivery, given: Given) -> Generator[None, None, object]:
         least = -best[-1][0] if len(best) == limit > 0 else 0
         yield
     names = registry.fanout.names(shard=False)
-    for at in range(0, len(names), ANSWER_NAMES_PER_STEP):
-        some = names[at : at + ANSWER_NAMES_PER_STEP]
-        some = some if is_wanted is None else [name for name in some if is_wanted(name)]
+    for part in slices(names):
+        some = part if is_wanted is None else [name for name in part if is_wanted(name)]
         silent = [(0, name) for name in some if not _length(registry, name)]
         count += len(silent)
         best = sorted(best + silent)[:limit]
@@ -101,13 +100,8 @@ def find(registry: Delivery, given: Given) -> Generator[None, None, object]:
 
 def _parts(registry: Delivery) -> Iterator[list[Channel]]:
     """All channels, some at a time. Partitions change between the parts."""
-    part: list[Channel] = []
-    for machine in registry.backend.machines:
-        for number in range(PARTITIONS):
-            part += machine.partition(number)
-            if len(part) >= ANSWER_NAMES_PER_STEP or number % _PARTITIONS_PER_STEP == _PARTITIONS_PER_STEP - 1:
-                yield part
-                part = []
+    machines = registry.backend.machines
+    return slices(chain.from_iterable(list(each.partition(at)) for each in machines for at in range(PARTITIONS)))
 
 
 def _matcher(given: Given) -> Callable[[bytes], bool] | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import XClaim, XInfoConsumers, XPending
@@ -10,6 +9,7 @@ from riverbus.commands.databases import stored_name
 from riverbus.console.channels import number_of, worded
 from riverbus.console.history import id_of
 from riverbus.core.delivery.topics import Given, name_of_text
+from riverbus.core.steps import Task
 from riverbus.limits import DATABASES, PENDING_SHOWN_MAX
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
 
 
-def describe(registry: Delivery, given: Given) -> Generator[None, None, object]:
+def describe(registry: Delivery, given: Given) -> Task[object]:
     """`stream`, `database`, `group`: its consumers as in XINFO CONSUMERS, and the oldest pending entries."""
     backend, (name, group) = registry.backend, _group_of(given)
     machine, now_ms = backend.machine(name), backend.time_ms(backend.shard_of(name))

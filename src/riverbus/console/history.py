@@ -6,7 +6,7 @@ The node that is asked answers from its own replica, which may be some milliseco
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -16,9 +16,9 @@ from riverbus.console.channels import number_of
 from riverbus.core.delivery.topics import Given, name_of_text, text_of
 from riverbus.core.state.channels.chunks import summarize
 from riverbus.core.state.channels.history import View, pieces_from
+from riverbus.core.steps import Task, entries_per_quantum
 from riverbus.limits import (
     CHUNKS_COUNTED_MAX,
-    HISTORY_LOOKED_BYTES,
     HISTORY_LOOKED_MAX,
     HISTORY_SHOWN_MAX,
     TEXT_SHOWN_BYTES,
@@ -29,13 +29,12 @@ from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
 
-_PAGE = 1000  # messages that are looked at in one turn
 _SLOTS_MAX = 200
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
 
-def read(registry: Delivery, given: Given) -> Generator[None, None, object]:
+def read(registry: Delivery, given: Given) -> Task[object]:
     """`channel`; `before` and `after`: ids, neither of them included; `text`: only messages that have it; `limit`.
 
     `next`: there may be more `before` this id. `slots`: also how many messages came when, in so many equal times.
@@ -51,7 +50,7 @@ def read(registry: Delivery, given: Given) -> Generator[None, None, object]:
     looked, has_more = 0, True
     while len(found) <= limit and looked < HISTORY_LOOKED_MAX:  # one too many: so there are more
         view = registry.backend.machine(name).view(name)  # entries may be applied between two steps
-        count = _PAGE if view is None else max(1, min(_PAGE, HISTORY_LOOKED_BYTES // (view.body_bytes or 1)))
+        count = 1 if view is None else entries_per_quantum(view.body_bytes)
         count = count if text else min(count, limit + 1 - len(found))
         page = [] if view is None or first > last else view.range(first, last, count, reverse=True)
         looked += len(page)

@@ -470,14 +470,15 @@ class Engine:
         submit_one(self, shard, noun, lambda it: waiter.failed(it) if isinstance(it, BusError) else waiter.written(it))
 
     def fresh(self, channels: Sequence[bytes], done: Done) -> None:
-        self.fresh_shards(sorted({self.shard_of(channel) for channel in channels}), done)
+        self.fresh_shards(sorted(set(map(self.shard_of, channels))), done)
 
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
         """See `Barriers`. `done` is told once: None when all the shards are fresh, or the first error."""
-        one_done = last_of(len(numbers), done)
+        one_done = done if len(numbers) == 1 else last_of(len(numbers), done)
         for number in numbers:
             self.shards[number].barriers.add(one_done, self.timers.now + limits.COMMAND_DEADLINE_S)
-            self.mark(number)
+            if number not in self.turns.dirty:
+                self.mark(number)
 
     def machine(self, channel: bytes) -> StateMachine:
         return self.shards[self.shard_of(channel)].replica.machine

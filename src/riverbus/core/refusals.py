@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,
+    HELLO_SUBSCRIPTIONS_MAX,
     READ_GROUP_BYTES_MAX,
     SCRIPT_COMMANDS_BYTES_MAX,
-    SUBSCRIBE_STEPS_MAX,
     SUBSCRIPTIONS_PER_SESSION_MAX,
     TRANSACTION_BYTES_MAX,
     TRANSACTION_COMMANDS_MAX,
@@ -27,7 +27,7 @@ HELLO_NO_AUTH = ErrorReply(
     "option can be used to authenticate the client and select the RESP protocol version at the same time"
 )
 HELLO_MANY_SUBSCRIPTIONS = ErrorReply(
-    f"ERR HELLO can't change the protocol of a connection with more than {SUBSCRIBE_STEPS_MAX} subscriptions"
+    f"ERR HELLO can't change the protocol of a connection with more than {HELLO_SUBSCRIPTIONS_MAX} subscriptions"
 )
 NO_DATABASES_YET = ErrorReply("ERR DB index is out of range until the upgrade of the cluster is finished")
 NO_TRACKING = ErrorReply(

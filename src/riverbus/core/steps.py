@@ -1,27 +1,47 @@
-"""Long work is done in steps, one a turn, so that the node goes on serving everybody else meanwhile."""
+"""Long work is a generator, so that the run queue (run_queue.py) can serve others in between.
+
+It yields what its last step cost, in microseconds. That is an estimate, because the core has no clock and the simulator
+must be deterministic. A bare `yield` gives up the rest of the task's quantum.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from typing import TypeVar
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import islice
+from typing import TypeAlias, TypeVar
 
+from riverbus.limits import BYTES_PER_US, QUANTUM_US
 from riverbus.messages import Reply
 
 NOTHING = object()  # in place of a reply: there is none yet, or none at all
 
-Steps = Generator[None, None, Reply]
 Made = TypeVar("Made")
+Task: TypeAlias = Generator[int | None, None, Made]
+Steps: TypeAlias = Task[Reply]
 
 
-def in_steps(make: Callable[[], Generator[None, None, Made]]) -> Callable[[], Made]:
-    """A `produce` that takes a step each time it is called: NOTHING, until what it makes is whole."""
-    steps: Generator[None, None, Made] | None = None
+def slices(items: Iterable[Made]) -> Iterator[list[Made]]:
+    """Lists that fill a quantum if each item costs a microsecond."""
+    rest = iter(items)
+    while some := list(islice(rest, QUANTUM_US)):
+        yield some
+
+
+def entries_per_quantum(size: int) -> int:
+    """How many stream entries of this size are read in a quantum."""
+    return max(1, QUANTUM_US // (2 + size // BYTES_PER_US))
+
+
+def in_steps(make: Callable[[], Task[Made]]) -> Callable[[], Made]:
+    """A `produce` that runs for a quantum each time it is called: NOTHING, until what it makes is whole."""
+    steps: Task[Made] | None = None
 
     def produce() -> Made:
         nonlocal steps
-        steps = steps or make()
+        steps, left = steps or make(), QUANTUM_US
         try:
-            next(steps)
+            while left > 0 and (cost := next(steps)) is not None:
+                left -= cost
         except StopIteration as end:
             made: Made = end.value
             return made

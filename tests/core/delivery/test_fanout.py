@@ -18,6 +18,7 @@ from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.delivery.waiting import BlockedReads
+from riverbus.core.run_queue import RunQueue
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.entries import BatchBuilder, Run, decode_batch
 from riverbus.messages import Kind, MessageId, Reply
@@ -63,7 +64,7 @@ class Hall:
     def __init__(self) -> None:
         self.counters = Counters()
         self.dirty: deque[Subscriber] = deque()
-        self.blocked = BlockedReads()
+        self.blocked = BlockedReads(RunQueue())
         self.fanout = Fanout(self.counters, self.dirty, self.blocked)
         self.encoder = CountingEncoder("one")
         self.ms = 1

@@ -131,7 +131,7 @@ def test_who_leaves_before_the_log_knows_leaves_nothing_there(node: FakeNode, ed
 def test_pages_of_all_shards_together_are_subscribed_over_several_turns(
     make_node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "PAGES_JOINED_PER_TURN", 5)
+    monkeypatch.setattr(limits, "QUANTUM_US", 2 * 80)
     node = make_node(shards=4)
     edge = edge_of(node)
     pages = [Page(edge) for _ in range(40)]
@@ -143,7 +143,7 @@ def test_pages_of_all_shards_together_are_subscribed_over_several_turns(
         node.commit()
         node.end_turn()
         counts.append(sum(LISTED in dict(page.take()) for page in pages))
-    assert max(counts) == 5
+    assert max(counts) == 4  # a quantum at once, and one in the run queue
 
 
 def test_members_and_messages_share_one_order(node: FakeNode, edge: Edge) -> None:

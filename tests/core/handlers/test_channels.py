@@ -65,7 +65,7 @@ def test_subscribers_of_all_nodes_count(make_node, busy: FakeNode) -> None:
 
 def test_more_channels_than_one_turn_looks_at(node: FakeNode) -> None:
     client = node.connect(3)
-    count = 3 * limits.CHANNELS_PER_STEP
+    count = 3 * limits.QUANTUM_US
     client.do(*[publish(b"%06d" % number, b"x" * (number % 7)) for number in range(count)])
     assert [row[0] for row in channels(client, limit=3)] == [b"000000", b"000001", b"000002"]
     assert [row[2] for row in channels(client, "bytes", limit=5)] == [6] * 5

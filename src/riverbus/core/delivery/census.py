@@ -9,15 +9,17 @@ Whatever is long, to answer a question or to join the answers, is made in steps,
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from heapq import merge
+from itertools import groupby
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 import msgspec
 
 from riverbus.core.delivery.topics import Told
 from riverbus.core.glob import Glob
-from riverbus.limits import ANSWER_BYTES_MAX, ANSWER_NAMES_PER_STEP
+from riverbus.core.steps import Task, slices
+from riverbus.limits import ANSWER_BYTES_MAX
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
@@ -109,7 +111,7 @@ def encode(question: Question) -> bytes:
     return _encoder.encode(question)
 
 
-def answer_bytes(registry: Delivery, question: bytes) -> Generator[None, None, bytes]:
+def answer_bytes(registry: Delivery, question: bytes) -> Task[bytes]:
     """Answers a peer's question."""
     try:
         asked = _questions.decode(question)
@@ -118,7 +120,7 @@ def answer_bytes(registry: Delivery, question: bytes) -> Generator[None, None, b
     return _encoder.encode((yield from answer(registry, asked)))
 
 
-def answer(registry: Delivery, question: Question) -> Generator[None, None, Names | Counts | NameCounts | Told]:
+def answer(registry: Delivery, question: Question) -> Task[Names | Counts | NameCounts | Told]:
     """Answers a question. A short answer takes one step."""
     fanout = registry.fanout
     match question:
@@ -144,34 +146,30 @@ def answer(registry: Delivery, question: Question) -> Generator[None, None, Name
             return _bounded(fanout.patterns())
         case Numsub(channels, shard):
             counts: list[int] = []
-            for at in range(0, len(channels), ANSWER_NAMES_PER_STEP):
-                if at:
-                    yield
-                some = channels[at : at + ANSWER_NAMES_PER_STEP]
+            for some in slices(channels):
                 counts += [fanout.subscriber_count(channel, shard) for channel in some]
+                yield len(some)
             return Counts(counts)
 
 
-def _matching(names: list[bytes], pattern: bytes | None) -> Generator[None, None, list[bytes]]:
+def _matching(names: list[bytes], pattern: bytes | None) -> Task[list[bytes]]:
     if pattern is None:
         return names
     glob, found = Glob(pattern), []
-    for at in range(0, len(names), ANSWER_NAMES_PER_STEP):
-        if at:
-            yield
-        found += [name for name in names[at : at + ANSWER_NAMES_PER_STEP] if glob.matches(name)]
+    for some in slices(names):
+        found += filter(glob.matches, some)
+        yield len(some)
     return found
 
 
-def subscribed(registry: Delivery, pattern: bytes | None) -> Generator[None, None, NameCounts]:
+def subscribed(registry: Delivery, pattern: bytes | None) -> Task[NameCounts]:
     """This node's answer to `Subscribed`."""
     fanout = registry.fanout
     names = _bounded((yield from _matching(fanout.names(shard=False), pattern)))
     counts: list[int] = []
-    for at in range(0, len(names.names), ANSWER_NAMES_PER_STEP):
-        yield
-        some = names.names[at : at + ANSWER_NAMES_PER_STEP]
+    for some in slices(names.names):
         counts += [fanout.subscriber_count(name, shard=False) for name in some]
+        yield len(some)
     return NameCounts(names.names, counts, names.is_complete)
 
 
@@ -186,22 +184,19 @@ def _bounded(names: list[bytes]) -> Names:
     return Names([], is_complete=False)
 
 
-def joined(answers: Sequence[Names]) -> Generator[None, None, list[bytes] | None]:
+def joined(answers: Sequence[Names]) -> Task[list[bytes] | None]:
     """All names, sorted, each once; None if some are missing."""
     if not all(answer.is_complete for answer in answers):
         return None
     pages: list[list[bytes]] = []
     for answer in answers:
-        for at in range(0, len(answer.names), ANSWER_NAMES_PER_STEP):
-            if at:
-                yield
-            pages.append(sorted(answer.names[at : at + ANSWER_NAMES_PER_STEP]))
+        for some in slices(answer.names):
+            pages.append(sorted(some))
+            yield len(some)
     names: list[bytes] = []
-    for name in merge(*pages):
-        if not names or name != names[-1]:
-            names.append(name)
-            if not len(names) % ANSWER_NAMES_PER_STEP:
-                yield
+    for some in slices(name for name, _ in groupby(merge(*pages))):
+        names += some
+        yield len(some)
     return names
 
 

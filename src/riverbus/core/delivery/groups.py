@@ -6,7 +6,7 @@ all keys are looked at, but no more than LOOKED_AT_PER_S of them a second, howev
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Any, cast
 
@@ -17,13 +17,12 @@ from riverbus.core.delivery.topics import Given, limit_of, text_of
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import PARTITIONS
-from riverbus.limits import CHANNELS_PER_STEP
+from riverbus.core.steps import Task
 
 if TYPE_CHECKING:
     from riverbus.core.ports import Backend
 
 LOOKED_AT_PER_S = 20_000
-_GROUPS_PER_STEP = 32
 
 
 class GroupTold(msgspec.Struct, frozen=True):
@@ -51,7 +50,7 @@ class Groups:
         self._streams: list[tuple[int, bytes]] = []  # the shard and name of each stream that has groups
         self._look_at = float("-inf")
 
-    def tell(self, given: Given) -> Generator[None, None, list[GroupTold]]:
+    def tell(self, given: Given) -> Task[list[GroupTold]]:
         """The topic `groups`: a list of `GroupTold`, the most entries first. `limit`: at most so many."""
         limit = limit_of(given)
         if self._backend.time() >= self._look_at:
@@ -61,22 +60,18 @@ class Groups:
             if self._backend.leads(shard):
                 for group in self._groups_of(shard, name):
                     found.append(group)
-                    if not len(found) % _GROUPS_PER_STEP:
-                        yield
+                    yield 80
         return nlargest(limit, found, key=lambda group: group.weight)
 
-    def _look(self) -> Generator[None, None, None]:
+    def _look(self) -> Task[None]:
         streams: list[tuple[int, bytes]] = []
-        looked_at = work = 0
+        looked_at = 0
         for shard, machine in enumerate(self._backend.machines):
             for number in range(PARTITIONS):
                 keys = machine.keys_of_partition(number)
                 streams += [(shard, key.name) for key in keys if isinstance(key, StreamKey) and key.groups]
                 looked_at += len(keys)
-                work += 1 + len(keys)
-                if work >= CHANNELS_PER_STEP:
-                    work = 0
-                    yield
+                yield 1 + len(keys)
         self._streams = streams
         self._look_at = self._backend.time() + looked_at / LOOKED_AT_PER_S
 

@@ -20,12 +20,15 @@ from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Journal
 from riverbus.core.journal.notes import Party, WasSubscribed
 from riverbus.core.known_scripts import KnownScripts
+from riverbus.core.run_queue import RunQueue
+from riverbus.core.steps import Task
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
     from riverbus.core.ports import Backend, Output, ReplyEncoder
 
 LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
+SUBSCRIPTION_US = {"channel": 10, "pattern": 30, "shard": 10, "bus": 10}  # the cost to begin or end one
 SPACES = ("channel", "pattern", "shard", "bus")
 
 
@@ -37,15 +40,27 @@ class Delivery:
         self.counters = Counters()
         self.dirty: list[Subscriber] = []  # these have output, or a new state; see Subscriber.take_output
         self.receivers: deque[Subscriber] = deque()  # these have messages to write; one publish may add any number
-        self.resumable: list[Subscriber] = []  # a command of these has waited for something that has happened
-        self.late: dict[Subscriber, None] = {}  # subscribers that read from history, in the order of their turns
-        self.blocked = BlockedReads()
+        self.queue = RunQueue()
+        self.blocked = BlockedReads(self.queue)
         self.scripts = KnownScripts()
         self.topics = Topics()
         self.journal = Journal()
         self.fanout = Fanout(self.counters, self.receivers, self.blocked)
-        self.steps_left = limits.STEPS_PER_TURN  # the work on commands that this turn may still do
         self._is_turn_asked = False
+
+    @property
+    def steps_left(self) -> int:
+        """`queue.left`, in steps of 5 us."""
+        return -(-self.queue.left // 5)
+
+    @steps_left.setter
+    def steps_left(self, steps: int) -> None:
+        self.queue.left = 5 * steps
+
+    def spawn(self, task: Task[None]) -> None:
+        """Adds a task to the run queue, and makes sure that a turn follows."""
+        self.queue.add(task)
+        self.ask_for_turn()
 
     def ask_for_turn(self) -> None:
         """Asks for another turn, because this one can't do all the work."""
@@ -78,6 +93,7 @@ class Subscriber:
 
     output: Output
     __slots__ = (
+        "_has_task",
         "_party",
         "_unread_bytes",
         "address",
@@ -119,7 +135,8 @@ class Subscriber:
         self.is_closing = False  # it is closed once all is answered, and nothing more is carried out
         self.is_closed = False  # nothing is owed to it any more
         self.is_blocked = False  # its socket is full
-        self.is_resumable = False
+        self.is_resumable = False  # something has happened that its work waited for
+        self._has_task = False
         self.is_held_back = False  # it holds much, and clients' memory is short (core/sessions/holdings.py)
         self.wants_room = False  # something waits until what it was sent is written
         self.taken_bytes = 0  # the bytes of all output so far
@@ -183,7 +200,9 @@ class Subscriber:
         if self.catch_up is not None:
             self.catch_up.clear()
         self.outbox.clear()
-        self.leave_channels()
+        if self.registry.queue.left > 0:
+            self.registry.queue.advance(self._leave_channels())
+        self.registry.spawn(self._dispose())
 
     def _note_end(self) -> None:
         # Without a subscription, the subscriber may end later than its socket. Then nothing is known about the socket.
@@ -236,30 +255,28 @@ class Subscriber:
         if self.durable is not None:
             self.durable.on_closed()
         for space, held in self.subscribed.items():
-            names = set(islice(held, limits.SUBSCRIBE_STEPS_MAX))
+            names = set(islice(held, 1 + limits.QUANTUM_US // SUBSCRIPTION_US[space]))
             for name in names:
                 self.unsubscribe(space, name)
-            self.registry.steps_left -= len(names)
+            self.registry.queue.spend(len(names) * SUBSCRIPTION_US[space])
             if self.catch_up is not None:
                 self.catch_up.forget(space, names)
         return not self.is_subscriber
 
-    def leave_channels(self) -> bool:
-        """Ends as many subscriptions of a closed subscriber as this turn has time for. True: none are left."""
-        registry = self.registry
+    def _leave_channels(self) -> Task[None]:
         for space, names in self.subscribed.items():
-            steps = limits.STEPS_OF_PATTERN if space == "pattern" else 1
             while names:
-                if registry.steps_left <= 0:
-                    return False
-                registry.steps_left -= steps
                 name, since = names.popitem()
-                registry.fanout.unsubscribe(space, name, self.outbox)
+                self.registry.fanout.unsubscribe(space, name, self.outbox)
                 self._note_left(space, name, since)
-        return True
+                yield SUBSCRIPTION_US[space]
+
+    def _dispose(self) -> Task[None]:
+        yield from self._leave_channels()
+        self.release()
 
     def release(self) -> None:
-        """Call it after `leave_channels`. It breaks reference cycles, which nobody collects (runtime/collector.py)."""
+        """Breaks the reference cycles of a closed subscriber, which nobody collects (runtime/collector.py)."""
         if self.durable is not None:
             self.durable.release()
         self.catch_up = self.durable = None
@@ -297,13 +314,23 @@ class Subscriber:
             self.registry.dirty.append(self)
 
     def want_resume(self) -> None:
-        """Has `resume` called at the end of this turn."""
-        if not self.is_resumable and not self.is_closed:
-            self.is_resumable = True
-            self.registry.resumable.append(self)
+        """Has `resume` called by the run queue."""
+        self.is_resumable = True
+        if not self._has_task and not self.is_closed:
+            self._has_task = True
+            self.registry.queue.add(self._run())
+
+    def _run(self) -> Task[None]:
+        """A connection has one task at most, however much it has to do."""
+        while self.is_resumable and not self.is_closed:
+            self.is_resumable = False
+            self.resume()
+            if self.is_resumable:
+                yield
+        self._has_task = False
 
     def want_turn(self) -> None:
-        """Has `resume` called at the end of this turn, or of the next if this one is ending. Asks for that turn."""
+        """Like `want_resume`, and makes sure that a turn follows."""
         if not self.is_closed:
             self.want_resume()
             self.registry.ask_for_turn()
@@ -317,17 +344,14 @@ class Subscriber:
         if not self.is_closed:
             self.mark_dirty()
             if self.catch_up is not None and not self.is_blocked:
-                self.registry.late[self] = None
+                self._serve(self.catch_up)
 
-    def serve_catch_up(self) -> None:
-        """Write what its cursors have to read, a bounded part of it."""
-        catch_up = self.catch_up
-        if catch_up is None or self.is_blocked or self.is_closed:
-            return
+    def _serve(self, catch_up: CatchUp) -> None:
+        """Writes a bounded part of what its cursors have to read."""
         if catch_up.has_work and not self.outbox.is_holding and not self.is_closing:
             self.registry.fanout.spill()
             catch_up.serve()
-            self.mark_dirty()
+            self.registry.queue.spend(600)
             if catch_up.has_work:
                 self.want_turn()
         if catch_up.is_empty:

@@ -1,7 +1,7 @@
 """The nodes of a cluster report on themselves by topic, for `riverbus top`, `explain`, `doctor` and the console.
 
 A topic is a name and a function. The function gets what was asked, as text, and returns what JSON can have; a long one
-is a generator, which takes a step in each turn. It raises ValueError to refuse what was asked. Any part of a node adds
+is a task of the run queue (core/steps.py). It raises ValueError to refuse what was asked. Any part of a node adds
 topics (`Delivery.topics`), and `ask_all` gets the answers of all nodes in reach.
 
 Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is not valid
@@ -11,7 +11,7 @@ text.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from inspect import isgenerator
 from traceback import extract_tb
 from typing import Any
@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from riverbus.core.state.roster import name_of
+from riverbus.core.steps import Task
 from riverbus.limits import ANSWER_BYTES_MAX
 
 Given = Mapping[str, str]
@@ -43,7 +44,7 @@ class Topics:
         assert topic not in self._tells
         self._tells[topic] = tell
 
-    def tell(self, node: int, topic: str, given: Given) -> Generator[None, None, Told]:
+    def tell(self, node: int, topic: str, given: Given) -> Task[Told]:
         tell = self._tells.get(topic)
         if tell is None:
             return Told(node, refusal=f"this node's version knows nothing about {topic}")

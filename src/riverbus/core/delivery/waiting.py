@@ -1,19 +1,17 @@
-"""Reads that wait for a message (XREAD BLOCK, XREADGROUP BLOCK), by key, in order of arrival.
+"""Wait queues by key, for blocked commands (core/handlers/blocking.py) and cached keys (core/sessions/tracking.py).
 
-Keys that a client caches wait here, too, for any change (core/sessions/tracking.py).
-
-`on_run` and `on_change` only note what happened to a key; `retry_woken`, at the end of the turn, lets those that wait
-for it look again, the earliest first. A message is for every XREAD, but for one consumer of each group: so of a group's
-waiters only as many look as there are new messages. A change of another kind (the key is gone, renamed, its group
-destroyed) is for all.
+A change only marks its key as ready. A task of the run queue then wakes the key's waiters in order of arrival, so none
+sees half of a transaction. Waiters of one `group` compete for messages: only as many are woken as messages have come.
+Other changes (the key is gone, its group destroyed) wake them all.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Hashable, Iterable
 from typing import Protocol
 
-from riverbus import limits
+from riverbus.core.run_queue import RunQueue
+from riverbus.core.steps import Task
 from riverbus.messages import Reply
 
 _EVERYONE = 2**62
@@ -33,65 +31,52 @@ class Waiting(Protocol):
         ...
 
 
-class BlockedRead(Protocol):
-    """A read that waits. `ordinal` is its place in order of arrival. `group` is None for XREAD."""
+class BlockedRead:
+    """Waits for a change of any of its `channels`."""
 
-    ordinal: int
+    __slots__ = ("channels",)
+    channels: tuple[bytes, ...]
+    group: bytes | None = None  # None: it takes nothing away from other waiters
+    is_blocked = True  # a client waits for the answer
+    is_asking = False  # it has a write under way, which will see the change
 
-    @property
-    def channels(self) -> tuple[bytes, ...]: ...
-
-    @property
-    def group(self) -> bytes | None: ...
-
-    @property
-    def is_blocked(self) -> bool:
-        """A client waits for the answer."""
-        ...
-
-    @property
-    def is_asking(self) -> bool:
-        """The read is looking for messages already, so it will see what has just happened."""
-        ...
-
-    def retry(self) -> None:
-        """Something arrived: answer and `BlockedReads.remove` itself, or go on waiting."""
-        ...
+    def wake(self, shared: dict[Hashable, Reply]) -> None:
+        """Answers and leaves the queue, or goes on waiting. `shared` caches replies for those woken with it."""
+        raise NotImplementedError
 
 
 class BlockedReads:
     """`waiting` is empty whenever nobody waits, so that the hot path tests only that."""
 
-    def __init__(self) -> None:
+    def __init__(self, queue: RunQueue) -> None:
+        self._queue = queue
         self.waiting: dict[bytes, dict[BlockedRead, None]] = {}
-        self.woken: dict[bytes, int] = {}  # new messages, or _EVERYONE
-        self.late: dict[BlockedRead, None] = {}  # woken, and looking in a later turn
-        self._ordinal = 0
+        # The keys that have a task, with their new messages. None: no change since the task last looked.
+        self.woken: dict[bytes, int | None] = {}
         self.count = 0  # the number of blocked clients
 
     def add(self, read: BlockedRead) -> None:
-        self._ordinal += 1
-        read.ordinal = self._ordinal
         self.count += read.is_blocked
         for channel in read.channels:
             self.waiting.setdefault(channel, {})[read] = None
 
     def remove(self, read: BlockedRead) -> None:
         self.count -= read.is_blocked
-        for channel in dict.fromkeys(read.channels):
-            reads = self.waiting[channel]
-            del reads[read]
-            if not reads:
-                del self.waiting[channel]
+        for channel in read.channels:
+            if read in (reads := self.waiting.get(channel, {})):  # a key may be named twice
+                del reads[read]
+                if not reads:
+                    del self.waiting[channel]
 
     def on_run(self, channel: bytes, count: int = 1) -> None:
         """`count` messages came to the channel, or the reads that they woke did not take them."""
         if channel in self.waiting:
-            self.woken[channel] = self.woken.get(channel, 0) + count
+            if channel not in self.woken:
+                self._queue.add(self._wake(channel))
+            self.woken[channel] = (self.woken.get(channel) or 0) + count
 
     def on_change(self, key: bytes) -> None:
-        if key in self.waiting:
-            self.woken[key] = _EVERYONE
+        self.on_run(key, _EVERYONE)
 
     def on_events(self, events: Iterable[tuple[str, str, bytes]]) -> None:
         for _, name, key in events:
@@ -100,34 +85,25 @@ class BlockedReads:
 
     def wake_all(self) -> None:
         """The state was replaced: whatever they wait for may have come with it."""
-        self.woken.update(dict.fromkeys(self.waiting, _EVERYONE))
+        for key in self.waiting:
+            self.on_run(key, _EVERYONE)
 
-    def retry_woken(self, has_time: Callable[[], bool] = lambda: True) -> None:
-        """Retries as many woken reads as a turn has room and time for, in order of arrival: at least one."""
-        woken, self.woken = self.woken, {}
-        reads = dict(self.late)
-        for channel, count in woken.items():
-            reads.update(dict.fromkeys(self._chosen(channel, count)))
-        in_order = sorted(reads, key=lambda each: each.ordinal)
-        self.late = dict.fromkeys(in_order[limits.WOKEN_PER_TURN :])
-        for at, read in enumerate(in_order[: limits.WOKEN_PER_TURN]):
-            if at and not has_time():  # each reply has a copy of the entries, which may be large
-                self.late = dict.fromkeys(in_order[at:])
-                break
-            if any(read in self.waiting.get(channel, ()) for channel in read.channels):
-                read.retry()
-
-    def _chosen(self, channel: bytes, count: int) -> list[BlockedRead]:
-        left: dict[bytes, int] = {}  # by group
-        chosen = []
-        for read in self.waiting.get(channel, ()):
-            group = read.group
-            if group is None:
-                chosen.append(read)
-            elif not read.is_asking and read not in self.late and left.setdefault(group, count) > 0:
-                left[group] -= 1
-                chosen.append(read)
-        return chosen
+    def _wake(self, key: bytes) -> Task[None]:
+        while (count := self.woken[key]) is not None:
+            self.woken[key] = None
+            reads = self.waiting.get(key, {})
+            shared: dict[Hashable, Reply] = {}
+            left: dict[bytes, int] = {}  # by group: messages that no waiter was woken for
+            for read in list(reads):
+                if read not in reads or read.is_asking:
+                    continue
+                if (group := read.group) is not None:
+                    left[group] = left.get(group, count) - 1
+                    if left[group] < 0:
+                        continue
+                read.wake(shared)
+                yield 5 + 5 * len(read.channels)
+        del self.woken[key]
 
     def keys(self) -> int:
         """Keys for which a blocked client waits."""
@@ -140,6 +116,3 @@ class BlockedReads:
     def invariants(self) -> None:
         assert all(self.waiting.values())
         assert self.count == len({read for reads in self.waiting.values() for read in reads if read.is_blocked})
-        for reads in self.waiting.values():
-            ordinals = [read.ordinal for read in reads]
-            assert ordinals == sorted(ordinals)

@@ -159,7 +159,6 @@ class Edge:
         session.traffic.connected -= 1
         self.presence.on_end(session)
         self.users.on_end(session)
-        self.registry.release_later(session)
 
     def on_writable(self, session: EdgeSession) -> None:
         """EdgeSession.on_writable calls this."""

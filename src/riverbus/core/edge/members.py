@@ -30,6 +30,7 @@ from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.core.edge.writing import write
 from riverbus.core.state.attendance import Present
 from riverbus.core.state.levels import AT_HOME
+from riverbus.core.steps import Task
 from riverbus.edge_messages import Failure, Join, Told
 from riverbus.messages import BusError, OutcomeUnknown
 
@@ -84,7 +85,6 @@ class Presence:
         self._writing: set[int] = set()  # shards that an operation is on its way to
         self._unknown: set[int] = set()  # shards where an earlier operation may still come into force
         self._is_turn_asked = False
-        self._joined = 0, 0  # the newest turn in which pages were subscribed, and how many
 
     # --- pages come and go --------------------------------------------------------------------------------------------
 
@@ -185,12 +185,17 @@ class Presence:
             self._backend.schedule(self._backend.time(), self._on_turn)
 
     def _on_turn(self) -> None:
+        self._is_turn_asked = True  # until the task ends
+        if not self._registry.queue.advance(task := self._compare_all()):  # now, to be in this turn's batch
+            self._registry.spawn(task)
+
+    def _compare_all(self) -> Task[None]:
+        while shards := [shard for shard, pairs in self._unsure.items() if pairs and shard not in self._writing]:
+            for shard in shards:
+                if shard not in self._writing:
+                    self._compare(shard)
+                yield 5 + min(len(self._unsure[shard]), limits.ATTEND_MAX)
         self._is_turn_asked = False
-        shards = [shard for shard, pairs in self._unsure.items() if pairs and shard not in self._writing]
-        # The work is bounded, so another shard is first each time.
-        first = self._registry.turn % len(shards) if shards else 0
-        for shard in shards[first:] + shards[:first]:
-            self._compare(shard)
 
     def _compare(self, shard: int) -> None:
         """Subscribe the pages whose members the log has, and write what it lacks."""
@@ -201,19 +206,17 @@ class Presence:
         come: list[Attendee] = []
         gone: list[Pair] = []
         size = told = 0
-        turn = self._registry.turn
-        joined = self._joined[1] if self._joined[0] == turn else 0
         pairs = self._unsure[shard]
         for pair in list(islice(pairs, limits.ATTEND_MAX)):
             local = self._local.get(pair)
             is_here = local is not None and (bool(local.pages) or now < local.until)
             is_old = local is not None and self._is_old(pair, local)
             if is_here == attendance.is_held(self._origin, pair) and not is_old:
-                if joined >= limits.PAGES_JOINED_PER_TURN:
+                if self._registry.queue.left <= 0:
                     continue
                 del pairs[pair]
                 if local is not None and is_here:
-                    joined += self._subscribe(pair, local)
+                    self._registry.queue.spend(80 * self._subscribe(pair, local))  # each gets the list of members
                 else:
                     self._local.pop(pair, None)
                 continue
@@ -227,11 +230,8 @@ class Presence:
                 break
             if len(come) + len(gone) >= limits.ATTEND_MAX:
                 break
-        self._joined = turn, joined
         if come or gone:
             self._write(shard, Attend(self._origin, tuple(come), tuple(gone)))
-        elif pairs:
-            self._ask_for_turn()
 
     def _is_old(self, pair: Pair, local: _Local) -> bool:
         """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
@@ -259,8 +259,8 @@ class Presence:
 
     def _go_on(self, shard: int) -> None:
         self._writing.discard(shard)
-        if self._unsure[shard]:
-            self._compare(shard)
+        if self._unsure[shard] and not self._is_turn_asked:
+            self._on_turn()
 
     def _give_up(self, shard: int, since: float) -> None:
         """pusher-js repeats no subscription that was refused, but comes back when its connection is closed."""

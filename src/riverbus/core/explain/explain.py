@@ -7,7 +7,7 @@ and following.py join the answers of all nodes.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -34,7 +34,8 @@ from riverbus.core.journal.journal import WAITS, ms_of
 from riverbus.core.journal.notes import Party, WasRefused
 from riverbus.core.journal.pages import EntryOf, EntryPage, RunOf
 from riverbus.core.state.roster import name_of
-from riverbus.limits import EXPLAIN_NOTES, EXPLAIN_PAGES, EXPLAIN_RUNS, EXPLAIN_SUBSCRIBERS, EXPLAINED_MAX
+from riverbus.core.steps import Task
+from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import ID_MAX, Kind, MessageId
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class Explain:
         self._clocks = clocks
         self._log = log
 
-    def tell(self, given: Given) -> Generator[None, None, object]:
+    def tell(self, given: Given) -> Task[object]:
         """Raises ValueError."""
         if not self._journal.is_on:
             raise ValueError("this node keeps no journal: journal.size is 0")
@@ -85,7 +86,7 @@ class Explain:
         ahead_ms = self._clocks.ahead_ms(self._backend.topology().node)
         return self._backend.wall_ms() - ahead_ms - int(self._backend.time() * 1000) + ms_of(moment)
 
-    def _trip(self, channel: bytes, id_: MessageId) -> Generator[None, None, Trip]:
+    def _trip(self, channel: bytes, id_: MessageId) -> Task[Trip]:
         shard, journal = self._backend.shard_of(channel), self._journal
         machine = self._shards[shard].replica.machine
         is_kept = bool(machine.range(channel, id_, id_))
@@ -100,18 +101,15 @@ class Explain:
             trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
         return trip
 
-    def _find(
-        self, shard: int, channel: bytes, id_: MessageId
-    ) -> Generator[None, None, tuple[EntryPage | None, RunOf | None]]:
+    def _find(self, shard: int, channel: bytes, id_: MessageId) -> Task[tuple[EntryPage | None, RunOf | None]]:
         """Searches the newest pages first, because most people ask about new messages.
 
         A run without a page is an earlier one: the journal reaches back beyond this id, and no message has it.
         """
         name = hash(channel)
         earlier: RunOf | None = None
-        for at, page in enumerate(reversed(list(self._journal.pages.get(shard, ())))):
-            if at % EXPLAIN_PAGES == EXPLAIN_PAGES - 1:
-                yield
+        for page in reversed(list(self._journal.pages.get(shard, ()))):
+            yield 40
             for run in page.runs_of(name):
                 if run.has(id_):
                     return page, run
@@ -140,16 +138,14 @@ class Explain:
         why = WAITS[batch.why] if waited_ms else ""
         return Sent(self._who(by), sent_ms - waited_ms, sent_ms, name_of(batch.leader), why, run.length - 1)
 
-    def _deliveries(self, trip: Trip, channel: bytes, standing: Standing) -> Generator[None, None, None]:
+    def _deliveries(self, trip: Trip, channel: bytes, standing: Standing) -> Task[None]:
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
         had: set[int] = set()
         missed: list[tuple[int, Missed]] = []  # by how long before or after the message somebody was there
         allowed: dict[int, float] = {}  # by session: it was subscribed until this moment, in spite of earlier refusals
         for subscription in subscriptions.all:
-            if subscriptions.steps > EXPLAIN_SUBSCRIBERS:
-                subscriptions.steps = 0
-                yield
+            yield subscriptions.take_cost()
             if subscription.key[0] not in SPACES[standing.run.kind]:
                 continue
             outcome, moment = subscriptions.outcome(subscription, standing)
@@ -174,12 +170,11 @@ class Explain:
 
     # --- a channel, and one subscriber --------------------------------------------------------------------------------
 
-    def _newest(self, channel: bytes) -> Generator[None, None, Newest]:
+    def _newest(self, channel: bytes) -> Task[Newest]:
         shard, name = self._backend.shard_of(channel), hash(channel)
         newest: list[Brief] = []
-        for at, page in enumerate(reversed(list(self._journal.pages.get(shard, ())))):
-            if at % EXPLAIN_PAGES == EXPLAIN_PAGES - 1:
-                yield
+        for page in reversed(list(self._journal.pages.get(shard, ()))):
+            yield 40
             for run in reversed(list(page.runs_of(name))):
                 for place in range(run.length - 1, max(-1, run.length - 1 - _NEWEST + len(newest)), -1):
                     newest.append(self._brief(channel, page, run, run.first.plus(place)))
@@ -199,12 +194,11 @@ class Explain:
         at_ms = self._wall_ms(refusal.until)
         return RefusedTo(self._who(refusal.by), refusal.command, shown(refusal.error), at_ms, refusal.count)
 
-    def _counts(self, channel: bytes, cuts: Sequence[MessageId]) -> Generator[None, None, list[int]]:
+    def _counts(self, channel: bytes, cuts: Sequence[MessageId]) -> Task[list[int]]:
         """How many messages there are from each of these ids, which rise, up to the next one."""
         counts = [0] * len(cuts)
-        for at, (run, _) in enumerate(self._journal.runs(self._backend.shard_of(channel), channel)):
-            if at % EXPLAIN_RUNS == EXPLAIN_RUNS - 1:
-                yield
+        for run, _ in self._journal.runs(self._backend.shard_of(channel), channel):
+            yield 5
             first = run.first
             while first <= run.last and (place := bisect_right(cuts, first)):
                 end = min(cuts[place] if place < len(cuts) else ID_MAX, run.last.plus(1))
@@ -212,7 +206,7 @@ class Explain:
                 first = end if end.ms == first.ms else run.last.plus(1)
         return counts
 
-    def _followed(self, channel: bytes, subscriber: str) -> Generator[None, None, Followed]:
+    def _followed(self, channel: bytes, subscriber: str) -> Task[Followed]:
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
         subscriptions.keep(lambda party: subscriber in (party.name, party.shown_id, party.address))
@@ -222,9 +216,8 @@ class Explain:
             [self._refusal(each) for each in self._journal.refusals if self._is_of(each, channel, subscriber)],
         )
         known = {each.party.id for each in subscriptions.all}
-        for at, session in enumerate(list(self._registry.by_id.values())):
-            if at % EXPLAIN_NOTES == EXPLAIN_NOTES - 1:
-                yield
+        for session in list(self._registry.by_id.values()):
+            yield 1
             names = (session.name.decode(errors="replace"), str(session.id), session.address)
             if session.id not in known and subscriber in names:
                 followed.others.append(who_of(session.party))
@@ -239,20 +232,17 @@ class Explain:
         until_ms = None if until is None else self._wall_ms(until)
         return Connection(who_of(party), text_of(pattern or channel), self._wall_ms(since), until_ms, party.why)
 
-    def _portions(self, channel: bytes, subscriptions: Subscriptions) -> Generator[None, None, list[Portion]]:
+    def _portions(self, channel: bytes, subscriptions: Subscriptions) -> Task[list[Portion]]:
         shard = self._backend.shard_of(channel)
         replayed = self._journal.replayed.get(shard, 0)
         portions: list[Portion] = []
         runs: list[tuple[RunOf, EntryOf]] = []
         for run, entry in self._journal.runs(shard, channel):
             runs.append((run, entry))
-            if not len(runs) % EXPLAIN_RUNS:
-                yield
+            yield 5
         yield from subscriptions.narrow(runs)
         for run, entry in runs:
-            if subscriptions.steps > EXPLAIN_RUNS:
-                subscriptions.steps = 0
-                yield
+            yield subscriptions.take_cost()
             for first, last, what in subscriptions.outcomes(run, entry.moment):
                 if what in answers.AWAY and entry.number <= replayed:
                     what = answers.UNKNOWN

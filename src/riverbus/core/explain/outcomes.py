@@ -7,14 +7,14 @@ applied, unless a note says that it lagged, or its connection ended with bytes t
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus.core.explain import answers
 from riverbus.core.glob import Glob
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Key, Party, WasSubscribed
 from riverbus.core.journal.pages import EntryOf, RunOf
-from riverbus.limits import EXPLAIN_NOTES, EXPLAIN_SUBSCRIBERS
+from riverbus.core.steps import Task
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, Push
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ SPACES: dict[int, tuple[str, ...]] = {
 
 _ORDER = {"channel": 0, "shard": 0, "pattern": 1, "bus": 2}  # the order of one client's copies of a message
 _WORDS = {"channel": b"", "shard": b"s", "pattern": b"p", "bus": b"bus."}
-_STEPS_OF_SEARCH = 64
 _NEVER = 1 << 100  # the end of something that has not ended
 
 
@@ -66,15 +65,14 @@ class Subscriptions:
         self._given_up: defaultdict[tuple[int, Key], list[tuple[MessageId, int]]] = defaultdict(list)
         # By subscription: up to here everything arrived, and from there on nothing did.
         self._bounds: dict[tuple[int, Key, int], tuple[MessageId, MessageId]] = {}
-        self.steps = 0  # counts the steps of work since the caller set it to 0
+        self._cost_us = 0
         self._names: defaultdict[int, list[WasSubscribed]] = defaultdict(list)  # by party: what it had subscribed to
 
-    def gather(self) -> Generator[None, None, None]:
+    def gather(self) -> Task[None]:
         """Gathers the subscriptions in steps. One that ends between two steps is in the notes, which are read last."""
         for key, outboxes in self._registry.fanout.receiving([self._channel]):
-            for at, outbox in enumerate(outboxes, 1):
-                if not at % EXPLAIN_SUBSCRIBERS:
-                    yield
+            for outbox in outboxes:
+                yield 5
                 session = outbox.session
                 since = session.subscribed[key[0]].get(key[1] if key[2] is None else key[2])
                 if since is None:
@@ -83,9 +81,8 @@ class Subscriptions:
                 living = session if party.ended is None else None
                 self.all.append(Subscription(party, key, since, party.ended, living))
         patterns: dict[bytes, bool] = {}
-        for at, note in enumerate(list(self._journal.notes)):
-            if not at % EXPLAIN_NOTES:
-                yield
+        for note in list(self._journal.notes):
+            yield 1
             if isinstance(note, CaughtUp) and note.key[1] == self._channel:
                 self._reads[id(note.party), note.key].append(note)
             elif isinstance(note, GaveUp):
@@ -107,7 +104,12 @@ class Subscriptions:
         """Keeps only the subscriptions of some connections."""
         self.all = [each for each in self.all if is_wanted(each.party)]
 
-    def narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Generator[None, None, None]:
+    def take_cost(self) -> int:
+        """The work since the last call."""
+        cost, self._cost_us = self._cost_us, 0
+        return cost
+
+    def narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Task[None]:
         """Finds where each connection was cut off. Call it before all messages of the channel are judged."""
         for subscription in self.all:
             low, high = 0, len(runs) if _unconfirmed(subscription) else 0
@@ -145,7 +147,7 @@ class Subscriptions:
             subscription = subscription._replace(session=None, until=ended)
         party, key, since, until, session = subscription
         id_, _, moment = place
-        self.steps += 1
+        self._cost_us += 5
         for read in self._reads.get((id(party), key), ()):
             if read.after < id_ <= read.until:
                 if read.gap_until is not None and id_ <= read.gap_until:
@@ -174,7 +176,7 @@ class Subscriptions:
         which = id(subscription.party), subscription.key, subscription.since
         arrived, lost = self._bounds.get(which, (ID_MIN, ID_MAX))
         if arrived < place.id < lost:
-            self.steps += _STEPS_OF_SEARCH
+            self._cost_us += 320
             for size in self._handed_after(subscription, place, handed):
                 left -= size
                 if left <= 0:

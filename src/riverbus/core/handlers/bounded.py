@@ -35,7 +35,7 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
         case XAutoClaim():
             return _of_few_fields(session, command._replace(limit=min(command.limit, items)), among)
         case XReadGroup():
-            return _of_few_fields(session, _read_group(command, among), among)
+            return bounded_group_read(session, command, among)
         case XTrim():
             return _trimming(session, with_node_size(session, command), items, among)
         case XAdd():
@@ -71,7 +71,7 @@ def _of_few_fields(session: Session, command: Any, among: int) -> Any:
 
 def _field_counts(session: Session, command: Any, name: bytes) -> list[int]:
     counts = session.backend.machine(name).field_counts(command, name)
-    session.registry.steps_left -= len(counts)  # the entries are looked up again when the write is weighed
+    session.registry.queue.spend(5 * len(counts))  # the entries are looked up again when the write is weighed
     return counts
 
 
@@ -80,15 +80,14 @@ def _fitting(counts: list[int], most: int) -> int | None:
     return None if sum(counts) <= most else max(1, bisect_right(list(accumulate(counts)), most))
 
 
-def _read_group(command: XReadGroup, among: int) -> XReadGroup:
-    """COUNT holds for each stream. With CLAIM it holds for all streams together."""
-    if command.claim_ms is not None:
-        most = WRITE_ITEMS_MAX // among
-    else:
-        is_new = all(after is None for after in command.after)
-        most = (READ_GROUP_NEW_MAX if is_new else WRITE_ITEMS_MAX) // (among * len(command.keys))
-    most = max(1, most)
-    return command if command.limit and command.limit <= most else command._replace(limit=most)
+def bounded_group_read(session: Session, command: XReadGroup, among: int = 1) -> XReadGroup:
+    """`bounded`, and without BLOCK. COUNT holds for each stream; with CLAIM, for all streams together."""
+    group, consumer, keys, after, limit, _, no_ack, claim_ms = command
+    is_new = claim_ms is None and not any(after)
+    shares = among * len(keys) if claim_ms is None else among
+    most = (READ_GROUP_NEW_MAX if is_new else WRITE_ITEMS_MAX) // shares or 1
+    command = XReadGroup(group, consumer, keys, after, min(limit or most, most), None, no_ack, claim_ms)
+    return command if is_new else _of_few_fields(session, command, among)
 
 
 def _trimming(session: Session, command: Any, items: int, among: int) -> Any:

@@ -14,8 +14,8 @@ from riverbus.core.glob import Glob
 from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.channels.store import PARTITIONS
-from riverbus.core.steps import NOTHING, Steps, in_steps
-from riverbus.limits import CHANNELS_LISTED_MAX, CHANNELS_PER_STEP
+from riverbus.core.steps import NOTHING, Steps, in_steps, slices
+from riverbus.limits import CHANNELS_LISTED_MAX
 from riverbus.messages import BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
@@ -73,15 +73,12 @@ def _listed(session: Session, command: BusChannels, others: list[census.NameCoun
         subscribers.update(dict(zip(each.names, each.counts, strict=True)))
         yield
     rows: list[ChannelRow] = []
-    for at, row in enumerate(_rows(session, command, subscribers)):
-        if row is not None:
-            rows.append(row)
-            if min(len(rows), command.limit) > CHANNELS_LISTED_MAX:
-                return ErrorReply(f"ERR a reply lists at most {CHANNELS_LISTED_MAX} channels: lower LIMIT or use MATCH")
-        if at % CHANNELS_PER_STEP == CHANNELS_PER_STEP - 1:
-            rows = nsmallest(command.limit, rows)
-            yield
-    return [row.shown() for row in nsmallest(command.limit, rows)]
+    for some in slices(_rows(session, command, subscribers)):
+        rows = nsmallest(command.limit, [*rows, *filter(None, some)])
+        if len(rows) > CHANNELS_LISTED_MAX:
+            return ErrorReply(f"ERR a reply lists at most {CHANNELS_LISTED_MAX} channels: lower LIMIT or use MATCH")
+        yield len(some)
+    return [row.shown() for row in rows]
 
 
 def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -> Iterator[ChannelRow | None]:

@@ -51,7 +51,7 @@ from riverbus.core.refusals import (
 )
 from riverbus.core.sessions.describe import client_line, client_type
 from riverbus.core.steps import NOTHING, Steps
-from riverbus.limits import CLIENTS_PER_STEP, SUBSCRIBE_STEPS_MAX
+from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
 from riverbus.messages import OK, ErrorReply, Reply, Status, Verbatim
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ def _greet(session: Session, command: Hello) -> Reply:
     if not session.is_authenticated:
         return HELLO_NO_AUTH
     is_change = command.version not in (None, session.protocol)
-    if is_change and sum(map(len, session.subscribed.values())) > SUBSCRIBE_STEPS_MAX:
+    if is_change and sum(map(len, session.subscribed.values())) > HELLO_SUBSCRIPTIONS_MAX:
         return HELLO_MANY_SUBSCRIPTIONS
     if command.name is not None and (refusal := session.registry.durable.rename(session, command.name)) is not None:
         return refusal
@@ -184,8 +184,7 @@ def client_list(session: Session, command: ClientList) -> Reply:
             if each.is_closed or command.type not in (None, client_type(each)):
                 continue
             text.append(client_line(each, name_of(command) if each is session else each.last_command) + "\n")
-            if not len(text) % CLIENTS_PER_STEP:
-                yield
+            yield 20
         return Verbatim("".join(text))
 
     return make_in_steps(session, lines)
@@ -202,8 +201,7 @@ def client_kill(session: Session, command: ClientKill) -> Reply:
             if each is not session and not each.is_closed:
                 each.disconnect(None)
                 killed += 1
-                if not killed % CLIENTS_PER_STEP:
-                    yield
+                yield 20
         if session in meant:
             session.close_when_answered()
             killed += 1

@@ -23,6 +23,7 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.refusals import (
     ANSWER_TOO_LARGE,
@@ -36,10 +37,8 @@ from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING, Steps, in_steps
 from riverbus.limits import (
-    ANSWER_NAMES_PER_STEP,
     DURABLE_TARGETS_MAX,
-    STEPS_OF_PATTERN,
-    SUBSCRIBE_STEPS_MAX,
+    QUANTUM_US,
     SUBSCRIPTIONS_PER_SESSION_MAX,
 )
 from riverbus.messages import ErrorReply, Push, Reply, Several
@@ -116,12 +115,12 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
 def _first_part(session: Session, command: Subscribe | Unsubscribe) -> tuple[bytes, ...]:
     """The command's names, or as many as one turn may take. The command goes on with the others in later turns."""
     names = command.names
-    steps = STEPS_OF_PATTERN + max(map(len, names), default=0) // 4 if command.space == "pattern" else 2
-    if len(names) > (most := max(1, SUBSCRIBE_STEPS_MAX // steps)):
+    cost = SUBSCRIPTION_US[command.space] + (max(map(len, names), default=0) if command.space == "pattern" else 0)
+    if len(names) > (most := max(1, QUANTUM_US // cost)):
         first, *others = parts_of(command, "names", most)
         session.pipeline.go_on_with(others)
         names = first.names
-    session.registry.steps_left -= len(names) * steps
+    session.registry.queue.spend(len(names) * cost)
     return names
 
 
@@ -224,8 +223,7 @@ def pubsub_numsub(session: Session, command: PubsubNumsub) -> Reply:
         items: list[Reply] = []
         for channel, *counts in zip(channels, *fit, strict=True):
             items += (channel, sum(counts))
-            if not len(items) % ANSWER_NAMES_PER_STEP:
-                yield
+            yield 1
         return items
 
     topology = session.backend.topology()

@@ -6,7 +6,7 @@ second or more. So you have to ask twice to get rates: in the first answer they 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from heapq import nlargest
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
@@ -15,12 +15,11 @@ import msgspec
 
 from riverbus.core.delivery.topics import Given, limit_of, name_of_text, shown, text_of
 from riverbus.core.delivery.window import first_after, has_lost, left_s
+from riverbus.core.steps import Task
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery, Subscriber
 
-_PER_STEP = 1024  # clients that are looked at in one turn: a millisecond
-_SHOWN_PER_STEP = 64
 _RATES_S_MIN, _RATES_S_MAX = 1.0, 60.0  # the shortest and the longest time over which rates are measured
 _CHANNELS_SHOWN = 5
 
@@ -111,7 +110,7 @@ class Clients:
 
     # --- the topics ---------------------------------------------------------------------------------------------------
 
-    def tell(self, given: Given) -> Generator[None, None, dict[str, object]]:
+    def tell(self, given: Given) -> Task[dict[str, object]]:
         """The topic `clients`: `count`, and `clients`, a list of `ClientTold`.
 
         `sort`: by which rate, the highest first. `late`: only those that are behind, first the one that has least time
@@ -131,7 +130,7 @@ class Clients:
             return {"count": len(found), "clients": found[:limit]}
         return {"count": len(rated), "clients": (yield from self._shown(nlargest(limit, rated, key=_SORTS[sort])))}
 
-    def tell_busiest(self, given: Given) -> Generator[None, None, Busiest]:
+    def tell_busiest(self, given: Given) -> Task[Busiest]:
         """The topic `busiest`. All nodes see the traffic of all channels, but each only its own clients."""
         limit = limit_of(given)
         whole, channels = self._node.fanout.traffic.busiest(self._backend.time(), limit)
@@ -156,22 +155,21 @@ class Clients:
 
     # --- rates --------------------------------------------------------------------------------------------------------
 
-    def _rated(self) -> Generator[None, None, list[_Rated]]:
+    def _rated(self) -> Task[list[_Rated]]:
         now = self._backend.time()
         self._marks = [mark for mark in self._marks if now - mark[0] <= _RATES_S_MAX]
         at, before = next((mark for mark in reversed(self._marks) if now - mark[0] >= _RATES_S_MIN), (now, {}))
         seconds = now - at
         sums: dict[tuple[int, str], _Sums] = {}
         found: list[_Rated] = []
-        for number, client in enumerate(self._clients(), 1):
+        for client in self._clients():
             if not client.is_closed:
                 key = client.id, client.address
                 mine = sums[key] = _Sums(client.published, client.published_bytes, client.taken_bytes)
                 then = before.get(key, _NONE)
                 rates = [(new - old) / seconds if seconds else 0.0 for new, old in zip(mine, then, strict=True)]
                 found.append(_Rated(client, *rates))
-            if not number % _PER_STEP:
-                yield
+            yield 2
         if not self._marks or now - self._marks[-1][0] >= _RATES_S_MIN:
             self._marks = [*self._marks[-1:], (now, sums)]
             self._forget_later()
@@ -192,13 +190,12 @@ class Clients:
 
     # --- rows ---------------------------------------------------------------------------------------------------------
 
-    def _shown(self, rated: list[_Rated]) -> Generator[None, None, list[ClientTold]]:
+    def _shown(self, rated: list[_Rated]) -> Task[list[ClientTold]]:
         found = []
-        for number, each in enumerate(rated, 1):
+        for each in rated:
             if not each.client.is_closed:
                 found.append(self._row(each))
-            if not number % _SHOWN_PER_STEP:
-                yield
+            yield 40
         return found
 
     def _row(self, rated: _Rated) -> ClientTold:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -36,7 +35,7 @@ from riverbus.core.sessions.script_line import ScriptLine
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import SETTINGS_SHARD, NodeSettings
 from riverbus.core.sessions.slowlog import Slowlog
-from riverbus.core.steps import NOTHING, in_steps
+from riverbus.core.steps import Task
 from riverbus.messages import ID_MIN, MessageId
 
 if TYPE_CHECKING:
@@ -66,9 +65,6 @@ class Registry(Delivery):
         self.by_id: dict[int, Session] = {}
         self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/edge/)
         self.write_each: WriteEach = _write_each
-        # The questions of other nodes.
-        self._asked: deque[tuple[Callable[[], bytes], Callable[[bytes], None]]] = deque()
-        self._closed: list[Subscriber] = []  # closed, but not released yet
         self._started_at: float | None = None  # the time of the first turn; before it no time is known
         self.front_warnings: dict[str, str] = {}  # the front's warnings, for `Engine.warnings`
         self.rejected = 0  # connections that the front refused, which counts them here
@@ -103,11 +99,6 @@ class Registry(Delivery):
     def forget(self, session: Session) -> None:
         """Session.on_closed calls this."""
         del self.by_id[session.id]
-        self.release_later(session)
-
-    def release_later(self, subscriber: Subscriber) -> None:
-        """Releases a closed subscriber later, because it may still have channels to leave."""
-        self._closed.append(subscriber)
 
     def look(self) -> None:
         """Call it at each tick."""
@@ -127,10 +118,7 @@ class Registry(Delivery):
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
     def end_turn(self) -> None:
-        """Delivers applied messages, wakes blocked reads, and resumes commands.
-
-        It is cheap if there is nothing to do.
-        """
+        """Delivers applied messages, and runs the queue."""
         self.turn += 1
         if self._started_at is None:
             self._started_at = self.backend.time()
@@ -141,24 +129,10 @@ class Registry(Delivery):
             self.fanout.spill()
         if self.fanout.first_out is not None:
             self._count_delivery(*self.fanout.first_out)
-        if self.blocked.woken or self.blocked.late:
-            self.steps_left = limits.STEPS_PER_TURN
-            self.blocked.retry_woken(lambda: self.steps_left > 0)
-            if self.blocked.woken or self.blocked.late:
-                self.ask_for_turn()
         if self.admission.line and self.admission.let_in():
             self.ask_for_turn()
-        if self._asked:
-            self._answer()
-        if self.resumable:
-            self._resume()
-        if self.late:
-            for session in list(islice(self.late, limits.BEHIND_SESSIONS_PER_TURN)):
-                del self.late[session]
-                session.serve_catch_up()
-        if self.resumable or self.late or self._asked:
+        if self.queue.run():
             self.ask_for_turn()
-        self.steps_left = limits.STEPS_PER_TURN
         self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN
 
     def _count_delivery(self, channel: bytes, first: MessageId) -> None:
@@ -175,18 +149,6 @@ class Registry(Delivery):
                 session.renew_rights()
             elif is_open:
                 session.log_in(DEFAULT)
-
-    def _resume(self) -> None:
-        """Resumes sessions. Those that this turn has no time for come first in the next turn."""
-        self.steps_left = limits.STEPS_PER_TURN
-        resumable, self.resumable = self.resumable, []
-        for at, session in enumerate(resumable):
-            if self.steps_left <= 0:
-                self.resumable = resumable[at:] + self.resumable
-                break
-            session.is_resumable = False  # here, for admission.py also resumes sessions that stay in this line
-            session.resume()
-        self.fanout.spill()
 
     def flush(self) -> None:
         """Write the replies, and messages to some subscribers: the others wait for their turn.
@@ -206,15 +168,6 @@ class Registry(Delivery):
         if self.holdings.bytes:
             for session in self.holdings.settle(self.backend.time()):
                 session.refuse(CLIENTS_MEMORY, CLIENTS_MEMORY_FULL)
-        if self._closed:
-            closed, self._closed = self._closed, []
-            for session in closed:
-                if session.leave_channels():
-                    session.release()
-                else:
-                    self._closed.append(session)
-            if self._closed:
-                self.ask_for_turn()
 
     def _write_some(self, line: deque[Subscriber]) -> None:
         """Write to the first ones of the line, which leave it."""
@@ -244,7 +197,7 @@ class Registry(Delivery):
 
     def answer(self, question: bytes, reply: Callable[[bytes], None]) -> None:
         """Answer another node's question about this one, in this turn or a later one; by b"" if it can't be read."""
-        self._asked.append((in_steps(lambda: census.answer_bytes(self, question)), reply))
+        self.queue.add(self._answer(question, reply))
 
     def ask_all(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
         """Asks this node and all others in reach about a topic (topics.py). This node's answer comes first."""
@@ -260,17 +213,9 @@ class Registry(Delivery):
         question = census.encode(census.About(topic, dict(given)))
         self.answer(question, lambda own: done(census.decode_answers([own], Told)))
 
-    def _answer(self) -> None:
-        while self._asked:
-            produce, reply = self._asked[0]
-            if (answer := produce()) is NOTHING:
-                self.steps_left -= limits.STEPS_OF_PAGE
-            else:
-                self._asked.popleft()
-                reply(answer)
-                self.steps_left -= 1
-            if self.steps_left <= 0:
-                break
+    def _answer(self, question: bytes, reply: Callable[[bytes], None]) -> Task[None]:
+        reply((yield from census.answer_bytes(self, question)))
+        yield 5
 
     def on_state_replaced(self, shard: int, old: StateMachine, new: StateMachine) -> None:
         """A snapshot has replaced `old`.
@@ -315,7 +260,6 @@ class Registry(Delivery):
             assert not session.is_closed
             session.invariants()
             assert session.outbox.is_dirty or not session.outbox.unsent
-        assert all(session.is_resumable or session.is_closed for session in self.resumable)
 
 
 def _write_each(outputs: Sequence[Output], pieces: Sequence[bytes]) -> None:

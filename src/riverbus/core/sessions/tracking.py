@@ -14,30 +14,25 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, Command, Eval, Exec, Multi, Order, Select, XRead, in_database, name_of, touched_by
 from riverbus.commands.databases import plain_name
+from riverbus.core.delivery.waiting import BlockedRead, BlockedReads
 from riverbus.limits import CACHED_KEYS_MAX
 from riverbus.messages import Push
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.delivery.waiting import BlockedReads
 
 _KEY_COST = 600  # the bytes that a cached key takes, without its name
 
 
-class _CachedKey:
-    """See `BlockedRead`."""
-
-    __slots__ = ("_tracking", "channels", "ordinal")
-    group = None
-    is_asking = False
+class _CachedKey(BlockedRead):
+    __slots__ = ("_tracking",)
     is_blocked = False
 
     def __init__(self, tracking: Tracking, name: bytes) -> None:
         self._tracking = tracking
         self.channels = (name,)
-        self.ordinal = 0
 
-    def retry(self) -> None:
+    def wake(self, shared: object) -> None:
         self._tracking.on_change(self)
 
 

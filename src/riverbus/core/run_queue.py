@@ -1,0 +1,53 @@
+"""The run queue shares a turn among all work that may be long, so that no client holds up the others.
+
+A task is a generator that yields what its last step cost (steps.py). Tasks take turns, each for at most one quantum a
+turn. New tasks go before those that were preempted, as sparse flows do in FQ-CoDel (RFC 8290), but can't starve them.
+
+A short command never enters the queue. It runs when it arrives, if `left` is above 0, and is charged to it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from riverbus import limits
+from riverbus.core.steps import Task
+
+
+class RunQueue:
+    """`left` is what remains of the running task's quantum. Outside of tasks, it is the budget for the turn's input."""
+
+    def __init__(self) -> None:
+        self.left = limits.TURN_BUDGET_US
+        self._new: deque[Task[None]] = deque()
+        self._preempted: deque[Task[None]] = deque()
+        self.add = self._new.append  # the task begins at the next `run`
+
+    def spend(self, cost_us: int) -> None:
+        self.left -= cost_us
+
+    def advance(self, task: Task[None]) -> bool:
+        """Runs a task for one quantum, now. True if it has ended."""
+        rest, self.left = self.left - limits.QUANTUM_US, limits.QUANTUM_US
+        has_ended = True
+        for cost in task:
+            self.left = min(self.left, 0) if cost is None else self.left - cost
+            if self.left <= 0:
+                has_ended = False
+                break
+        self.left += rest
+        return has_ended
+
+    def run(self) -> bool:
+        """Ends a turn: runs tasks for one budget, and renews it for the next turn's input. True if tasks remain."""
+        new, preempted = self._new, self._preempted
+        if new or preempted:
+            self.left = limits.TURN_BUDGET_US
+            for tasks, count in ((new, len(new)), (preempted, len(preempted))):
+                for _ in range(count):
+                    if not self.advance(task := tasks.popleft()):
+                        preempted.append(task)
+                    if self.left <= 0:
+                        break
+        self.left = limits.TURN_BUDGET_US
+        return bool(new or preempted)
