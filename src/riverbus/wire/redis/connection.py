@@ -11,7 +11,9 @@ from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
+    in_range,
     integer,
+    options_of,
     text_of,
     timeout_ms,
     wrong_arity,
@@ -64,10 +66,7 @@ def parse_echo(args: list[bytes]) -> Command:
 
 def parse_select(args: list[bytes]) -> Command:
     """SELECT index"""
-    index = integer(args[1])
-    if not 0 <= index < DATABASES:
-        raise CommandError("ERR DB index is out of range")
-    return commands.Select(index)
+    return commands.Select(in_range(args[1], 0, "ERR DB index is out of range", DATABASES - 1))
 
 
 # --- CLIENT -----------------------------------------------------------------------------------------------------------
@@ -105,11 +104,8 @@ def parse_client_kill(args: list[bytes]) -> Command:
     if len(args) == 3:
         return commands.ClientKill(address=args[2], skip_me=False, old_form=True)
     kill = commands.ClientKill()
-    for at in range(2, len(args), 2):
-        option, value = args[at], args[at + 1] if at + 1 < len(args) else None
-        if value is None:
-            raise CommandError(SYNTAX_ERROR)
-        match option.upper():
+    for option, value in options_of(args[2:], (b"ID", b"TYPE", b"ADDR", b"LADDR", b"USER", b"MAXAGE", b"SKIPME")):
+        match option:
             case b"ID":
                 kill = kill._replace(id=integer(value, "ERR client-id should be greater than 0", at_least=1))
             case b"TYPE":

@@ -16,7 +16,9 @@ from riverbus.wire.redis.parsing import (
     LimitError,
     acknowledged_ids,
     checked_channel,
+    in_range,
     integer,
+    options_of,
     range_start,
     range_stop,
     reference_ids,
@@ -57,20 +59,14 @@ def parse_xgroup_setid(args: list[bytes]) -> Command:
 
 def _group_options(args: list[bytes], *, is_create: bool) -> tuple[bool, int | None]:
     mkstream, entries_read = False, None
-    at = 5
-    while at < len(args):
-        option = args[at].upper()
-        if is_create and option == b"MKSTREAM":
+    flags = (b"MKSTREAM",) if is_create else ()
+    wrong = partial(wrong_subcommand_use, "xgroup", args[1])
+    for option, value in options_of(args[5:], (b"ENTRIESREAD",), flags, lambda _: wrong()):
+        if option == b"MKSTREAM":
             mkstream = True
-            at += 1
-        elif option == b"ENTRIESREAD" and at + 1 < len(args):
-            count = integer(args[at + 1])
-            if count < -1:
-                raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
-            entries_read = None if count == -1 else count
-            at += 2
         else:
-            raise wrong_subcommand_use("xgroup", args[1])
+            count = in_range(value, -1, "ERR value for ENTRIESREAD must be positive or -1")
+            entries_read = None if count == -1 else count
     return mkstream, entries_read
 
 
@@ -191,9 +187,7 @@ def parse_xnack(args: list[bytes]) -> Command:
         elif option == b"RETRYCOUNT":
             if value is None:
                 raise CommandError("ERR syntax error, missing value after RETRYCOUNT")
-            deliveries = integer(value)
-            if deliveries < 0:
-                raise CommandError("ERR Invalid RETRYCOUNT value, must be >= 0")
+            deliveries = in_range(value, 0, "ERR Invalid RETRYCOUNT value, must be >= 0")
         else:
             raise CommandError(f"ERR Unrecognized XNACK option '{text_of(args[at - 2])}'")
     if not ids:
@@ -238,22 +232,21 @@ def parse_xclaim(args: list[bytes]) -> Command:
     key, group, consumer = map(checked_channel, args[1:4])
     _check_repeats(ids)
     noun = commands.XClaim(key, group, consumer, min_idle_ms, tuple(ids))
-    while at < len(args):
-        option = args[at].upper()
-        if option == b"FORCE":
-            noun = noun._replace(force=True)
-        elif option == b"JUSTID":
-            noun = noun._replace(just_id=True)
-        elif option in (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID") and at + 1 < len(args):
-            noun = _claim_option(noun, option, args[at + 1])
-            at += 1
-        else:
-            raise CommandError(f"ERR Unrecognized XCLAIM option '{text_of(args[at])}'")
-        at += 1
+    valued = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
+    for option, value in options_of(args[at:], valued, (b"FORCE", b"JUSTID"), _unknown_claim_option):
+        noun = _claim_option(noun, option, value)
     return noun
 
 
+def _unknown_claim_option(option: bytes) -> CommandError:
+    return CommandError(f"ERR Unrecognized XCLAIM option '{text_of(option)}'")
+
+
 def _claim_option(noun: commands.XClaim, option: bytes, value: bytes) -> commands.XClaim:
+    if option == b"FORCE":
+        return noun._replace(force=True)
+    if option == b"JUSTID":
+        return noun._replace(just_id=True)
     if option == b"LASTID":
         return noun._replace(last_id=stream_id(value))
     number = integer(value, f"ERR Invalid {option.decode()} option argument for XCLAIM")
@@ -269,19 +262,11 @@ def parse_xautoclaim(args: list[bytes]) -> Command:
     min_idle_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
     start = range_start(args[5])
     limit, just_id = 100, False
-    at = 6
-    while at < len(args):
-        option = args[at].upper()
-        if option == b"COUNT" and at + 1 < len(args):
-            limit = integer(args[at + 1], "ERR COUNT must be > 0", at_least=1)
-            if limit > 2**59:  # Redis' LONG_MAX / sizeof(streamID)
-                raise CommandError("ERR COUNT must be > 0")
-            at += 1
-        elif option == b"JUSTID":
+    for option, value in options_of(args[6:], (b"COUNT",), (b"JUSTID",)):
+        if option == b"JUSTID":
             just_id = True
-        else:
-            raise CommandError(SYNTAX_ERROR)
-        at += 1
+        elif (limit := integer(value, "ERR COUNT must be > 0", at_least=1)) > 2**59:  # LONG_MAX / sizeof(streamID)
+            raise CommandError("ERR COUNT must be > 0")
     key, group, consumer = map(checked_channel, args[1:4])
     return commands.XAutoClaim(key, group, consumer, min_idle_ms, start, limit, just_id)
 

@@ -18,7 +18,9 @@ from riverbus.wire.redis.parsing import (
     bad_expire_time,
     checked_channel,
     checked_pattern,
+    in_range,
     integer,
+    options_of,
     text_of,
     writable_key,
 )
@@ -61,21 +63,13 @@ def parse_scan(args: list[bytes]) -> Command:
     if not args[1].isdigit() or len(args[1]) > 20 or int(args[1]) > SEQ_MAX:
         raise CommandError("ERR invalid cursor")
     noun = commands.Scan(int(args[1]))
-    for at in range(2, len(args), 2):
-        if at + 1 == len(args):
-            raise CommandError(SYNTAX_ERROR)
-        value = args[at + 1]
-        match args[at].upper():
-            case b"COUNT":
-                noun = noun._replace(limit=integer(value))
-                if noun.limit < 1:
-                    raise CommandError(SYNTAX_ERROR)
-            case b"MATCH":
-                noun = noun._replace(pattern=checked_pattern(value))
-            case b"TYPE":
-                noun = noun._replace(type=value.lower())
-            case _:
-                raise CommandError(SYNTAX_ERROR)
+    for option, value in options_of(args[2:], (b"COUNT", b"MATCH", b"TYPE")):
+        if option == b"COUNT":
+            noun = noun._replace(limit=in_range(value, 1, SYNTAX_ERROR))
+        elif option == b"MATCH":
+            noun = noun._replace(pattern=checked_pattern(value))
+        else:
+            noun = noun._replace(type=value.lower())
     return noun
 
 
@@ -104,9 +98,7 @@ def parse_renamenx(args: list[bytes]) -> Command:
 
 def parse_move(args: list[bytes]) -> Command:
     """MOVE key db"""
-    database = integer(args[2])
-    if not 0 <= database < DATABASES:
-        raise CommandError("ERR DB index is out of range")
+    database = in_range(args[2], 0, "ERR DB index is out of range", DATABASES - 1)
     return commands.Move(checked_channel(args[1]), database)
 
 
@@ -119,7 +111,7 @@ def parse_object(args: list[bytes]) -> Command:
 
 def _expire(command: str, unit_ms: int, *, is_absolute: bool) -> Callable[[list[bytes]], Command]:
     def parse(args: list[bytes]) -> Command:
-        condition = _expire_condition(args[3:])
+        condition = _expire_condition(args[3:]) if len(args) > 3 else ""
         ms = integer(args[2])
         if not INT64_MIN <= ms * unit_ms <= INT64_MAX:
             raise bad_expire_time(command)

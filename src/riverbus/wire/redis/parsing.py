@@ -10,6 +10,7 @@ Where Redis 7.2 has a text for an error, ours is the same to the byte, because c
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Container, Iterator
 
 from riverbus._native import Ids
 from riverbus.commands.databases import OTHERS
@@ -58,6 +59,31 @@ def wrong_subcommand_use(container: str, subcommand: bytes) -> CommandError:
 
 def bad_expire_time(command: str) -> CommandError:
     return CommandError(f"ERR invalid expire time in '{command}' command")
+
+
+def options_of(
+    args: list[bytes],
+    valued: Container[bytes],
+    flags: Container[bytes] = (),
+    error: Callable[[bytes], CommandError] = lambda option: CommandError(SYNTAX_ERROR),
+) -> Iterator[tuple[bytes, bytes]]:
+    """Each option in upper case, with its value, which is empty for a flag. Raises `error` at anything else."""
+    rest = iter(args)
+    for argument in rest:
+        option = argument.upper()
+        if option in flags:
+            yield option, b""
+        elif option in valued and (value := next(rest, None)) is not None:
+            yield option, value
+        else:
+            raise error(argument)
+
+
+def in_range(argument: bytes, least: int, text: str, most: int = INT64_MAX) -> int:
+    """An integer, with the error `text` if it is outside the range."""
+    if not least <= (value := integer(argument)) <= most:
+        raise CommandError(text)
+    return value
 
 
 def integer(argument: bytes, text: str = NOT_AN_INTEGER, at_least: int = INT64_MIN) -> int:

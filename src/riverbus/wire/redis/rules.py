@@ -16,6 +16,7 @@ from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
     checked_pattern,
+    options_of,
     text_of,
 )
 
@@ -35,12 +36,9 @@ _SIZES = _Units("b kib mib gib kb mb gb", lambda text: parse_bytes(text.upper())
 
 def parse_set(args: list[bytes]) -> Command:
     """BUS.RULE SET pattern [COUNT n] [AGE t] [BYTES n] [DURABILITY quorum|memory|none] [WINDOW t] [PAYLOAD n]"""
-    given = {}
-    for at in range(3, len(args), 2):
-        option = args[at].upper()
-        if at + 1 == len(args) or option not in _OPTIONS or option in given:
-            raise CommandError(SYNTAX_ERROR)
-        given[option] = args[at + 1]
+    given = dict(options_of(args[3:], _OPTIONS))
+    if len(args) != 3 + 2 * len(given):  # an option is repeated
+        raise CommandError(SYNTAX_ERROR)
     return RuleSet(
         pattern=_pattern(args[2]),
         messages=_amount(given, b"COUNT", None, 0, _LIMIT_MAX),

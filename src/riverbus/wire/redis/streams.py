@@ -18,7 +18,9 @@ from riverbus.wire.redis.parsing import (
     LimitError,
     checked_body,
     checked_channel,
+    in_range,
     integer,
+    options_of,
     range_start,
     range_stop,
     reference_ids,
@@ -58,9 +60,7 @@ class _Options:
         if option in (b"MAXLEN", b"MINID") and more:
             return self._take_strategy(option, args, at)
         if option == b"LIMIT" and more:
-            self.limit = integer(args[at + 1])
-            if self.limit < 0:
-                raise CommandError("ERR The LIMIT argument must be >= 0.")
+            self.limit = in_range(args[at + 1], 0, "ERR The LIMIT argument must be >= 0.")
             return at + 2
         if option in REFERENCES:
             self.references = REFERENCES[option]
@@ -89,9 +89,7 @@ class _Options:
         if option == b"MINID":
             self.minid = stream_id(args[at])
         else:
-            self.maxlen = integer(args[at])
-            if self.maxlen < 0:
-                raise CommandError("ERR The MAXLEN argument must be >= 0.")
+            self.maxlen = in_range(args[at], 0, "ERR The MAXLEN argument must be >= 0.")
         return at + 1
 
     def _take_key(self, producer: bytes, idempotent_id: bytes | None) -> None:
@@ -196,42 +194,22 @@ def parse_xsetid(args: list[bytes]) -> Command:
     """XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"""
     last_id = stream_id(args[2])
     entries_added = max_deleted = None
-    at = 3
-    while at < len(args):
-        option = args[at].upper()
-        if option == b"ENTRIESADDED" and at + 1 < len(args):
-            entries_added = integer(args[at + 1])
-            if entries_added < 0:
-                raise CommandError("ERR entries_added must be positive")
-        elif option == b"MAXDELETEDID" and at + 1 < len(args):
-            max_deleted = stream_id(args[at + 1])
-            if last_id < max_deleted:
-                raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
-        else:
-            raise CommandError(SYNTAX_ERROR)
-        at += 2
+    for option, value in options_of(args[3:], (b"ENTRIESADDED", b"MAXDELETEDID")):
+        if option == b"ENTRIESADDED":
+            entries_added = in_range(value, 0, "ERR entries_added must be positive")
+        elif last_id < (max_deleted := stream_id(value)):
+            raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
     return commands.XSetId(checked_channel(args[1]), last_id, entries_added, max_deleted)
 
 
 def parse_xcfgset(args: list[bytes]) -> Command:
     """XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE entries]: the window in which XADD's IDMP knows duplicates"""
     duration_s = max_size = None
-    at = 2
-    while at + 1 < len(args):
-        match args[at].upper():
-            case b"IDMP-DURATION":
-                duration_s = integer(args[at + 1])
-                if not 1 <= duration_s <= 86_400:
-                    raise CommandError("ERR IDMP-DURATION must be between 1 and 86400 seconds")
-            case b"IDMP-MAXSIZE":
-                max_size = integer(args[at + 1])
-                if not 1 <= max_size <= 10_000:
-                    raise CommandError("ERR IDMP-MAXSIZE must be between 1 and 10000 entries")
-            case _:
-                raise CommandError(SYNTAX_ERROR)
-        at += 2
-    if at != len(args) or (duration_s is None and max_size is None):
-        raise CommandError(SYNTAX_ERROR)
+    for option, value in options_of(args[2:], (b"IDMP-DURATION", b"IDMP-MAXSIZE")):
+        if option == b"IDMP-DURATION":
+            duration_s = in_range(value, 1, "ERR IDMP-DURATION must be between 1 and 86400 seconds", 86_400)
+        else:
+            max_size = in_range(value, 1, "ERR IDMP-MAXSIZE must be between 1 and 10000 entries", 10_000)
     return commands.XCfgSet(checked_channel(args[1]), duration_s, max_size)
 
 
@@ -251,12 +229,8 @@ def parse_xrevrange(args: list[bytes]) -> Command:
 def _xrange(args: list[bytes], start: bytes, stop: bytes, *, reverse: bool) -> Command:
     first, last = range_start(start), range_stop(stop)
     limit = None
-    at = 4
-    while at < len(args):
-        if args[at].upper() != b"COUNT" or at + 1 == len(args):
-            raise CommandError(SYNTAX_ERROR)
-        limit = max(0, integer(args[at + 1]))
-        at += 2
+    for _, value in options_of(args[4:], (b"COUNT",)):
+        limit = max(0, integer(value))
     return commands.XRange(checked_channel(args[1]), first, last, limit, reverse)
 
 

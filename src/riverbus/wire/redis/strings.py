@@ -16,6 +16,7 @@ from riverbus.wire.redis.parsing import (
     checked_body,
     checked_channel,
     integer,
+    options_of,
     writable_key,
     wrong_arity,
 )
@@ -23,50 +24,19 @@ from riverbus.wire.redis.row import CommandRow
 
 _SECOND_MS = 1000
 _EXPIRY = {b"EX": (_SECOND_MS, False), b"PX": (1, False), b"EXAT": (_SECOND_MS, True), b"PXAT": (1, True)}
+_LIFETIMES = frozenset([*_EXPIRY, b"KEEPTTL", b"PERSIST"])  # they exclude each other
 
 
-class _StringOptions:
-    """The options of SET and GETEX."""
-
-    def __init__(self, args: list[bytes], at: int, *, is_set: bool) -> None:
-        self.given: set[bytes] = set()
-        self.expire: tuple[bytes, bytes] | None = None  # the option and its value
-        while at < len(args):
-            option = args[at].upper()
-            if option in _EXPIRY and at + 1 < len(args) and self._may_expire_by(option):
-                self.expire = (option, args[at + 1])
-                at += 1
-            elif not self._may_be(option, is_set):
-                raise CommandError(SYNTAX_ERROR)
-            self.given.add(option)
-            at += 1
-
-    def _may_expire_by(self, option: bytes) -> bool:
-        others = {b"KEEPTTL", b"PERSIST", *_EXPIRY} - {option}
-        return not others & self.given
-
-    def _may_be(self, option: bytes, is_set: bool) -> bool:
-        match option:
-            case b"NX":
-                return is_set and b"XX" not in self.given
-            case b"XX":
-                return is_set and b"NX" not in self.given
-            case b"GET":
-                return is_set
-            case b"KEEPTTL":
-                return is_set and not self.given & {*_EXPIRY, b"PERSIST"}
-            case b"PERSIST":
-                return not is_set and not self.given & {*_EXPIRY, b"KEEPTTL"}
-            case _:
-                return False
-
-    def expiry(self, command: str) -> tuple[int | None, bool]:
-        """(milliseconds, whether that is Unix time)"""
-        if self.expire is None:
-            return None, False
-        option, value = self.expire
-        unit_ms, is_absolute = _EXPIRY[option]
-        return _positive_ms(value, unit_ms, command), is_absolute
+def _expiry(given: dict[bytes, bytes], command: str) -> tuple[int | None, bool]:
+    """What the options of SET or GETEX say: (milliseconds, whether that is Unix time)."""
+    lifetimes = _LIFETIMES.intersection(given)
+    if len(lifetimes) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    for option in lifetimes:
+        if option in _EXPIRY:
+            unit_ms, is_absolute = _EXPIRY[option]
+            return _positive_ms(given[option], unit_ms, command), is_absolute
+    return None, False
 
 
 def _positive_ms(value: bytes, unit_ms: int, command: str) -> int:
@@ -79,21 +49,12 @@ def _positive_ms(value: bytes, unit_ms: int, command: str) -> int:
 def parse_set(args: list[bytes]) -> Command:
     """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]"""
     key, value = writable_key(args[1]), checked_body(args[2])
-    if len(args) == 3:
-        return commands.SetString(key, value)
-    options = _StringOptions(args, 3, is_set=True)
-    expire_ms, is_absolute = options.expiry("set")
-    given = options.given
-    return commands.SetString(
-        key,
-        value,
-        expire_ms,
-        is_absolute,
-        keep_ttl=b"KEEPTTL" in given,
-        nx=b"NX" in given,
-        xx=b"XX" in given,
-        get=b"GET" in given,
-    )
+    given = dict(options_of(args[3:], _EXPIRY, (b"NX", b"XX", b"GET", b"KEEPTTL")))
+    nx, xx = b"NX" in given, b"XX" in given
+    if nx and xx:
+        raise CommandError(SYNTAX_ERROR)
+    expire_ms, is_absolute = _expiry(given, "set")
+    return commands.SetString(key, value, expire_ms, is_absolute, b"KEEPTTL" in given, nx, xx, b"GET" in given)
 
 
 def parse_setex(args: list[bytes]) -> Command:
@@ -166,11 +127,11 @@ def parse_getdel(args: list[bytes]) -> Command:
 
 def parse_getex(args: list[bytes]) -> Command:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
-    options = _StringOptions(args, 2, is_set=False)
-    expire_ms, is_absolute = options.expiry("getex")
-    if expire_ms is None and not options.given:
+    given = dict(options_of(args[2:], _EXPIRY, (b"PERSIST",)))
+    expire_ms, is_absolute = _expiry(given, "getex")
+    if not given:
         return commands.GetString(checked_channel(args[1]), "getex")
-    return commands.GetEx(checked_channel(args[1]), expire_ms, is_absolute, b"PERSIST" in options.given)
+    return commands.GetEx(checked_channel(args[1]), expire_ms, is_absolute, b"PERSIST" in given)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
