@@ -67,7 +67,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<log::Log>()?;
     module.add_class::<resp::replies::RespEncoder>()?;
-    module.add_class::<resp::requests::RequestBuffer>()?;
+    module.add_class::<resp::requests::ReadModes>()?;
     module.add_class::<resp::requests::RequestReader>()?;
     module.add_class::<resp::templates::Templates>()?;
     module.add_class::<raft::Raft>()?;

@@ -29,8 +29,10 @@ pub fn damaged() -> PyErr {
 /// The body of an XADD with these names and values. It is made in `body`.
 pub fn encode_fields<'a>(body: &'a mut Vec<u8>, fields: &[&[u8]]) -> PyResult<&'a [u8]> {
     body.clear();
-    for number in [fields.len()].into_iter().chain(fields.iter().map(|field| field.len())) {
-        body.extend(u32::try_from(number)?.to_le_bytes());
+    body.reserve(fields.iter().fold(LENGTH_BYTES, |size, field| size + LENGTH_BYTES + field.len()));
+    body.extend_from_slice(&u32::try_from(fields.len())?.to_le_bytes());
+    for field in fields {
+        body.extend_from_slice(&u32::try_from(field.len())?.to_le_bytes());
     }
     fields.iter().for_each(|field| body.extend_from_slice(field));
     Ok(body)

@@ -394,29 +394,23 @@ def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | N
 class ProtocolError(Exception):
     """The client broke the protocol. The text is for the client."""
 
-class RequestBuffer:
-    """One connection's bytes that are not commands yet."""
-
-    held_bytes: int
-    has_more: bool  # some of them have not been looked at
-    is_broken: bool  # after a ProtocolError, all input is ignored
-    def hold(self, data: bytes) -> None:
-        """Keeps `data` for a later read."""
-
 @final
-class RequestReader:
-    """`split` gives the arguments of an inline command. `refuse` gives the stand-in for a command that is too large."""
+class ReadModes:
+    def __new__(cls, unauthenticated: object, normal: object, traced: object) -> ReadModes: ...
 
-    def __new__(
-        cls,
-        limits: object,
-        parser: Callable[[list[bytes]], Command],
-        split: Callable[[bytes], tuple[bytes, ...]],
-        refuse: Callable[[str], Command],
-        stop_after: Sequence[type],
-    ) -> RequestReader: ...
-    def read(self, buffer: RequestBuffer, data: bytes, commands: list[Command]) -> None:
-        """Appends the commands that `data` completes, and leaves the rest in `buffer`. Raises ProtocolError."""
+class RequestReader:
+    """See `RedisProtocol`."""
+
+    authenticated: bool
+    is_traced: bool
+    held_bytes: int  # received, and not commands yet
+    has_more: bool  # some of these have not been looked at
+    is_broken: bool  # after a `Malformed`, all input is ignored
+    def __new__(cls, modes: ReadModes, authenticated: bool) -> Self: ...
+    def receive_data(self, data: bytes) -> list[Command]:
+        """The commands that `data` completes."""
+    def hold(self, data: bytes) -> None:
+        """Keeps `data` for a later `receive_data`."""
 
 @final
 class Templates:

@@ -26,7 +26,7 @@ pub struct Limits {
 }
 
 pub enum Request<'a> {
-    Array,
+    Array(&'a [u8]),
     Inline(&'a [u8]),
     TooLarge(String),
 }
@@ -146,8 +146,9 @@ impl Framer {
             self.scanned_bytes = 0;
             return self.array(data, args, limits);
         }
-        *data = &data[self.scanned_bytes..];
-        Ok(Request::Array)
+        let (request, rest) = data.split_at(self.scanned_bytes);
+        *data = rest;
+        Ok(Request::Array(request))
     }
 
     fn refuse<'a>(&mut self, reason: String, data: &mut &'a [u8], limits: &Limits) -> Result<Request<'a>, Stop> {

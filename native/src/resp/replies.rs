@@ -143,6 +143,7 @@ impl<'a, 'py> Output<'a, 'py> {
         Ok(())
     }
 
+    #[inline(always)]
     fn header(&mut self, mark: u8, number: impl itoa::Integer) {
         self.buffer.push(mark);
         self.buffer.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
@@ -154,14 +155,23 @@ impl<'a, 'py> Output<'a, 'py> {
         self.header(if self.encoder.is_resp3 { mark } else { b'*' }, length);
     }
 
+    #[inline(always)]
     fn string<const N: usize>(&mut self, mark: u8, parts: [&[u8]; N]) {
         self.header(mark, parts.iter().map(|part| part.len()).sum::<usize>());
-        parts.into_iter().for_each(|part| self.buffer.extend_from_slice(part));
+        for part in parts {
+            self.buffer.extend_from_slice(part);
+        }
         self.buffer.extend_from_slice(CRLF);
     }
 
+    #[inline(always)]
     fn bulk(&mut self, data: &Value<'py>) -> PyResult<()> {
-        self.header(b'$', data.len()?);
+        let bytes = data.cast::<PyBytes>()?.as_bytes();
+        if bytes.len() < LARGE_BYTES {
+            self.string(b'$', [bytes]);
+            return Ok(());
+        }
+        self.header(b'$', bytes.len());
         self.raw(data).map(|()| self.buffer.extend_from_slice(CRLF))
     }
 
@@ -314,7 +324,7 @@ impl RespEncoder {
         head.aggregate_header(b'>', length);
         [kind.as_bytes()].into_iter().chain(pattern).chain([channel]).for_each(|name| head.string(b'$', [name]));
         let mut out = Output::new(self);
-        out.buffer.reserve(payloads.len()? * LARGE_BYTES / 2);
+        out.buffer.reserve(payloads.len()? * LARGE_BYTES / 2); // a guess
         for payload in payloads.try_iter()? {
             out.buffer.extend_from_slice(&head.buffer);
             if let Some(id) = ids.as_mut().and_then(Iterator::next) {

@@ -17,9 +17,6 @@ use crate::ids::{parse_id, Ids};
 use crate::nouns::{message_id, noun};
 use crate::payloads::{encode_fields, slices_of, LENGTH_BYTES};
 
-/// The index of `Publish.payloads`.
-pub const PAYLOADS_AT: usize = 2;
-
 type Value<'py> = Bound<'py, PyAny>;
 
 /// A word of a layout.
@@ -141,19 +138,31 @@ impl Parts {
         keys.any(|(_, key)| options.clone().any(|at| args[at] == args[key.start]))
     }
 
-    /// The data for the command's field number `at`.
-    pub fn value<'py>(&mut self, py: Python<'py>, args: &[&[u8]], at: usize) -> PyResult<Value<'py>> {
+    /// The index of the first argument of data part `at`.
+    pub fn start(&self, at: usize) -> usize {
+        self.data[at].1.start
+    }
+
+    /// A data part that is one string.
+    #[inline]
+    pub fn bytes<'a>(&'a mut self, args: &[&'a [u8]], at: usize) -> PyResult<&'a [u8]> {
+        match self.data[at].clone() {
+            (Part::Fields, range) => encode_fields(&mut self.body, &args[range]),
+            (_, range) => Ok(args[range.start]),
+        }
+    }
+
+    fn value<'py>(&mut self, py: Python<'py>, args: &[&[u8]], at: usize) -> PyResult<Value<'py>> {
         let (part, range) = self.data[at].clone();
-        let args = &args[range];
-        let ids = args.iter().filter_map(|id| parse_id(id));
+        let taken = &args[range];
+        let ids = taken.iter().filter_map(|id| parse_id(id));
         Ok(match part {
-            Part::Key | Part::Value => PyBytes::new(py, args[0]).into_any(),
-            Part::Fields => PyBytes::new(py, encode_fields(&mut self.body, args)?).into_any(),
+            Part::Key | Part::Value | Part::Fields => PyBytes::new(py, self.bytes(args, at)?).into_any(),
             Part::Ids => Bound::new(py, Ids(ids.collect()))?.into_any(),
             Part::Offsets => {
                 PyTuple::new(py, ids.map(|id| message_id(py, id)).collect::<PyResult<Vec<_>>>()?)?.into_any()
             }
-            _ => PyTuple::new(py, args.iter().map(|arg| PyBytes::new(py, arg)))?.into_any(),
+            _ => PyTuple::new(py, taken.iter().map(|arg| PyBytes::new(py, arg)))?.into_any(),
         })
     }
 
@@ -179,10 +188,9 @@ fn with_first_fields<'py>(template: &Bound<'py, PyTuple>, first: &[Value<'py>]) 
 pub fn publish<'py>(
     template: &Bound<'py, PyTuple>,
     channel: &Value<'py>,
-    payload: &Value<'py>,
+    payloads: &Value<'py>,
 ) -> PyResult<Bound<'py, PyTuple>> {
-    let payloads = PyList::new(template.py(), [payload])?.into_any();
-    with_first_fields(template, &[channel.clone(), template.get_item(1)?, payloads])
+    with_first_fields(template, &[channel.clone(), template.get_item(1)?, payloads.clone()])
 }
 
 pub enum Parsed<'py> {
@@ -253,7 +261,9 @@ impl Templates {
 
     fn fill<'py>(&self, template: &Bound<'py, PyTuple>, values: &[Value<'py>]) -> PyResult<Bound<'py, PyTuple>> {
         match values {
-            [channel, payload] if self.is_publish(template) => publish(template, channel, payload),
+            [channel, payload] if self.is_publish(template) => {
+                publish(template, channel, PyList::new(template.py(), [payload])?.as_any())
+            }
             _ => with_first_fields(template, values),
         }
     }

@@ -35,20 +35,20 @@ class Histogram:
 class Turn:
     """Calls `begin` before a turn's first input and `end` after its last. `durations` counts the seconds in `end`."""
 
-    __slots__ = ("_begin", "_end", "_has_begun", "_is_scheduled", "_loop", "durations")
+    __slots__ = ("_begin", "_end", "_is_scheduled", "_loop", "durations", "has_begun")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, begin: Callable[[], None], end: Callable[[], None]) -> None:
         self._loop = loop
         self._begin = begin
         self._end = end
-        self._has_begun = False
+        self.has_begun = False
         self._is_scheduled = False
         self.durations = Histogram()
 
     def enter(self) -> None:
         """Call this before each input. The first one begins the turn."""
-        if not self._has_begun:
-            self._has_begun = True
+        if not self.has_begun:
+            self.has_begun = True
             self._begin()
             self.touch()
 
@@ -82,8 +82,8 @@ class Turn:
     def _run(self) -> None:
         self._is_scheduled = False
         started = perf_counter()
-        if not self._has_begun:
+        if not self.has_begun:
             self._begin()
-        self._has_begun = False
+        self.has_begun = False
         self._end()
         self.durations.observe(perf_counter() - started)

@@ -121,3 +121,10 @@ def test_a_read_that_comes_again_means_the_same(commands: list[tuple[list[bytes]
         fresh = RedisProtocol(authenticated=True)
         protocol.is_traced = fresh.is_traced = is_traced
         assert protocol.receive_data(encode(args)) == fresh.receive_data(encode(args))
+
+
+def test_publishes_to_one_channel_are_one_command_however_they_are_written() -> None:
+    narrow, wide = [b"XADD", b"s", b"*", b"f", b"v"], [b"xadd", b"s", b"*", b"f", b"v", b"g", b"w"]
+    data = encode(narrow) * 2 + b" ".join(wide) + b"\r\n" + encode(narrow) + encode(wide) * 2
+    (publish,) = RedisProtocol(authenticated=True).receive_data(data)
+    assert publish.payloads == [parse(args).payloads[0] for args in (narrow, narrow, wide, narrow, wide, wide)]

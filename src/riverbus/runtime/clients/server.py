@@ -15,7 +15,7 @@ from functools import partial
 from time import thread_time
 
 from riverbus import limits
-from riverbus.commands import Command, Publish
+from riverbus.commands import Command, count_of
 from riverbus.core.access.logins import host_of
 from riverbus.core.ports import ReplyEncoder
 from riverbus.core.sessions.registry import Registry
@@ -100,33 +100,22 @@ class ClientConnection(ClientSocket):
         session = self.session
         if session is None:
             return
-        protocol, clients = self._protocol, self._clients
-        clients.turn.enter()
+        protocol, clients, size = self._protocol, self._clients, len(data)
+        if not clients.turn.has_begun:
+            clients.turn.enter()
         protocol.authenticated = session.is_authenticated
         protocol.is_traced = session.registry.monitors.are_on
-        size = len(data)
         session.registry.counters.bytes_read += size
-        is_quick = protocol.authenticated and 0 < size < limits.QUICK_BYTES
-        is_read = is_quick or self.has_turn
-        began = 0.0 if is_quick else thread_time()
-        if is_read:
+        user = session.user  # who pays for these commands, even if they log in as another
+        if session.is_authenticated and 0 < size < limits.QUICK_BYTES:
             commands = protocol.receive_data(data)
-            if not protocol.authenticated:
-                clients.stranger_commands += len(commands)
-                self._asked += len(commands)
-        else:
-            commands = []
-            protocol.hold(data)
-        if self._budget is not None:
-            self._spend(self._budget, session, commands, size)
-        if commands:
             session.handle(commands)
-            if self.is_ending:
-                session.let_go()
-        if is_read and not is_quick:
-            cost_s = thread_time() - began
-            clients.busy_s += cost_s
-            self._cost_s = max(cost_s, self._cost_s / 2)
+        else:
+            commands = self._handle_metered(session, data)
+        if self._budget is not None:
+            self._spend(self._budget, user, commands, size)
+        if self.is_ending and commands:
+            session.let_go()
         self._fresh_bytes += size
         if self._fresh_bytes >= limits.HOLDINGS_SMALL_BYTES:
             self._fresh_bytes = 0
@@ -134,6 +123,22 @@ class ClientConnection(ClientSocket):
         if protocol.has_more or not session.wants_read:
             self.transport.pause_reading()
             clients.on_read_paused(self)
+
+    def _handle_metered(self, session: Session, data: bytes) -> list[Command]:
+        """Large input, and input before a login, is charged to the turn. If that is used up, the input waits."""
+        if not self.has_turn:
+            self._protocol.hold(data)
+            return []
+        began = thread_time()
+        commands = self._protocol.receive_data(data)
+        if not session.is_authenticated:
+            self._clients.stranger_commands += len(commands)
+            self._asked += len(commands)
+        session.handle(commands)
+        cost_s = thread_time() - began
+        self._clients.busy_s += cost_s
+        self._cost_s = max(cost_s, self._cost_s / 2)
+        return commands
 
     @property
     def has_more(self) -> bool:
@@ -162,12 +167,11 @@ class ClientConnection(ClientSocket):
         rates = self._clients.rates
         self._budget = None if rates is None else Budget(rates.connection, self._clients.loop.time())
 
-    def _spend(self, budget: Budget, session: Session, commands: list[Command], size: int) -> None:
+    def _spend(self, budget: Budget, user: str, commands: list[Command], size: int) -> None:
         clients = self._clients
         assert clients.rates is not None
-        count = sum(len(each.payloads) if isinstance(each, Publish) else 1 for each in commands)
-        wait_s = clients.rates.spend(budget, session.user, count, size, clients.loop.time())
-        if wait_s > 0 and not self.is_throttled:
+        wait_s = clients.rates.spend(budget, user, sum(map(count_of, commands)), size, clients.loop.time())
+        if wait_s > 0 and not self.is_throttled and self.session is not None:
             self.is_throttled = True
             self.transport.pause_reading()
             clients.on_read_paused(self)

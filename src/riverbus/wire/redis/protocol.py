@@ -7,14 +7,16 @@ their order, and consecutive publishes to one channel become one `Publish`.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from riverbus import limits
-from riverbus._native import ProtocolError, RequestBuffer, RequestReader
+from riverbus._native import ReadModes, RequestReader
 from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Traced
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.inline import inline_args
+from riverbus.wire.redis.row import Parse
 from riverbus.wire.redis.table import may_be_shown, noun_of, parse
 
 UNAUTHENTICATED_ARGS_MAX = 10  # as in Redis
@@ -52,18 +54,32 @@ def _too_large(reason: str) -> Command:
     return Answered(ErrorReply(f"ERR {reason}"))
 
 
+def _malformed(reason: str) -> Command:
+    return Malformed(ErrorReply(f"ERR Protocol error: {reason}"))
+
+
 def _parse_traced(args: list[bytes]) -> Command:
     command = noun_of(args)
     return Traced(args, command) if may_be_shown(args, command) else command
 
 
-_reader = partial(RequestReader, split=inline_args, refuse=_too_large, stop_after=())
-_AUTHENTICATED = _reader(_Limits(), noun_of)
-_TRACED = _reader(_Limits(), _parse_traced)
-_UNAUTHENTICATED = _reader(_SMALL_LIMITS, partial(parse, is_authenticated=False), stop_after=(Auth, Hello))
+class _Mode(NamedTuple):
+    limits: _Limits
+    parse: Parse
+    stop_after: tuple[type, ...] = ()
+    split: Callable[[bytes], tuple[bytes, ...]] = inline_args
+    too_large: Callable[[str], Command] = _too_large
+    malformed: Callable[[str], Command] = _malformed
 
 
-class RedisProtocol(RequestBuffer):
+_MODES = ReadModes(
+    unauthenticated=_Mode(_SMALL_LIMITS, partial(parse, is_authenticated=False), stop_after=(Auth, Hello)),
+    normal=_Mode(_Limits(), noun_of),
+    traced=_Mode(_Limits(), _parse_traced),
+)
+
+
+class RedisProtocol(RequestReader):
     """The requests of one connection, in RESP2 and RESP3.
 
     The session's owner sets `authenticated` before each chunk. While it is False, only small commands are read, and
@@ -74,18 +90,7 @@ class RedisProtocol(RequestBuffer):
     may be shown then come as `Traced`, one by one.
     """
 
-    __slots__ = ("authenticated", "is_traced")
+    __slots__ = ()
 
-    def __init__(self, *, authenticated: bool = False) -> None:
-        self.authenticated = authenticated
-        self.is_traced = False
-
-    def receive_data(self, data: bytes) -> list[Command]:
-        """The commands that `data` completes. After a `Malformed`, nothing more is returned."""
-        reader = (_TRACED if self.is_traced else _AUTHENTICATED) if self.authenticated else _UNAUTHENTICATED
-        commands: list[Command] = []
-        try:
-            reader.read(self, data, commands)
-        except ProtocolError as error:
-            commands.append(Malformed(ErrorReply(f"ERR Protocol error: {error}")))
-        return commands
+    def __new__(cls, *, authenticated: bool = False) -> Self:
+        return super().__new__(cls, _MODES, authenticated)
