@@ -101,6 +101,8 @@ class Client:
 
     def send(self, data: bytes) -> None:
         self.session.handle(self._protocol.receive_data(data))
+        while self._protocol.has_more:
+            self.session.handle(self._protocol.receive_data(b""))
 
 
 class Node:

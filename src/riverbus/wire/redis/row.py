@@ -1,18 +1,6 @@
 """One command as a row of the table: its name, its arguments, who may use it, and how it becomes a noun.
 
 introspection.py answers all questions of clients about commands from these fields.
-
-A row's `layout` tells the template cache (native/src/resp/templates.rs) which arguments are data: the parser only
-checks them, and puts them into the command's first fields, in order. Arguments behind the layout are options.
-
-    key, value      one argument; `key` is also a channel, a group or a consumer
-    keys, values    all remaining arguments, as a tuple
-    fields, ids     all remaining arguments, as the body of an entry or as `Ids`
-    numkeys         a count, and that many keys
-    streams         the first half of the remaining arguments
-    offsets         the second half, if all are complete ids
-    _               one option
-    ..*, ..STREAMS  options, up to and including that word
 """
 
 from __future__ import annotations
@@ -27,7 +15,20 @@ Parse = Callable[[list[bytes]], Command]
 
 @dataclass(frozen=True, slots=True)
 class CommandRow:
-    """`keys` are (first, last, step), as in COMMAND INFO. A negative `last` counts from the end. Zeros mean: no key."""
+    """`keys` are (first, last, step), as in COMMAND INFO. A negative `last` counts from the end. Zeros mean: no key.
+
+    `layout` tells the template cache (native/src/resp/templates.rs) which arguments are data: the parser only
+    checks them, and puts them into the command's first fields, in order. Arguments behind the layout are options.
+
+        key, value      one argument; `key` is also a channel, a group or a consumer
+        keys, values    all remaining arguments, as a tuple
+        fields, ids     all remaining arguments, as the body of an entry or as `Ids`
+        numkeys         a count, and that many keys
+        streams         the first half of the remaining arguments
+        offsets         the second half, if all are complete ids
+        _               one option
+        ..*, ..STREAMS  options, up to and including that word
+    """
 
     name: str  # lower case; a subcommand's with its container: "client|list"
     arity: int  # with the name itself; negative: at least so many
