@@ -64,7 +64,7 @@ class _Connection(HttpConnection):
             framing = {b"content-length": None, b"transfer-encoding": b"chunked"}
             self._upstream.data_received(request.encode_head(framing))
         if request.body and not self.transport.is_closing():
-            self._upstream.data_received(b"%x\r\n%b\r\n" % (len(request.body), request.body))
+            self._upstream.data_received(b"%x\r\n%b\r\n" % (len(request.body), bytes(request.body)))
             request.body.clear()
         if request.is_complete:
             self._end_body()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Mapping
+from functools import lru_cache
 from hashlib import md5
 
 from riverbus.edge_messages import App
@@ -16,7 +17,15 @@ TIMESTAMP_APART_S = 600
 
 
 def sign(secret: str, text: str) -> str:
-    return hmac.digest(secret.encode(), text.encode(), "sha256").hex()  # in half the time of hmac.new
+    mac = _keyed(secret).copy()
+    mac.update(text.encode())
+    return mac.hexdigest()
+
+
+@lru_cache(maxsize=1024)
+def _keyed(secret: str) -> hmac.HMAC:
+    """Setting up a key takes OpenSSL longer than signing a request."""
+    return hmac.new(secret.encode(), digestmod="sha256")
 
 
 def is_signed(app: App, signature: str, text: str) -> bool:

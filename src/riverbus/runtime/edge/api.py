@@ -204,7 +204,7 @@ def _verified(handle: Handler, exchange: Exchange) -> Response | Awaitable[Respo
 def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
     """The JSON body. Raises BadRequest."""
     try:
-        return decode_json(decoder, bytes(exchange.request.body))
+        return decode_json(decoder, exchange.request.body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(400, str(error)) from None
 

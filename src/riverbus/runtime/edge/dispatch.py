@@ -10,27 +10,39 @@ import re
 from collections.abc import Awaitable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Protocol
 from urllib.parse import unquote
 
 import structlog
 
 from riverbus import limits
 from riverbus.core.counters import API_CROWDED
+from riverbus.core.edge.edge import Edge
 from riverbus.core.edge.publishing import BadRequest
 from riverbus.edge_messages import App
 from riverbus.messages import BusError
+from riverbus.runtime.config.units import Address
 from riverbus.runtime.edge import responses
+from riverbus.runtime.edge.pace import Pace
 from riverbus.runtime.edge.responses import Response
 from riverbus.runtime.edge.routing import Route
 from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
 
-if TYPE_CHECKING:
-    from riverbus.runtime.edge.server import EdgeServer
-
-ANSWER_S = 1.0  # a handler that takes longer is answered for with 504
+ANSWER_S = 1.0  # if a handler takes longer, the client gets a 504
 _SCHEME_AND_HOST = re.compile(r"\A[A-Za-z]+://[^/?]*(?=/)")  # the absolute form of RFC 9112, section 3.2.2
 log = structlog.get_logger()
+
+
+class Port(Protocol):
+    """What the connections of the edge port share (server.py)."""
+
+    edge: Edge
+    pace: Pace
+    body_bytes: int
+
+    def route(self, exchange: Exchange) -> Route: ...
+
+    def address_of(self, request: Request) -> Address: ...
 
 
 class Exchange:
@@ -48,7 +60,7 @@ class Exchange:
         self.path = unquote(self.raw_path)
         self.prefix = ""  # of the path, left there by a proxy
         self.params: dict[str, str] = {}
-        self.body_bytes = 0  # its share of `EdgeServer.body_bytes`
+        self.body_bytes = 0  # its share of `Port.body_bytes`
         self.is_dispatched = False
 
     def respond(self, response: Response) -> None:
@@ -77,7 +89,7 @@ class Exchange:
 class EdgeConnection(HttpConnection):
     """A connection to the edge port, until it becomes a WebSocket or an event stream."""
 
-    def __init__(self, port: EdgeServer, server: HttpServer) -> None:
+    def __init__(self, port: Port, server: HttpServer) -> None:
         super().__init__(server)
         self.port = port
         self.exchange: Exchange | None = None
