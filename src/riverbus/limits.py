@@ -25,10 +25,7 @@ NOUNS_PER_TURN = 2048  # nouns made from one chunk: 20 ms with their work; only 
 TURN_BUDGET_US = 10_000  # estimated work of a turn: so much for new commands, and again for the run queue
 QUANTUM_US = 2500  # a task of the run queue gets so much of it before the next one runs
 BYTES_PER_US = 100  # the cost of reading and encoding a reply, if its strings are short
-STEPS_OF_LONG = 32  # the steps of a long command (INFO, COMMAND)
-STEPS_OF_PAGE = 512  # the steps of a page of a long reply, up to 3 ms
-BYTES_OF_STEP = 256  # encoding an array counts one step for so many bytes
-LARGE_STRING_BYTES = 16 * KIB  # a reply that is so long a string counts as an array does
+SHORT_REPLY_BYTES = 16 * KIB  # such a reply is encoded even if the budget is spent
 READ_S_PER_TURN = 0.02  # a turn works so long on large pieces of clients' input; further pieces wait for the next
 QUICK_BYTES = 1 * KIB  # a smaller piece has few commands, and does not wait
 COSTLY_S = 0.0005  # a client whose pieces cost less, as those of a large payload do, does not wait either
@@ -69,8 +66,6 @@ UNDER_WAY_S = 0.2  # a shard has as much of a node's writes under way as it gets
 UNDER_WAY_BYTES_MIN = (
     256 * KIB
 )  # the least that may be under way in all shards: some 400 small writes, which one round trip may take
-LET_IN_COMMANDS = 4096  # so many held-back commands of all connections go on in one turn: some 20 ms
-LET_IN_COMMANDS_MIN = 64  # the least share of each connection
 HEAVY_WORK = 256  # the work of heavy writes under way; a client with so much waits until it is done
 COPIED_BYTES_OF_WRITE = 4 * KIB  # to copy and hash so many stored bytes for a reply takes as long as a small write
 FIELDS_OF_WRITE = 32  # so many names and values of stored entries are read in the time of a small write

@@ -9,8 +9,8 @@ import pytest
 
 from riverbus._native import RespEncoder
 from riverbus.commands.fields import decode_fields, encode_fields, field_count
-from riverbus.core.sessions.long_replies import encoded_in_steps, is_long
-from riverbus.core.steps import NOTHING, in_steps
+from riverbus.core.run_queue import RunQueue
+from riverbus.core.sessions.long_replies import StreamingEncoder
 from riverbus.limits import COPIED_FIELDS_MAX, MIB
 from riverbus.messages import XADD, Entries, EntryRun, MessageId, Reply
 from tests.core.churn import RESP2, Client, Node
@@ -102,12 +102,16 @@ def test_a_reply_with_few_entries_of_many_fields_is_encoded_in_steps(are_new: bo
     if are_new:
         reply = Entries((EntryRun(MessageId(1, 1), XADD, [encode_fields(fields)] * 12),))
     expected = RESP2.encode(reply)
-    assert is_long(reply)
-    produce, steps = in_steps(lambda: encoded_in_steps(RESP2, reply)), 0
-    while (made := produce()) is NOTHING:
+    made, steps = [], 0
+
+    def encode():
+        made.append((yield from StreamingEncoder(RESP2, 0, lambda _: None).encode(reply)))
+
+    task = encode()
+    while not RunQueue().advance(task):
         steps += 1
     assert steps >= 3
-    assert RESP2.encode(made) == expected
+    assert RESP2.encode(made[0]) == expected
 
 
 def test_pipelined_questions_about_a_stream_of_one_wide_entry_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:

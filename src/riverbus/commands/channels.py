@@ -10,7 +10,7 @@ from riverbus.messages import MessageId
 CHANNEL_ORDERS = ("name", "messages", "bytes", "rate", "subscribers")
 
 
-@command("bus.channels", Order.READ, is_long=True)
+@command("bus.channels", Order.READ, cost_us=500)
 class BusChannels(NamedTuple):
     """Channels with messages or subscribers: the first by name, or those with the most of something."""
 

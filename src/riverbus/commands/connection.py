@@ -26,7 +26,7 @@ class Answered(NamedTuple):
     is_over_limit: bool = False  # a limit of the bus refuses it, and with it a whole transaction or script
 
 
-@command(is_long=True)
+@command(cost_us=500)
 class Described(NamedTuple):
     """The protocol's own tables hold the reply: COMMAND, ACL CAT. `make(*arguments)` gives it, once the command is run.
 
@@ -109,7 +109,7 @@ class ClientId(NamedTuple): ...
 class ClientInfo(NamedTuple): ...
 
 
-@command("client|list", is_long=True)
+@command("client|list", cost_us=500)
 class ClientList(NamedTuple):
     ids: tuple[int, ...] | None  # None: all
     type: str | None  # normal | pubsub | master | replica

@@ -53,8 +53,7 @@ class Facts:
     needs_no_auth: bool
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
-    is_long: bool  # it always takes some 0.1 ms or more, so a connection gets one in a turn
-    steps: int  # its part of STEPS_PER_TURN, if it is not long
+    cost_us: int  # what it is charged to the turn's budget (core/run_queue.py)
 
 
 FACTS: dict[type, Facts] = {}
@@ -74,8 +73,7 @@ def command(
     needs_no_auth: bool = False,
     is_for_subscribers: bool = False,
     is_immediate: bool = False,
-    is_long: bool = False,
-    steps: int = 1,
+    cost_us: int = 5,
 ) -> Callable[[Noun], Noun]:
     """States the facts of the noun below.
 
@@ -92,7 +90,7 @@ def command(
         else:
             assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
             subjects_of = nothing
-        flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, is_long, steps
+        flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, cost_us
         FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, *flags)
         return noun
 

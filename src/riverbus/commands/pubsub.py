@@ -101,7 +101,7 @@ class Unsubscribe(NamedTuple):
     names: tuple[bytes, ...]  # empty: all of that space
 
 
-@command("bus.subscribe", Order.AFTER_WRITES, subjects=_its_channel, is_for_subscribers=True, steps=6)
+@command("bus.subscribe", Order.AFTER_WRITES, subjects=_its_channel, is_for_subscribers=True, cost_us=30)
 class BusSubscribe(NamedTuple):
     """BUS.SUBSCRIBE channel [SINCE id]: messages with ids, from just after `since`, then live, without a gap."""
 
@@ -114,17 +114,17 @@ class BusUnsubscribe(NamedTuple):
     channel: bytes
 
 
-@command(lambda it: "pubsub|shardchannels" if it.shard else "pubsub|channels", steps=6)
+@command(lambda it: "pubsub|shardchannels" if it.shard else "pubsub|channels", cost_us=30)
 class PubsubChannels(NamedTuple):
     pattern: bytes | None
     shard: bool
 
 
-@command(lambda it: "pubsub|shardnumsub" if it.shard else "pubsub|numsub", subjects=nothing, steps=6)
+@command(lambda it: "pubsub|shardnumsub" if it.shard else "pubsub|numsub", subjects=nothing, cost_us=30)
 class PubsubNumsub(NamedTuple):
     channels: tuple[bytes, ...]
     shard: bool
 
 
-@command("pubsub|numpat", steps=6)
+@command("pubsub|numpat", cost_us=30)
 class PubsubNumpat(NamedTuple): ...

@@ -15,12 +15,12 @@ class Time(NamedTuple): ...
 class LastSave(NamedTuple): ...
 
 
-@command("info", is_long=True)
+@command("info", cost_us=500)
 class Info(NamedTuple):
     sections: tuple[bytes, ...]  # lower case
 
 
-@command("config|get", Order.READ, is_long=True)
+@command("config|get", Order.READ, cost_us=500)
 class ConfigGet(NamedTuple):
     patterns: tuple[bytes, ...]
 
@@ -41,7 +41,7 @@ class SettingsChange(NamedTuple):
 class ConfigResetStat(NamedTuple): ...
 
 
-@command("slowlog|get", is_long=True)
+@command("slowlog|get", cost_us=500)
 class SlowlogGet(NamedTuple):
     """The newest ones. `limit` -1: all."""
 
@@ -70,7 +70,7 @@ class MemoryUsage(NamedTuple):
     key: bytes
 
 
-@command("memory|stats", is_long=True)
+@command("memory|stats", cost_us=500)
 class MemoryStats(NamedTuple): ...
 
 

@@ -18,7 +18,7 @@ class ReadOnly(NamedTuple):
     on: bool
 
 
-@command(lambda it: f"cluster|{it.subcommand}", is_long=True)
+@command(lambda it: f"cluster|{it.subcommand}", cost_us=500)
 class Cluster(NamedTuple):
     """`subcommand`: info, links, myid, myshardid, nodes, replicas, shards, slaves, slots."""
 
@@ -30,7 +30,7 @@ class ClusterKeySlot(NamedTuple):
     name: bytes
 
 
-@command(lambda it: f"cluster|{it.subcommand}", Order.READ, is_long=True)
+@command(lambda it: f"cluster|{it.subcommand}", Order.READ, cost_us=500)
 class ClusterKeys(NamedTuple):
     """CLUSTER COUNTKEYSINSLOT, or GETKEYSINSLOT with a `limit`."""
 
@@ -39,7 +39,7 @@ class ClusterKeys(NamedTuple):
     limit: int | None = None
 
 
-@command(lambda it: f"sentinel|{it.subcommand}", is_long=True)
+@command(lambda it: f"sentinel|{it.subcommand}", cost_us=500)
 class Sentinel(NamedTuple):
     """`subcommand`: ckquorum, get-master-addr-by-name, master, masters, myid, replicas, sentinels, slaves."""
 

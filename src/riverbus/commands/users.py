@@ -58,12 +58,12 @@ class AclGenPass(NamedTuple):
     digits: int  # hexadecimal
 
 
-@command("acl|log", is_long=True)
+@command("acl|log", cost_us=500)
 class AclLog(NamedTuple):
     limit: int | None  # None: RESET
 
 
-@command("acl|dryrun", is_long=True)
+@command("acl|dryrun", cost_us=500)
 class AclDryRun(NamedTuple):
     """May `user` run `command`? `wrong`: what is wrong with the command itself, if there is such a user."""
 

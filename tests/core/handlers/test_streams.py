@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from riverbus import limits
 from riverbus.commands import (
     NEWEST,
     Del,
@@ -24,8 +25,7 @@ from riverbus.commands import (
     XReadGroup,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.handlers import reads
-from riverbus.core.handlers import streams as history_commands
+from riverbus.core.handlers import streams
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
@@ -62,8 +62,14 @@ def test_ranges_of_messages_that_came_in_both_ways(node: FakeNode, client: FakeC
     assert client.do(XLen(b"never")) == 0
 
 
+def read_in_chunks_of(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    monkeypatch.setattr(streams, "entries_per_quantum", lambda _: count)
+    monkeypatch.setattr(streams, "CHUNK_BYTES", count * limits.BYTES_PER_US)
+    monkeypatch.setattr(limits, "QUANTUM_US", 2 * count)
+
+
 def test_long_ranges_are_read_by_pages(client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history_commands, "_PAGE", 3)
+    read_in_chunks_of(monkeypatch, 3)
     payloads = [b"%d" % at for at in range(10)]
     client.do(publish(b"c", *payloads))
     assert [item[1][1] for item in client.do(everything(b"c"))] == payloads
@@ -76,7 +82,7 @@ def test_long_ranges_are_read_by_pages(client: FakeClient, monkeypatch: pytest.M
 def test_a_long_reply_is_made_over_several_turns_and_is_of_one_moment(
     make_node, monkeypatch: pytest.MonkeyPatch, is_stream: bool, reverse: bool
 ) -> None:
-    monkeypatch.setattr(history_commands, "_PAGE", 3)
+    read_in_chunks_of(monkeypatch, 3)
     node = make_node(Rules(channels=(ChannelRule("c", count=10),)))
     client, other = node.connect(), node.connect()
     add = xadd if is_stream else partial(publish, style="id")
@@ -101,7 +107,7 @@ def test_a_long_reply_is_made_over_several_turns_and_is_of_one_moment(
 
 
 def test_whoever_reads_many_channels_at_length_gets_all_of_each(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history_commands, "_PAGE", 3)
+    read_in_chunks_of(monkeypatch, 3)
     node = make_node()
     client = node.connect()
     for name, count in ((b"a", 7), (b"b", 2), (b"c", 9)):
@@ -117,7 +123,7 @@ def test_whoever_reads_many_channels_at_length_gets_all_of_each(make_node, monke
 def test_a_client_that_leaves_in_the_middle_of_a_long_reply_is_forgotten(
     make_node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(history_commands, "_PAGE", 3)
+    read_in_chunks_of(monkeypatch, 3)
     node = make_node()
     client = node.connect()
     client.do(publish(b"c", *[b"x"] * 10))
@@ -132,7 +138,7 @@ def test_a_client_that_leaves_in_the_middle_of_a_long_reply_is_forgotten(
 def test_a_reply_too_large_is_an_error_that_says_what_to_do(
     client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reads, "OUTBOX_REPLIES_BYTES_MAX", 300)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 300)
     client.do(publish(b"c", *[b"x" * 100] * 4))
     for command in (everything(b"c"), xread(b"c")):
         assert "COUNT" in error_text(client.do(command))

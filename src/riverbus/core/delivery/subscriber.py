@@ -48,15 +48,6 @@ class Delivery:
         self.fanout = Fanout(self.counters, self.receivers, self.blocked)
         self._is_turn_asked = False
 
-    @property
-    def steps_left(self) -> int:
-        """`queue.left`, in steps of 5 us."""
-        return -(-self.queue.left // 5)
-
-    @steps_left.setter
-    def steps_left(self, steps: int) -> None:
-        self.queue.left = 5 * steps
-
     def spawn(self, task: Task[None]) -> None:
         """Adds a task to the run queue, and makes sure that a turn follows."""
         self.queue.add(task)

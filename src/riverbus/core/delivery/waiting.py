@@ -7,6 +7,7 @@ Other changes (the key is gone, its group destroyed) wake them all.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterable
 from typing import Protocol
 
@@ -31,7 +32,7 @@ class Waiting(Protocol):
         ...
 
 
-class BlockedRead:
+class BlockedRead(ABC):
     """Waits for a change of any of its `channels`."""
 
     __slots__ = ("channels",)
@@ -40,9 +41,9 @@ class BlockedRead:
     is_blocked = True  # a client waits for the answer
     is_asking = False  # it has a write under way, which will see the change
 
+    @abstractmethod
     def wake(self, shared: dict[Hashable, Reply]) -> None:
         """Answers and leaves the queue, or goes on waiting. `shared` caches replies for those woken with it."""
-        raise NotImplementedError
 
 
 class BlockedReads:
@@ -54,14 +55,17 @@ class BlockedReads:
         # The keys that have a task, with their new messages. None: no change since the task last looked.
         self.woken: dict[bytes, int | None] = {}
         self.count = 0  # the number of blocked clients
+        self.tracked = 0  # the number of cached keys
 
     def add(self, read: BlockedRead) -> None:
         self.count += read.is_blocked
+        self.tracked += not read.is_blocked
         for channel in read.channels:
             self.waiting.setdefault(channel, {})[read] = None
 
     def remove(self, read: BlockedRead) -> None:
         self.count -= read.is_blocked
+        self.tracked -= not read.is_blocked
         for channel in read.channels:
             if read in (reads := self.waiting.get(channel, {})):  # a key may be named twice
                 del reads[read]

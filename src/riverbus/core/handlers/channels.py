@@ -14,7 +14,7 @@ from riverbus.core.glob import Glob
 from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.channels.store import PARTITIONS
-from riverbus.core.steps import NOTHING, Steps, in_steps, slices
+from riverbus.core.steps import NOTHING, Steps, slices
 from riverbus.limits import CHANNELS_LISTED_MAX
 from riverbus.messages import BusError, ErrorReply, Reply
 
@@ -58,7 +58,7 @@ def bus_channels(session: Session, command: BusChannels) -> Reply:
             pending.resolve(error_reply(error))
         else:
             others = census.decode_answers(answers, census.NameCounts)
-            session.pipeline.answer_in_steps(pending, in_steps(lambda: _listed(session, command, others)))
+            session.pipeline.answer_with(pending, lambda: _listed(session, command, others))
 
     backend.ask_peers(census.encode(census.Subscribed(command.pattern)), on_answers)
     return NOTHING

@@ -36,7 +36,7 @@ from riverbus.commands import (
 from riverbus.core.access.rules import one_line, text_of
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.reads import make_in_steps
+from riverbus.core.handlers.reads import answer_by_task
 from riverbus.core.handlers.users import log_in
 from riverbus.core.refusals import (
     AUTH_WITHOUT_USERS,
@@ -187,7 +187,7 @@ def client_list(session: Session, command: ClientList) -> Reply:
             yield 20
         return Verbatim("".join(text))
 
-    return make_in_steps(session, lines)
+    return answer_by_task(session, lines)
 
 
 def client_kill(session: Session, command: ClientKill) -> Reply:
@@ -209,7 +209,7 @@ def client_kill(session: Session, command: ClientKill) -> Reply:
             return OK if killed else NO_SUCH_CLIENT
         return killed
 
-    return make_in_steps(session, kill, is_alone=True)
+    return answer_by_task(session, kill, is_alone=True)
 
 
 def _is_meant(session: Session, killer: Session, command: ClientKill) -> bool:

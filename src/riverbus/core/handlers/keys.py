@@ -34,12 +34,12 @@ from riverbus.commands import (
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
 from riverbus.core.handlers.parts import by_shard, in_turn, joined, parts_of, put_together, together
-from riverbus.core.handlers.reads import read_in_steps, read_shards, room_bytes
+from riverbus.core.handlers.reads import read_fresh, read_shards
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
 from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.work import copied_keys, searched_keys
-from riverbus.core.steps import Steps, in_steps
+from riverbus.core.steps import Steps
 from riverbus.core.writes import first_error
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from riverbus.core.ports import Written
     from riverbus.core.sessions.session import Session
 
-_KEYS_PER_STEP = 1024  # after so many keys of one shard, the next shard waits for the next turn
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
 _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
@@ -108,7 +107,9 @@ def rename(session: Session, command: Rename) -> Reply:
 
 def read(session: Session, command: Any) -> Reply:
     """Carries out any noun that asks about the one key it names."""
-    return read_in_steps(session, command.key, command)
+    backend, key = session.backend, command.key
+    shard = backend.shard_of(key)
+    return read_fresh(session, (key,), lambda: backend.machine(key).query_in_steps(command, backend.time_ms(shard)))
 
 
 # --- of several -------------------------------------------------------------------------------------------------------
@@ -162,7 +163,7 @@ def mget(session: Session, command: MGet) -> Reply:
         replies = [backend.machines[shard].query(part, backend.time_ms(shard)) for shard, part in parts.items()]
         values = put_together(command, replies)
         assert isinstance(values, list)
-        is_too_large = sum(len(value) for value in values if value is not None) > room_bytes(session)
+        is_too_large = sum(len(value) for value in values if value is not None) > session.pipeline.room_bytes
         return REPLY_TOO_LARGE if is_too_large else values
 
     return read_shards(session, sorted(parts), produce)
@@ -199,11 +200,10 @@ def exists(session: Session, command: Exists) -> Reply:
             some = session.backend.machines[shard].query(part, session.backend.time_ms(shard))
             assert isinstance(some, int)
             count += some
-            if len(part.keys) > _KEYS_PER_STEP:
-                yield
+            yield len(part.keys)
         return count
 
-    return read_shards(session, sorted(parts), in_steps(steps))
+    return read_shards(session, sorted(parts), steps)
 
 
 def flush_all(session: Session, command: FlushAll) -> Reply:
@@ -239,7 +239,7 @@ def _every_shard(session: Session) -> range:
 def keys(session: Session, command: Keys) -> Reply:
     def steps() -> Steps:
         found: list[Reply] = []
-        room = room_bytes(session)
+        room = session.pipeline.room_bytes
         for shard, machine in enumerate(session.backend.machines):
             some = yield from machine.query_in_steps(command, session.backend.time_ms(shard))
             assert isinstance(some, list)
@@ -247,11 +247,10 @@ def keys(session: Session, command: Keys) -> Reply:
             if room < 0:
                 return REPLY_TOO_LARGE
             found += some
-            if machine.key_count > _KEYS_PER_STEP:
-                yield
+            yield machine.key_count
         return found
 
-    return read_shards(session, _every_shard(session), in_steps(steps))
+    return read_shards(session, _every_shard(session), steps)
 
 
 def db_size(session: Session, command: DbSize) -> Reply:

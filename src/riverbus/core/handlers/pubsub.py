@@ -35,7 +35,7 @@ from riverbus.core.refusals import (
 )
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.rules import NONE
-from riverbus.core.steps import NOTHING, Steps, in_steps
+from riverbus.core.steps import NOTHING, Steps, Task
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,
     QUANTUM_US,
@@ -241,25 +241,25 @@ def _ask(
     kind: type[census.AnswerT],
     reply: Callable[[list[census.AnswerT]], Steps],
 ) -> Reply:
-    """This node's part shows the moment when the command is carried out, unless it takes more than a step."""
+    """This node's part shows the moment when the command is carried out, unless it takes more than a quantum."""
     pending = PendingReply(session.pipeline.owner, Order.FREE)
     session.pipeline.expect(pending)
-    own = in_steps(lambda: census.answer(session.registry, question))
-    first = own()
+    own: list[census.AnswerT] = []
+
+    def ask_own() -> Task[None]:
+        answer = yield from census.answer(session.registry, question)
+        assert isinstance(answer, kind)
+        own.append(answer)
+
+    session.registry.queue.advance(asking := ask_own())
 
     def gathered(answers: list[bytes]) -> Steps:
-        whole = first
-        while whole is NOTHING:
-            yield
-            whole = own()
-        assert isinstance(whole, kind)
-        every: list[census.AnswerT] = [whole]
-        every += census.decode_answers(answers, kind)
-        return (yield from reply(every))
+        yield from asking
+        return (yield from reply([*own, *census.decode_answers(answers, kind)]))
 
     def done(answers: list[bytes]) -> None:
         if not session.is_closed:
-            session.pipeline.answer_in_steps(pending, in_steps(lambda: gathered(answers)))
+            session.pipeline.answer_with(pending, lambda: gathered(answers))
 
     session.backend.ask_peers(census.encode(question), done)
     return NOTHING

@@ -55,7 +55,7 @@ def config_get(session: Session, command: ConfigGet) -> Reply:
 
     def done(_: BusError | None) -> None:
         if not session.is_closed:
-            session.pipeline.answer_in_steps(pending, produce)
+            session.pipeline.answer_with(pending, produce)
 
     if not introspection.config_matching(registry.settings.shown, command.patterns):
         return produce()

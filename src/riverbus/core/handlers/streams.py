@@ -10,21 +10,19 @@ it doesn't wait. Trimmed history is skipped, as in Redis; a client that wants to
 
 from __future__ import annotations
 
-from collections.abc import Generator, Hashable
-from types import GeneratorType
+from collections.abc import Hashable, Iterator
 from typing import TYPE_CHECKING
 
 from riverbus._native import Excerpt
 from riverbus.commands import NEWEST, Order, Pairs, Type, XLen, XRange, XRead
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
-from riverbus.core.handlers.reads import NO_KEY, query, read_fresh, room_bytes
-from riverbus.core.refusals import REPLY_TOO_LARGE
+from riverbus.core.handlers.reads import NO_KEY, query, read_fresh
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, LazyArray, streamed
 from riverbus.core.state.channels.history import View
-from riverbus.core.state.entries import message_fields
 from riverbus.core.state.replies import WRONG_TYPE
-from riverbus.core.steps import NOTHING, Steps, in_steps
-from riverbus.limits import BYTES_PER_US, KIB, QUANTUM_US
+from riverbus.core.steps import NOTHING, entries_per_quantum
+from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
 from riverbus.messages import (
     ID_MAX,
     ID_MIN,
@@ -32,74 +30,33 @@ from riverbus.messages import (
     SEQ_MAX,
     BusError,
     Encoded,
-    EncodedArray,
     Entries,
     EntryRun,
     ErrorReply,
     MessageId,
     Reply,
-    Several,
 )
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-_PAGE = 1000  # messages taken from the bus in a step: 2 ms
-_PAGE_BYTES = 256 * KIB  # about so many bytes of messages are taken in a step: 20 ms, if they are fields of one byte
-_PAGE_FIELDS = 32 * _PAGE  # a step ends with the entry that brings it to so many names and values
-_FEW_FIELDS = 4 * _PAGE  # a page with more is encoded at once, so that its work counts for this turn
-_ENTRY_BYTES = 48  # about the bytes of framing around an entry's fields
 
 _SHARED_MAX = 16  # distinct replies that are kept while the readers of a key are woken
 _new = tuple.__new__  # makes a named tuple in half the time
 
 
-class _ReplyTooLarge(Exception):
-    """The reply would be above its limit."""
-
-
-def _entries(
-    session: Session, view: View, first: MessageId, last: MessageId, limit: int | None, reverse: bool, room: int
-) -> Generator[None, None, tuple[Reply, int]]:
-    """Makes an array of [id, [name, value, ...]], a page in each step, and estimates its bytes.
-
-    It shows the state at the first step. Raises _ReplyTooLarge.
-    """
-    length = size = 0
-    parts: list[bytes] = []
-    page_max = usual = max(1, min(_PAGE, _PAGE_BYTES // (view.body_bytes + 1)))
-    while first <= last:
-        wanted = page_max if limit is None else min(page_max, limit - length)
-        page = view.range(first, last, wanted, reverse)
-        is_last = len(page) < wanted
-        entries: list[Reply] = []
-        fields = 0
-        for id_, kind, body in page:
-            if fields >= _PAGE_FIELDS:  # these entries are far wider than the stream's average
-                page, page_max, is_last = page[: len(entries)], len(entries), False
-                break
-            found = message_fields(kind, body)
-            entries.append((b"%d-%d" % id_, found))
-            fields += len(found)
-            size += len(body)
-        else:
-            page_max = min(usual, 2 * page_max)
-        size += _ENTRY_BYTES * len(page)
-        length += len(page)
-        if size > room:
-            raise _ReplyTooLarge
-        is_last = is_last or length == limit or page[-1].id in (ID_MIN, ID_MAX)
-        if is_last and not parts and fields < _FEW_FIELDS:
-            return entries, size
-        parts.append(session.outbox.encoder.encode(Several(tuple(entries))))
-        session.pipeline.on_page(len(parts[-1]))
-        if is_last:
-            break
-        if len(parts) == 1:
-            view = view.frozen()
-        first, last = (first, page[-1].id.previous()) if reverse else (page[-1].id.next(), last)
-        yield
-    return EncodedArray(length, parts) if parts else [], size
+def _chunks(view: View, first: MessageId, last: MessageId, limit: int, reverse: bool) -> Iterator[list[Reply]]:
+    """The entries of a range, as they are when the first chunk is read."""
+    most, frozen = entries_per_quantum(view.body_bytes), None
+    while first <= last and (found := view.range(first, last, min(most, limit), reverse)):
+        limit, end = limit - len(found), found[-1].id
+        has_more = limit and len(found) == most and end != (first if reverse else last)
+        if has_more:
+            view = frozen = frozen or view.frozen()
+        yield [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in found]
+        if not has_more:
+            return
+        first, last = (first, end.previous()) if reverse else (end.next(), last)
 
 
 def _history(session: Session, name: bytes) -> View | ErrorReply | None:
@@ -117,19 +74,15 @@ def _history(session: Session, name: bytes) -> View | ErrorReply | None:
 def xrange(session: Session, command: XRange) -> Reply:
     name, first, last, limit, reverse = command
 
-    def steps() -> Steps:
+    def produce() -> Reply:
         view = _history(session, name)
         if not isinstance(view, View):
             return view or []
         if limit == 0:
             return query(session, name, command)
-        try:
-            entries, _ = yield from _entries(session, view, first, last, limit, reverse, room_bytes(session))
-        except _ReplyTooLarge:
-            return REPLY_TOO_LARGE
-        return entries
+        return streamed(LazyArray(_chunks(view, first, last, limit or SEQ_MAX, reverse)))
 
-    return read_fresh(session, (name,), in_steps(steps))
+    return read_fresh(session, (name,), produce)
 
 
 def xlen(session: Session, command: XLen) -> Reply:
@@ -138,12 +91,8 @@ def xlen(session: Session, command: XLen) -> Reply:
 
 
 def xread(session: Session, command: XRead) -> Reply:
-    def steps() -> Steps:
-        reply = _tails(session, command, starts_of(session, command))
-        return (yield from reply) if isinstance(reply, GeneratorType) else reply
-
     if command.block_ms is None or session.pipeline.execution is not None:
-        return read_fresh(session, command.channels, in_steps(steps))
+        return read_fresh(session, command.channels, lambda: _tails(session, command, starts_of(session, command)))
     session.backend.fresh(command.channels, TailReader(session, command).on_read_index)
     return NOTHING
 
@@ -166,10 +115,12 @@ def _start_of(session: Session, name: bytes, after: MessageId | None) -> Message
 
 
 def _tails(session: Session, command: XRead, starts: tuple[MessageId, ...], is_woken: bool = False) -> Reply:
-    """The entries above `starts`. If they are too many for a quantum, the result is a task that encodes them."""
+    """The entries above `starts`. If they are too many for a quantum, they are read lazily."""
     found: list[tuple[bytes, View, MessageId]] = []
     items: list[tuple[bytes, Reply]] = []
-    error, left_us, limit = None, min(QUANTUM_US, max(0, room_bytes(session)) // BYTES_PER_US), command.limit or SEQ_MAX
+    error, limit = None, command.limit or SEQ_MAX
+    most_bytes = CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES
+    left_us = max(0, min(most_bytes, session.pipeline.room_bytes)) // BYTES_PER_US
     for name, start in zip(command.channels, starts, strict=True):
         view = _history(session, name)
         if not isinstance(view, View):
@@ -188,21 +139,8 @@ def _tails(session: Session, command: XRead, starts: tuple[MessageId, ...], is_w
         return error or _new(Pairs, (tuple(items),))
     views = {name: view for name, view, _ in found}
     frozen = {name: view.frozen() for name, view in views.items()}
-    return _long_tails(session, [(name, frozen[name], after) for name, _, after in found], limit)
-
-
-def _long_tails(session: Session, tails: list[tuple[bytes, View, MessageId]], limit: int) -> Steps:
-    items: list[tuple[bytes, Reply]] = []
-    room = room_bytes(session)
-    for name, view, after in tails:
-        try:
-            entries, size = yield from _entries(session, view, after.next(), ID_MAX, limit, False, room)
-        except _ReplyTooLarge:
-            return REPLY_TOO_LARGE
-        room -= size
-        items.append((name, entries))
-        yield size // BYTES_PER_US
-    return Pairs(tuple(items))
+    items = [(name, LazyArray(_chunks(frozen[name], after.next(), ID_MAX, limit, False))) for name, _, after in found]
+    return streamed(Pairs(tuple(items)))
 
 
 class TailReader(BlockingCommand):
@@ -236,12 +174,3 @@ class TailReader(BlockingCommand):
                     shared[request] = reply
         if reply is not NULL_ARRAY:
             self.unblock(reply)
-
-    def unblock(self, reply: Reply = NULL_ARRAY) -> None:
-        if isinstance(reply, GeneratorType):
-            self.give_up()
-            self._session.pipeline.park(self._pending, in_steps(lambda: reply))
-            return
-        if isinstance(reply, Encoded):
-            self._session.registry.queue.spend(len(reply.data) // BYTES_PER_US)
-        super().unblock(reply)

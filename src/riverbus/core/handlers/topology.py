@@ -14,7 +14,7 @@ from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Keys, Role, 
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.ports import NodeAddress, Topology
 from riverbus.core.slots import slot_of, slots_of
-from riverbus.core.steps import Steps, in_steps
+from riverbus.core.steps import Steps
 from riverbus.limits import SLOTS
 from riverbus.messages import ErrorReply, Reply, Status, Verbatim
 
@@ -156,7 +156,7 @@ def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
         found: list[Reply] = [name for name in names if isinstance(name, bytes) and slot_of(name) == command.slot]
         return len(found) if command.limit is None else found[: command.limit]
 
-    return read_shards(session, (shard,), in_steps(steps))
+    return read_shards(session, (shard,), steps)
 
 
 # --- SENTINEL, ROLE ---------------------------------------------------------------------------------------------------

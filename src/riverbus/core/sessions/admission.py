@@ -12,14 +12,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.limits import LET_IN_COMMANDS, LET_IN_COMMANDS_MIN
-
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.ports import Backend
     from riverbus.core.sessions.inflight import InFlight
-
-_ANY = -1  # the session waits for no shard: the others only have their turn first
 
 
 class Admission:
@@ -28,7 +24,6 @@ class Admission:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self.line: dict[Subscriber, int] = {}
-        self.share = LET_IN_COMMANDS  # commands that a session may go on with in one turn
 
     def holds_back(self, session: Subscriber, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
         """Must a write of these names wait? Only asked while some shard is full."""
@@ -41,16 +36,15 @@ class Admission:
                 return True
         return False
 
-    def give_way(self, session: Subscriber) -> None:
-        """The session has had its share of this turn."""
-        self.line[session] = _ANY
+    def wake(self) -> None:
+        """Puts the sessions whose shard has room into the run queue."""
+        for session, shard in list(self.line.items()):
+            if session.is_closed:
+                del self.line[session]
+            elif shard not in self._backend.full_shards:
+                session.want_resume()
 
-    def let_in(self) -> bool:
-        """Resumes waiting sessions at the end of a turn. True if some could go on in another turn."""
-        line, full = self.line, self._backend.full_shards
-        self.share = max(LET_IN_COMMANDS_MIN, LET_IN_COMMANDS // len(line))
-        for session, shard in list(line.items()):
-            if shard not in full:
-                del line[session]  # a session that is held back again goes to the end
-                session.resume()
-        return any(shard not in full for shard in line.values())
+    def let_in(self, session: Subscriber) -> None:
+        """The session runs. It keeps its position in line if those before it have filled the shard again."""
+        if session in self.line and self.line[session] not in self._backend.full_shards:
+            del self.line[session]

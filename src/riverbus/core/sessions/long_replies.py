@@ -1,108 +1,110 @@
-"""Replies with long arrays are encoded in steps: 100,000 entries take 0.1 s, and the node has others to serve."""
+"""The streaming encoder: a reply that is too long for one quantum is encoded in chunks, by a task.
+
+Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES, and is then given fewer items.
+"""
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Generator, Iterable
-from itertools import accumulate
-from operator import itemgetter
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from typing import NamedTuple, Protocol
 
 from riverbus.commands import Pairs
-from riverbus.limits import KIB
-from riverbus.messages import XADD, EncodedArray, Entries, EntryRun, Reply, Several
+from riverbus.core.refusals import REPLY_TOO_LARGE
+from riverbus.core.steps import Steps, slices
+from riverbus.limits import BYTES_PER_US, QUANTUM_US
+from riverbus.messages import Encoded, EncodedArray, Entries, EntryRun, ErrorReply, Reply, Several
 
-if TYPE_CHECKING:
-    from riverbus.core.ports import ReplyEncoder
-
-COMPOUND = frozenset((list, dict, Pairs))  # the types of replies that may be long
-ITEMS_PER_STEP = 1000  # 1 to 3 ms
-_FIELDS_PER_STEP = 32 * ITEMS_PER_STEP  # names and values of entries: 10 ms
-_ENTRY_BYTES_PER_STEP = 256 * KIB  # 20 ms, if they are fields of one byte
-_value_of = itemgetter(1)
+CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
 
 
-def is_long(reply: Reply) -> bool:
-    """Does it hold an array of more items than a step encodes?"""
-    if type(reply) is list:
-        if len(reply) > ITEMS_PER_STEP:
-            return True
-        return any(map(is_long, filter(_may_be_long, reply))) or sum(map(_fields_in, reply)) > _FIELDS_PER_STEP
-    if type(reply) is dict:
-        return any(map(is_long, reply.values()))
-    if type(reply) is Entries:
-        count = size = 0
-        for _, kind, bodies in reply.runs:
-            count += len(bodies)
-            size += sum(map(len, bodies)) if kind == XADD and count <= ITEMS_PER_STEP else 0
-        return count > ITEMS_PER_STEP or size > _ENTRY_BYTES_PER_STEP
-    return type(reply) is Pairs and any(map(is_long, map(_value_of, reply.items)))
+class BoundedEncoder(Protocol):
+    def encode(self, reply: Reply) -> bytes: ...
+
+    def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
+        """None if the reply takes more bytes."""
+        ...
 
 
-def _may_be_long(item: Reply) -> bool:
-    return type(item) is dict or type(item) is Pairs or (type(item) is list and len(item) > ITEMS_PER_STEP)
+class LazyArray(NamedTuple):
+    """An array that is read while it is encoded. A task may return it, alone or as a value of `Pairs`."""
+
+    chunks: Iterable[list[Reply]]
 
 
-def _fields_in(item: Reply) -> int:
-    """The number of its names and values, if it is an entry."""
-    return len(item[1]) if type(item) is list and len(item) > 1 and type(item[1]) is list else 0
+def streamed(reply: Reply) -> Steps:
+    """A task that only returns the reply, which therefore goes straight to the streaming encoder."""
+    yield from ()
+    return reply
 
 
-def _page_length(sizes: Iterable[int], most: int) -> int:
-    """How many of the first items make a page. The one that fills it is the last."""
-    totals = list(accumulate(sizes))
-    return min(len(totals), bisect_left(totals, most) + 1)
+class _ReplyTooLarge(Exception):
+    """A lazy array has taken the reply above its limit."""
 
 
-def encoded_in_steps(encoder: ReplyEncoder, reply: Reply) -> Generator[None, None, Reply]:
-    """The same reply, whose long arrays are bytes. They are emptied on the way: to free all at once is long, too."""
-    if type(reply) is dict:
-        whole: dict[Reply, Reply] = {}
-        for key, value in reply.items():
-            whole[key] = yield from encoded_in_steps(encoder, value)
-        return whole
-    if type(reply) is Pairs:
-        pairs: list[tuple[bytes, Reply]] = []
-        for key, value in reply.items:
-            pairs.append((key, (yield from encoded_in_steps(encoder, value))))
-        return Pairs(tuple(pairs))
-    if type(reply) is Entries and is_long(reply):
-        return (yield from _entries_in_steps(encoder, reply))
-    if type(reply) is not list or not is_long(reply):
-        return reply
-    length = len(reply)
-    parts: list[bytes] = []
-    at = 0
-    while at < length:
-        page = reply[at : at + ITEMS_PER_STEP]
-        del page[_page_length(map(_fields_in, page), _FIELDS_PER_STEP) :]
-        reply[at : at + len(page)] = [None] * len(page)
-        at += len(page)
-        for number, item in enumerate(page):
-            if is_long(item):
-                page[number] = yield from encoded_in_steps(encoder, item)
-        parts.append(encoder.encode(Several(tuple(page))))
-        yield
-    return EncodedArray(length, parts)
+class StreamingEncoder:
+    """Encodes one reply. `on_size` gets the bytes so far. Long lists are emptied: to free them at once is slow, too."""
 
+    def __init__(self, encoder: BoundedEncoder, bytes_max: int, on_size: Callable[[int], None]) -> None:
+        self._encoder = encoder
+        self._bytes_max = bytes_max
+        self._on_size = on_size
+        self._size = 0
 
-def _entries_in_steps(encoder: ReplyEncoder, entries: Entries) -> Generator[None, None, Reply]:
-    length = in_page = size = 0
-    parts: list[bytes] = []
-    page: list[Reply] = []
-    for first, kind, bodies in entries.runs:
-        at = 0
-        while at < len(bodies):
-            some = bodies[at : at + ITEMS_PER_STEP]
-            del some[_page_length(map(len, some), _ENTRY_BYTES_PER_STEP) :]
-            page.append(EntryRun(first.plus(at), kind, some))
-            in_page += len(some)
-            at += len(some)
-            size += sum(map(len, some))
-            if in_page >= ITEMS_PER_STEP or size >= _ENTRY_BYTES_PER_STEP:
-                parts.append(encoder.encode(Several(tuple(page))))
-                length, in_page, size = length + in_page, 0, 0
-                page.clear()
-                yield
-    parts.append(encoder.encode(Several(tuple(page))))
-    return EncodedArray(length + in_page, parts)
+    def encode(self, reply: Reply) -> Steps:
+        """Returns `Encoded`, or an error."""
+        if type(reply) is ErrorReply:
+            return reply
+        try:
+            return Encoded(self._encoder.encode((yield from self._reduce(reply))))
+        except _ReplyTooLarge:
+            return REPLY_TOO_LARGE
+
+    def _reduce(self, reply: Reply) -> Steps:
+        """An equal reply, whose arrays are bytes."""
+        if type(reply) is LazyArray:
+            return (yield from self._array(reply.chunks, is_limited=True))
+        if type(reply) is Pairs:
+            pairs = []
+            for key, value in reply.items:
+                pairs.append((key, (yield from self._reduce(value))))
+            return Pairs(tuple(pairs))
+        if (data := self._encoder.encode_within(reply, CHUNK_BYTES)) is not None:
+            self._size += len(data)
+            yield 1 + len(data) // BYTES_PER_US
+            return Encoded(data)
+        if type(reply) is dict:
+            return dict((yield from self._reduce(Pairs(tuple(reply.items())))).items)  # type: ignore[attr-defined]
+        if type(reply) is Entries:
+            entries = (
+                EntryRun(first.plus(at), kind, [body])
+                for first, kind, bodies in reply.runs
+                for at, body in enumerate(bodies)
+            )
+            return (yield from self._array(slices(entries)))
+        return (yield from self._array([reply])) if type(reply) is list else reply
+
+    def _array(self, chunks: Iterable[list[Reply]], *, is_limited: bool = False) -> Steps:
+        parts: list[bytes] = []
+        length, count = 0, QUANTUM_US
+        for items in chunks:
+            at = 0
+            while some := items[at : at + count]:
+                size, data = self._size, self._encoder.encode_within(Several(tuple(some)), CHUNK_BYTES)
+                if data is None and len(some) > 1:
+                    count = len(some) // 2
+                    yield QUANTUM_US // 4
+                    continue
+                if data is None:
+                    data = self._encoder.encode((yield from self._reduce(some[0])))
+                elif 2 * len(data) < CHUNK_BYTES:
+                    count = min(2 * count, QUANTUM_US)
+                parts.append(data)
+                items[at : at + len(some)] = [None] * len(some)
+                at += len(some)
+                self._size = size + len(data)
+                if is_limited and self._size > self._bytes_max:
+                    raise _ReplyTooLarge
+                self._on_size(self._size)
+                yield 2 * len(some) + len(data) // BYTES_PER_US
+            length += at
+        return EncodedArray(length, parts)

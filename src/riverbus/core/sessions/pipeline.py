@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from riverbus import limits
@@ -25,6 +26,7 @@ from riverbus.commands import (
     Exec,
     Facts,
     Order,
+    Pairs,
     Publish,
     Reset,
     count_of,
@@ -35,10 +37,10 @@ from riverbus.commands import (
 from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
-from riverbus.core.sessions.long_replies import COMPOUND, encoded_in_steps, is_long
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder
 from riverbus.core.sessions.transaction import Execution, exec_refused, may_write, names_of_exec
 from riverbus.core.sessions.writing import start_batch
-from riverbus.core.steps import NOTHING, in_steps
+from riverbus.core.steps import NOTHING, Task
 from riverbus.messages import ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
 Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has put itself in line, or answers nothing
 
 _WRITE, _READ = Order.WRITE, Order.READ  # to look a member of an enum up takes as long as a call
+_UNBOUNDED = frozenset((bytes, list, dict, Pairs, GeneratorType))  # replies of these types may be long
 
 
 class Pipeline:
@@ -65,11 +68,11 @@ class Pipeline:
         "_handlers",
         "_is_muted",
         "_is_plain",
-        "_long_in",
+        "_long_bytes",
+        "_long_replies",
         "_name",
         "_outbox",
-        "_page_bytes",
-        "_parked",
+        "_queue",
         "_rights",
         "_session",
         "_waiting",
@@ -89,12 +92,12 @@ class Pipeline:
         self._commands = session.counters.commands
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
-        self._parked: deque[tuple[PendingReply, Callable[[], Reply]]] = deque()  # fresh reads, without room to answer
-        self._page_bytes = 0  # of the long reply that is being made of pages
+        self._queue = session.registry.queue
+        self._long_replies: list[Task[None]] = []  # made one at a time: that keeps reads in order, and bounds memory
+        self._long_bytes = 0  # of the first of them, so far
         self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
         self._waiting: Command | None = None  # the command of `_exclusive`
         self._is_plain = False
-        self._long_in = -1  # the turn in which a long command was carried out last
         self._rights: Rights | None = None  # the session's
         self._asked: Command | None = None  # the present command
         self._name = ""  # ... and its name
@@ -127,7 +130,7 @@ class Pipeline:
     def held_bytes(self) -> int:
         """Of commands that are under way or wait."""
         executed = 0 if self.execution is None else self.execution.held_bytes
-        return self.inflight.bytes + self._backlog_bytes + executed + self._page_bytes
+        return self.inflight.bytes + self._backlog_bytes + executed + self._long_bytes
 
     def update_plain(self) -> None:
         """After any change of what decides whether a command may be carried out, queued or answered."""
@@ -136,7 +139,6 @@ class Pipeline:
         self._is_plain = (
             session.is_authenticated
             and session.transaction is None
-            and self._exclusive is None
             and self.reply_mode == "on"
             and not self._session.is_closing
             and not session.registry.pause.is_on
@@ -146,10 +148,10 @@ class Pipeline:
     # --- commands in ------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> bool:
-        """False if they were writes, whose replies are to come: there is nothing to write, or to look at, now."""
+        """False if their replies wait for the cluster: there is nothing to write, or to look at, now."""
         is_more, at, end = False, 0, len(commands)
         while at < end and not self._backlog and (count := self._start(commands[at], commands, at + 1)):
-            is_more = is_more or FACTS[type(commands[at])].order is not _WRITE
+            is_more = is_more or FACTS[type(commands[at])].order not in (_WRITE, _READ)
             at += count
         if at < end and not self._session.is_closing:
             self._backlog += commands[at:]
@@ -183,16 +185,14 @@ class Pipeline:
                 return 0
             if order is _WRITE and self.is_held_back(inflight, names):
                 return 0
-        if registry.steps_left <= 0 or (facts.is_long and self._long_in == registry.turn):
+        if self._queue.left <= 0:
             session.want_turn()
             return 0
-        if facts.is_long:
-            self._long_in = registry.turn
         tracking, names_read = session.tracking, None
         if tracking is not None and session.protocol == 3:
             names_read = tracking.read_by(asked, () if queued is None else queued.commands, session.database)
         if facts.is_plain and self._is_plain and (count := start_batch(session, self, asked, behind, at)):
-            registry.steps_left -= 1 + count // 4
+            self._queue.left -= facts.cost_us + count
             return count
         if self.reply_mode == "on":
             self._run(facts, command)
@@ -210,7 +210,7 @@ class Pipeline:
 
     def _run(self, facts: Facts, command: Command) -> None:
         """For the present owner."""
-        self._session.registry.steps_left -= limits.STEPS_OF_LONG if facts.is_long else facts.steps
+        self._queue.left -= facts.cost_us
         self._asked = command
         name = self._name = facts.name if type(facts.name) is str else name_of(command)
         self._commands[name] += count_of(command)
@@ -298,26 +298,18 @@ class Pipeline:
         self._session.want_turn()
 
     def resume(self) -> None:
-        """At the end of a turn: whatever can go on now, goes on."""
-        registry = self._session.registry
-        while self._parked and not self.is_congested and registry.steps_left > 0:
-            pending, produce = self._parked[0]
-            if (reply := produce()) is NOTHING:
-                registry.steps_left -= limits.STEPS_OF_PAGE
-                break  # a long reply: a page of it in a turn
-            self._parked.popleft()
-            self._page_bytes = 0
-            pending.resolve(reply)  # which may need the last step of the turn, or it would be parked again and again
-            registry.steps_left -= 1
-        self._session.wants_room = bool(self._parked)
+        """A quantum of the connection's task: whatever can go on now, goes on."""
+        replies, backlog = self._long_replies, self._backlog
+        while replies and self._queue.left > 0 and not self.is_congested:
+            if self._queue.advance(replies[0]):
+                del replies[:1]  # it is empty if the connection was closed meanwhile
+        self._session.wants_room = bool(replies)
+        if replies and not self.is_congested:
+            self._session.want_resume()
+        self._admission.let_in(self._session)
         if self.execution is not None:
             self.execution.advance()
-        backlog, share = self._backlog, self._admission.share
         while backlog:
-            if share <= 0:
-                self._admission.give_way(self._session)
-                self._session.registry.ask_for_turn()
-                break
             command = backlog.popleft()
             size = command_bytes(command)
             self._backlog_bytes -= size
@@ -325,7 +317,6 @@ class Pipeline:
                 backlog.appendleft(command)
                 self._backlog_bytes += size
                 break
-            share -= count
             for _ in range(min(count - 1, len(backlog))):  # it is empty if the connection was closed meanwhile
                 self._backlog_bytes -= command_bytes(backlog.popleft())
         if not backlog:
@@ -333,7 +324,7 @@ class Pipeline:
 
     def on_taken(self) -> None:
         """The outbox was written out. What waited for that goes on, unless too much is held behind some reply."""
-        is_full = self.is_congested if self._parked else self._outbox.reply_bytes > limits.OUTBOX_HIGH_BYTES
+        is_full = self.is_congested if self._long_replies else self._outbox.reply_bytes > limits.OUTBOX_HIGH_BYTES
         if not is_full:
             self._session.wants_room = False
             self._session.want_turn()
@@ -344,28 +335,38 @@ class Pipeline:
         session = self._session
         return session.is_blocked or session.is_held_back or self._outbox.unsent_bytes > limits.OUTBOX_HIGH_BYTES
 
-    def on_page(self, size: int) -> None:
-        """So much more of a long reply is made."""
-        self._page_bytes += size
-        self._session.registry.steps_left -= size // limits.BYTES_OF_STEP  # one entry may be many times a usual page
-        self._session.registry.holdings.weigh(self._session)
+    @property
+    def room_bytes(self) -> int:
+        """The bytes that a reply may take."""
+        return limits.OUTBOX_REPLIES_BYTES_MAX if self.execution is None else self.execution.room_bytes
 
-    def answer_in_steps(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
-        """Resolve it with what `produce` makes: now, if that is one step and nothing has to wait."""
-        registry = self._session.registry
-        if not self._parked and not self.is_congested and registry.steps_left > 0:
-            reply = produce()
-            if reply is not NOTHING:
-                pending.resolve(reply)
-                return
-            registry.steps_left -= limits.STEPS_OF_PAGE
-        self.park(pending, produce)
+    def answer_with(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
+        """Calls `produce` once there is time and room. It returns the reply, or a task that returns the reply."""
+        if self._long_replies or self._queue.left <= 0 or self.is_congested:
+            self._enqueue(self._long_reply(pending, produce))
+        elif type(reply := produce()) is not GeneratorType:
+            pending.resolve(reply)
+        elif not self._queue.advance(task := self._long_reply(pending, lambda: reply)):
+            self._enqueue(task)
 
-    def park(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
-        """Resolve it later, when there is room for what `produce` makes, and all of it is made (reads.py)."""
-        self._parked.append((pending, produce))
+    def _enqueue(self, task: Task[None]) -> None:
+        self._long_replies.append(task)
         self._session.wants_room = True
         self._session.mark_dirty()
+
+    def _long_reply(self, pending: PendingReply, produce: Callable[[], Reply]) -> Task[None]:
+        reply = produce()
+        if type(reply) is GeneratorType:
+            reply = yield from reply
+        encoder: BoundedEncoder = self._outbox.encoder  # type: ignore[assignment]
+        reply = yield from StreamingEncoder(encoder, self.room_bytes, self._on_long_bytes).encode(reply)
+        self._long_bytes = 0
+        pending.resolve(reply)
+
+    def _on_long_bytes(self, size: int) -> None:
+        self._long_bytes = size
+        if size >= limits.HOLDINGS_SMALL_BYTES:
+            self._session.registry.holdings.weigh(self._session)
 
     def close(self) -> None:
         """Nothing behind the present command is carried out."""
@@ -378,7 +379,7 @@ class Pipeline:
         """The connection is gone."""
         self.is_closed = True
         self.close()
-        self._parked.clear()
+        self._long_replies.clear()
         execution, self.execution = self.execution, None
         if execution is not None:
             execution.on_closed()
@@ -405,7 +406,6 @@ class Pipeline:
             return
         pending.asked = None
         self._exclusive = pending
-        self.update_plain()
 
     def answer(self, reply: Reply) -> None:
         """The reply to the present command."""
@@ -425,21 +425,24 @@ class Pipeline:
         session, outbox = self._session, self._outbox
         if self.is_closed:
             return
-        is_large = type(reply) in COMPOUND or (type(reply) is bytes and len(reply) >= limits.LARGE_STRING_BYTES)
-        if is_large and not pending.is_muted and (session.registry.steps_left <= 0 or is_long(reply)):
-            if session.registry.steps_left > 0:
-                session.registry.steps_left -= limits.STEPS_OF_PAGE  # to make a long reply has taken time, too
-            pending.owner = self  # its place in line is kept until all of it is bytes
-            self.park(pending, in_steps(lambda: encoded_in_steps(outbox.encoder, reply)))
+        encoder: BoundedEncoder = outbox.encoder  # type: ignore[assignment]
+        if pending.is_muted:
+            encoded: bytes | None = b""
+        elif type(reply) not in _UNBOUNDED:
+            encoded = encoder.encode(reply)
+        else:
+            most = CHUNK_BYTES if self._queue.left > 0 else limits.SHORT_REPLY_BYTES
+            encoded = None if type(reply) is GeneratorType else encoder.encode_within(reply, most)
+        if encoded is None:
+            self._queue.spend(limits.QUANTUM_US)  # to make the reply has taken time, too
+            pending.owner = self  # its slot is kept until all of it is bytes
+            self._enqueue(self._long_reply(pending, lambda: reply))
             return
+        self._queue.left -= len(encoded) // limits.BYTES_PER_US
         self.inflight.remove(pending)
         session.count_reply(pending, reply)
         if pending is self._exclusive:
             self._exclusive = None
-            self.update_plain()
-        encoded = b"" if pending.is_muted else outbox.encoder.encode(reply)
-        if is_large:
-            session.registry.steps_left -= len(encoded) // limits.BYTES_OF_STEP
         outbox.fill(pending, encoded)
         if not outbox.is_dirty:
             session.mark_dirty()

@@ -129,8 +129,8 @@ class Registry(Delivery):
             self.fanout.spill()
         if self.fanout.first_out is not None:
             self._count_delivery(*self.fanout.first_out)
-        if self.admission.line and self.admission.let_in():
-            self.ask_for_turn()
+        if self.admission.line:
+            self.admission.wake()
         if self.queue.run():
             self.ask_for_turn()
         self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN

@@ -167,11 +167,11 @@ class Execution:
                 return
             if order is Order.WRITE and session.pipeline.is_held_back(self.inflight, touched_by(command)):
                 return
-            if session.registry.steps_left <= 0:
+            if session.registry.queue.left <= 0:
                 session.want_turn()
                 return
             count = start_batch(session, self, command, self._queue, 1)
-            session.registry.steps_left -= count
+            session.registry.queue.spend(5 * count)
             for _ in range(count or 1):
                 self._queue.popleft()
             if not count:

@@ -276,7 +276,7 @@ def xinfo_stream(space: Keyspace, noun: XInfoStream, now_ms: int) -> Steps:
     if not isinstance(channel, Channel):
         return channel
     try:
-        return (yield from _stream_full(space, noun, channel)) if noun.full else _stream_plain(space, channel)
+        return (yield from _stream_full(space, noun, channel) if noun.full else _stream_plain(space, channel))
     except _TooLarge:
         return REPLY_TOO_LARGE
 
@@ -309,13 +309,15 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     return reply
 
 
-def _stream_plain(space: Keyspace, channel: Channel) -> Reply:
+def _stream_plain(space: Keyspace, channel: Channel) -> Steps:
+    room = _Room()
     reply = _stream_head(space, channel)
     key = _key_of(channel)
     reply[b"groups"] = len(key.groups) if key is not None else 0
     for name, is_reverse in ((b"first-entry", False), (b"last-entry", True)):
-        found = _entries(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, is_reverse), _Room())
+        found = _entries(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, is_reverse), room)
         reply[name] = found[0] if found else None
+    yield (OUTBOX_REPLIES_BYTES_MAX - room.bytes) // 10  # the cost of taking them apart, if their fields are short
     return reply
 
 
