@@ -49,7 +49,7 @@ _QUEUES = {
     Queue.BATCHES: "batches not on disk",
     Queue.PEERS: "bytes that wait for other nodes",
     Queue.CLIENTS: "subscribers to write to",
-    Queue.BEHIND: "subscribers that read history",
+    Queue.BEHIND: "tasks in the run queue",
 }
 
 

@@ -23,6 +23,9 @@ class RunQueue:
         self._preempted: deque[Task[None]] = deque()
         self.add = self._new.append  # the task begins at the next `run`
 
+    def __len__(self) -> int:
+        return len(self._new) + len(self._preempted)
+
     def spend(self, cost_us: int) -> None:
         self.left -= cost_us
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus.commands import (
     Answered,
     Auth,
@@ -49,13 +47,10 @@ from riverbus.core.refusals import (
     NO_TRACKING,
     SYNTAX_ERROR,
 )
-from riverbus.core.sessions.describe import client_line, client_type
+from riverbus.core.sessions.session import Session, client_line
 from riverbus.core.steps import NOTHING, Steps
 from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
 from riverbus.messages import OK, ErrorReply, Reply, Status, Verbatim
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 _PONG = Status("PONG")
 
@@ -171,6 +166,10 @@ def client_info(session: Session, command: ClientInfo) -> Reply:
     return Verbatim(client_line(session, name_of(command)) + "\n")
 
 
+def _client_type(session: Session) -> str:
+    return "pubsub" if session.is_subscriber else "normal"
+
+
 def client_list(session: Session, command: ClientList) -> Reply:
     sessions = session.registry.by_id
     if command.ids is None:
@@ -181,7 +180,7 @@ def client_list(session: Session, command: ClientList) -> Reply:
     def lines() -> Steps:
         text: list[str] = []
         for each in chosen:
-            if each.is_closed or command.type not in (None, client_type(each)):
+            if each.is_closed or command.type not in (None, _client_type(each)):
                 continue
             text.append(client_line(each, name_of(command) if each is session else each.last_command) + "\n")
             yield 20
@@ -220,7 +219,7 @@ def _is_meant(session: Session, killer: Session, command: ClientKill) -> bool:
         and (command.local_address is None or session.local_address.encode() == command.local_address)
         and (command.id is None or session.id == command.id)
         and (command.user is None or session.user.encode() == command.user)
-        and (command.type is None or client_type(session) == command.type)
+        and (command.type is None or _client_type(session) == command.type)
         and (command.min_age_s is None or session.backend.time() - session.opened_at >= command.min_age_s)
     )
 

@@ -11,9 +11,10 @@ it doesn't wait. Trimmed history is skipped, as in Redis; a client that wants to
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
-from riverbus._native import Excerpt
+from riverbus._native import Channel, Excerpt
 from riverbus.commands import NEWEST, Order, Pairs, Type, XLen, XRange, XRead
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
@@ -21,7 +22,7 @@ from riverbus.core.handlers.reads import NO_KEY, query, read_fresh
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, LazyArray, streamed
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.replies import WRONG_TYPE
-from riverbus.core.steps import NOTHING, entries_per_quantum
+from riverbus.core.steps import NOTHING, Steps, entries_per_quantum
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
 from riverbus.messages import (
     ID_MAX,
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
+_Tail = tuple[bytes, View, MessageId]  # a stream that has entries above this id
 _SHARED_MAX = 16  # distinct replies that are kept while the readers of a key are woken
 _new = tuple.__new__  # makes a named tuple in half the time
 
@@ -61,14 +63,18 @@ def _chunks(view: View, first: MessageId, last: MessageId, limit: int, reverse: 
 
 def _history(session: Session, name: bytes) -> View | ErrorReply | None:
     """The messages of a name; None if it has none, and an error if its key has another type."""
-    backend = session.backend
-    view = backend.machine(name).view(name)
-    stream = None if view is None else view.channel.stream
-    if view is None or stream is None or view.cut_ms >= 0:  # only a flushed stream has a cut
-        if query(session, name, Type(name)) != NO_KEY:
-            return WRONG_TYPE
-        return view if stream is None else None
-    return None if 0 <= stream.expire_ms <= backend.time_ms(backend.shard_of(name)) else view
+    view = session.backend.machine(name).view(name)
+    if view is not None and view.channel.is_explicit and view.cut_ms < 0:  # only a flushed stream has a cut
+        return view
+    if query(session, name, Type(name)) != NO_KEY:
+        return WRONG_TYPE
+    return None if view is None or view.channel.is_explicit else view
+
+
+def _has_expired(session: Session, channel: Channel) -> bool:
+    """A stream expires by this node's clock, before an entry frees it."""
+    backend, stream = session.backend, channel.stream
+    return stream is not None and 0 <= stream.expire_ms <= backend.time_ms(backend.shard_of(channel.name))
 
 
 def xrange(session: Session, command: XRange) -> Reply:
@@ -78,6 +84,8 @@ def xrange(session: Session, command: XRange) -> Reply:
         view = _history(session, name)
         if not isinstance(view, View):
             return view or []
+        if _has_expired(session, view.channel):
+            return []
         if limit == 0:
             return query(session, name, command)
         return streamed(LazyArray(_chunks(view, first, last, limit or SEQ_MAX, reverse)))
@@ -92,17 +100,16 @@ def xlen(session: Session, command: XLen) -> Reply:
 
 def xread(session: Session, command: XRead) -> Reply:
     if command.block_ms is None or session.pipeline.execution is not None:
-        return read_fresh(session, command.channels, lambda: _tails(session, command, starts_of(session, command)))
+        return read_fresh(session, command.channels, lambda: _read(session, command, starts_of(session, command)))
     session.backend.fresh(command.channels, TailReader(session, command).on_read_index)
     return NOTHING
 
 
 def starts_of(session: Session, command: XRead) -> tuple[MessageId, ...]:
     """After which id each channel is read; `$` is what it has now, `+` begins with its newest entry."""
-    starts = []
-    for name, after in zip(command.channels, command.after, strict=True):
-        starts.append(_start_of(session, name, after) if after is None or after == NEWEST else after)
-    return tuple(starts)
+    if None not in command.after and NEWEST not in command.after:
+        return command.after  # type: ignore[return-value]
+    return tuple(map(partial(_start_of, session), command.channels, command.after))
 
 
 def _start_of(session: Session, name: bytes, after: MessageId | None) -> MessageId:
@@ -110,36 +117,49 @@ def _start_of(session: Session, name: bytes, after: MessageId | None) -> Message
     if after is None:
         # A stream that is made anew may get any ids, even lower ones than it had before.
         return machine.last_id(name) if machine.is_stream(name) or machine.length(name) else ID_MIN
+    if after != NEWEST:
+        return after
     newest = machine.range(name, ID_MIN, ID_MAX, 1, True)
     return newest[0].id.previous() if newest else machine.last_id(name)
 
 
-def _tails(session: Session, command: XRead, starts: tuple[MessageId, ...], is_woken: bool = False) -> Reply:
-    """The entries above `starts`. If they are too many for a quantum, they are read lazily."""
-    found: list[tuple[bytes, View, MessageId]] = []
-    items: list[tuple[bytes, Reply]] = []
-    error, limit = None, command.limit or SEQ_MAX
-    most_bytes = CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES
-    left_us = max(0, min(most_bytes, session.pipeline.room_bytes)) // BYTES_PER_US
-    for name, start in zip(command.channels, starts, strict=True):
+def _read(session: Session, command: XRead, starts: tuple[MessageId, ...], is_woken: bool = False) -> Reply:
+    """The entries above `starts`, or NULL_ARRAY."""
+    tails: list[_Tail] = []
+    error = None
+    for at, name in enumerate(command.channels):
         view = _history(session, name)
         if not isinstance(view, View):
             error = error or view
             continue
-        channel, cut_ms = view
-        after = start if start.ms > cut_ms else MessageId(cut_ms, SEQ_MAX)
-        if new := Excerpt(channel, after, min(limit, left_us or 1), left_us * BYTES_PER_US):
-            found.append((name, view, after))
-            if left_us and (len(new) == limit or not Excerpt(channel, new.last_id, 1, 0)):
-                items.append((name, _new(Entries, (new.runs(EntryRun),))))
-            left_us = max(0, left_us - len(new) - new.bytes // BYTES_PER_US)
-    if not found:
+        after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
+        if Excerpt(view.channel, after, 1, 0) and not _has_expired(session, view.channel):
+            tails.append((name, view, after))
+    if not tails:
         return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
-    if error or len(items) == len(found):
-        return error or _new(Pairs, (tuple(items),))
-    views = {name: view for name, view, _ in found}
+    limit = command.limit or SEQ_MAX
+    return error or _copied(session, tails, limit) or _lazy(tails, limit)
+
+
+def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
+    """The entries, unless they are too many to take at once."""
+    left = min(CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
+    items = []
+    for name, view, after in tails:
+        if left <= 0:
+            return None
+        new = Excerpt(view.channel, after, min(limit, 1 + left // BYTES_PER_US), left)
+        if len(new) < limit and Excerpt(view.channel, new.last_id, 1, 0):
+            return None
+        items.append((name, _new(Entries, (new.runs(EntryRun),))))
+        left -= new.bytes + len(new) * BYTES_PER_US
+    return _new(Pairs, (tuple(items),))
+
+
+def _lazy(tails: list[_Tail], limit: int) -> Steps:
+    views = {name: view for name, view, _ in tails}  # a stream may be named many times
     frozen = {name: view.frozen() for name, view in views.items()}
-    items = [(name, LazyArray(_chunks(frozen[name], after.next(), ID_MAX, limit, False))) for name, _, after in found]
+    items = [(name, LazyArray(_chunks(frozen[name], after.next(), ID_MAX, limit, False))) for name, _, after in tails]
     return streamed(Pairs(tuple(items)))
 
 
@@ -157,7 +177,7 @@ class TailReader(BlockingCommand):
         if session.is_closed:
             return
         self._starts = starts_of(session, self._command)
-        reply = _tails(session, self._command, self._starts) if error is None else error_reply(error)
+        reply = _read(session, self._command, self._starts) if error is None else error_reply(error)
         if reply is NULL_ARRAY:
             self.block()
         else:
@@ -167,7 +187,7 @@ class TailReader(BlockingCommand):
         encoder = self._session.outbox.encoder
         request = (self.channels, self._starts, self._command.limit, encoder.key)
         if (reply := shared.get(request)) is None:
-            reply = _tails(self._session, self._command, self._starts, is_woken=True)
+            reply = _read(self._session, self._command, self._starts, is_woken=True)
             if type(reply) is Pairs:
                 reply = _new(Encoded, (encoder.encode(reply),))
                 if len(shared) < _SHARED_MAX:

@@ -150,6 +150,10 @@ def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
     groups = key.groups if isinstance(key, StreamKey) else {}
     asked = min(len(groups) + regrouped, GROUPS_PER_STREAM_MAX)
     match noun:
+        case XReadGroup():  # new entries below a pending one become pending one by one
+            group = groups.get(noun.group)
+            is_back = group is not None and group.pending.length > 0 and group.last_id < group.pending.last_id
+            return (noun.limit or READ_GROUP_PENDING_MAX) if is_back or regrouped else 0
         case BusAck():  # all groups are asked about each chunk that it may drop; `work_of` allows for a few
             return (len(noun.ids) + ACK_MORE_CHUNKS if noun.ids else ACK_CHUNKS_WITHOUT_IDS) * (asked // _OF_ASKING)
         case XAckDel() | XDelEx():
@@ -158,10 +162,6 @@ def group_work(space: Keyspace, noun: Noun, name: bytes, regrouped: int) -> int:
             return (noun.trim.limit or 0) * (asked // _OF_ASKING)  # `work_of` allows for a few groups
         case XGroupDelConsumer() if (group := groups.get(noun.group)) is not None:
             return group.pending.length // _OF_SEARCH
-        case XReadGroup():  # new entries below a pending one become pending one by one
-            group = groups.get(noun.group)
-            is_back = group is not None and group.pending.length > 0 and group.last_id < group.pending.last_id
-            return (noun.limit or READ_GROUP_PENDING_MAX) if is_back or regrouped else 0
         case _:
             return 0
 
@@ -171,10 +171,10 @@ def copied_keys(noun: Noun) -> tuple[bytes, ...]:
     if type(noun) not in _MAY_COPY:
         return ()
     match noun:
-        case GetDel() | GetEx() | SetString(get=True) | XClaim(just_id=False) | XAutoClaim(just_id=False):
-            return (noun.key,)
         case XReadGroup():
             return noun.keys
+        case GetDel() | GetEx() | SetString(get=True) | XClaim(just_id=False) | XAutoClaim(just_id=False):
+            return (noun.key,)
         case _:
             return ()
 
@@ -215,13 +215,13 @@ def copied_bytes(space: Keyspace, noun: Noun, name: bytes) -> int:
         return 0
     average = channel.retained_bytes // channel.length
     match noun:
+        case XReadGroup() | XAutoClaim():
+            there = _offered(channel, key.groups.get(noun.group), noun)
+            return min(average * min(noun.limit or READ_GROUP_PENDING_MAX, there), READ_GROUP_BYTES_MAX)
         case XClaim() if len(noun.ids) <= WRITE_ITEMS_MAX:
             return sum([len(each.body) for each in read_ids(channel, sorted(noun.ids)).values()])
         case XClaim():
             return average * min(len(noun.ids), channel.length)
-        case XAutoClaim() | XReadGroup():
-            there = _offered(channel, key.groups.get(noun.group), noun)
-            return min(average * min(noun.limit or READ_GROUP_PENDING_MAX, there), READ_GROUP_BYTES_MAX)
         case _:
             return 0
 
@@ -232,10 +232,10 @@ def taken_apart(noun: Noun) -> int:
     New entries of a plain XREADGROUP are taken apart later, in steps.
     """
     match noun:
-        case XClaim():
-            return min(len(noun.ids), TRANSACTION_WORK_MAX)
         case XReadGroup() if noun.claim_ms is None and not any(noun.after):
             return 0
+        case XClaim():
+            return min(len(noun.ids), TRANSACTION_WORK_MAX)
         case XAutoClaim() | XReadGroup():
             return min(noun.limit or READ_GROUP_PENDING_MAX, READ_GROUP_PENDING_MAX)
         case _:

@@ -193,7 +193,7 @@ class Recorder:
             Queue.BATCHES: engine.flushed_batch - engine.completed_batch,
             Queue.PEERS: sum(self._links.backlog_bytes(peer) for peer in engine.members.peers),
             Queue.CLIENTS: len(registry.receivers),
-            Queue.BEHIND: len(registry.late),
+            Queue.BEHIND: len(registry.queue),
         }
         for queue, level in levels.items():
             self._add(now, now, Step.LEVEL, queue, 0, level)
