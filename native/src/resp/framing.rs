@@ -44,9 +44,16 @@ fn malformed(reason: &str) -> Stop {
 /// The number in a `*` or `$` line if it is canonical, and what follows the line.
 #[inline(always)]
 fn header<'a>(data: &'a [u8], limits: &Limits, too_big: &str) -> Result<(Option<i64>, &'a [u8]), Stop> {
-    let (sign, digits) = data[1..].strip_prefix(b"-").map_or((1, &data[1..]), |digits| (-1, digits));
-    if let Some((value, [b'\r', b'\n', rest @ ..])) = number(digits) {
-        return Ok((i64::try_from(value).ok().filter(|value| *value > 0 || sign > 0).map(|value| sign * value), rest));
+    match number(&data[1..]) {
+        Some((value, [b'\r', b'\n', rest @ ..])) => Ok((value.try_into().ok(), rest)),
+        _ => odd_header(data, limits, too_big),
+    }
+}
+
+#[cold]
+fn odd_header<'a>(data: &'a [u8], limits: &Limits, too_big: &str) -> Result<(Option<i64>, &'a [u8]), Stop> {
+    if let Some((value @ 1.., [b'\r', b'\n', rest @ ..])) = data[1..].strip_prefix(b"-").and_then(number) {
+        return Ok((0i64.checked_sub_unsigned(value), rest));
     }
     match data.windows(CRLF.len()).take(limits.header_bytes + 1).position(|pair| pair == CRLF) {
         Some(end) => Ok((None, &data[end + CRLF.len()..])),
@@ -112,13 +119,14 @@ impl Framer {
         Ok(request)
     }
 
+    #[inline(always)]
     fn array<'a>(
         &mut self,
         data: &mut &'a [u8],
         args: &mut Vec<&'a [u8]>,
         limits: &Limits,
     ) -> Result<Request<'a>, Stop> {
-        let (count, rest) = array_header(data, limits)?;
+        let (count, mut rest) = array_header(data, limits)?;
         if self.scanned_bytes == 0 {
             (self.scanned_bytes, self.args_left) = (data.len() - rest.len(), count);
         }
@@ -143,8 +151,12 @@ impl Framer {
         }
         if args.len() < count {
             // Earlier calls scanned the first arguments. Now that all are here, collect them.
-            self.scanned_bytes = 0;
-            return self.array(data, args, limits);
+            args.clear();
+            for _ in 0..count {
+                let (length, body) = bulk_header(rest, limits)?;
+                args.push(&body[..length]);
+                rest = &body[length + CRLF.len()..];
+            }
         }
         let (request, rest) = data.split_at(self.scanned_bytes);
         *data = rest;

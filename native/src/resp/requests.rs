@@ -116,12 +116,12 @@ struct Run<'a, 'py> {
 }
 
 impl<'py> Run<'_, 'py> {
-    #[inline]
+    #[inline(always)]
     fn has_room(&self, bytes: usize, limits: &Limits) -> bool {
         self.payloads.len() < limits.run_messages && self.bytes + bytes <= limits.run_bytes
     }
 
-    #[inline]
+    #[inline(always)]
     fn add(&mut self, payload: &[u8]) -> PyResult<()> {
         self.bytes += payload.len();
         self.payloads.append(PyBytes::new(self.payloads.py(), payload))
@@ -159,7 +159,7 @@ impl<'a, 'py> Batch<'a, 'py> {
         Ok(false)
     }
 
-    #[inline]
+    #[inline(always)]
     fn array(&mut self, request: &'a [u8], args: &[&[u8]]) -> PyResult<()> {
         match self.run.as_mut().filter(|run| run.head.is_some_and(|head| request.starts_with(head))) {
             Some(run) if run.has_room(request.len(), &self.mode.limits) => run.add(self.parts.bytes(args, PAYLOAD)?),

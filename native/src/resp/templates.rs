@@ -144,7 +144,7 @@ impl Parts {
     }
 
     /// A data part that is one string.
-    #[inline]
+    #[inline(always)]
     pub fn bytes<'a>(&'a mut self, args: &[&'a [u8]], at: usize) -> PyResult<&'a [u8]> {
         match self.data[at].clone() {
             (Part::Fields, range) => encode_fields(&mut self.body, &args[range]),
