@@ -80,8 +80,8 @@ def since_off_by_one() -> Iterator[None]:
     """A page that resumes gets the event again that it named."""
     start = subscribing._start
 
-    def early(machine: Any, channel: bytes, since: MessageId | int) -> MessageId:
-        return start(machine, channel, since.previous() if isinstance(since, MessageId) and since > ID_MIN else since)
+    def early(recent: Any, last: MessageId, since: MessageId | int) -> MessageId:
+        return start(recent, last, since.previous() if isinstance(since, MessageId) and since > ID_MIN else since)
 
     with patch.object(subscribing, "_start", early):
         yield

@@ -154,7 +154,7 @@ def joined_channels(answers: list[Any], given: Given) -> object:
 def describe(registry: Delivery, given: Given) -> object:
     """`channel`: its name. What this node has of it, and who listens to it here."""
     backend, name = registry.backend, name_of_text(given.get("channel", ""))
-    machine, rule = backend.machine(name), backend.rule_of(name)
+    machine, rule = backend.machine(name), backend.view.rule_of(name)
     channel, now_ms = machine.channel(name), backend.time_ms(backend.shard_of(name))
     groups = machine.query(XInfoGroups(name), now_ms)
     subscribers: list[object] = []

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from riverbus.core.queries import Answer, Query
     from riverbus.core.state.machine import StateMachine
     from riverbus.core.state.rules import ChannelRule
-    from riverbus.core.view import View
+    from riverbus.core.view import ClusterView
 
 
 class ReplyEncoder(Protocol):
@@ -274,7 +274,7 @@ class Backend(Protocol):
     def history(self) -> History: ...
 
     @property
-    def view(self) -> View: ...
+    def view(self) -> ClusterView: ...
 
     def machine(self, channel: bytes) -> StateMachine:
         """The local replica's state of the shard that the channel belongs to."""

@@ -1,4 +1,4 @@
-"""The values of presence that the replicated state and the edge share."""
+"""The values that the replicated state and the edge share: presence, and where clients resume."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 Pair = tuple[bytes, bytes]  # channel and member
+Mark = tuple[int, ...]  # by shard: the time up to which a client has all events
 
 
 class Present(msgspec.Struct, frozen=True, gc=False):
@@ -23,6 +24,21 @@ class MemberChange(NamedTuple):
     info: bytes
     has_come: bool
     hooks: tuple[str, ...] = ()  # the names of the hooks that the app wants for this change
+
+
+class PagePlace(msgspec.Struct, frozen=True, array_like=True):
+    """`sockets` are the ids of the page's connections, the newest last. `digests` stand for the channels that it had.
+
+    `digests` is None if nobody knows the channels. `number` says in which order pages have connected, and `left_ms`
+    since when one is away.
+    """
+
+    mark: Mark
+    sockets: tuple[bytes, ...]
+    digests: tuple[int, ...] | None
+    number: int
+    origin: int  # the life of the node that has it, or 0
+    left_ms: int
 
 
 def notified_count(members: Mapping[bytes, Present], member: bytes, origin: int) -> int:

@@ -10,9 +10,10 @@ from typing import Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from riverbus.commands import Hook
-from riverbus.core.presence import Present
-from riverbus.messages import MessageId
+from riverbus.commands import Command, Hook
+from riverbus.core.presence import PagePlace, Present
+from riverbus.core.state.rules import Rules
+from riverbus.messages import MessageId, Reply
 
 Answer = TypeVar("Answer")
 
@@ -29,7 +30,37 @@ class AppliedTime(Query[int]):
     """The time of the last entry that was applied, in milliseconds."""
 
 
-class Members(Query[Mapping[bytes, Present]]):
+class LongRead(Query[Reply]):
+    """A command whose reply may take several turns. The answer is then a task that returns it (steps.py)."""
+
+    command: Command
+
+
+class KeyVersion(Query[int]):
+    """A number that changes with the key, for WATCH."""
+
+    key: bytes
+
+
+class KeyCount(Query[int]):
+    database: int
+
+
+class LatestRules(Query[Rules]):
+    """These may still wait until all channels have moved to the rules in force."""
+
+
+class CursorCount(Query[int]):
+    """How many cursors a durable name has."""
+
+    owner: bytes
+
+
+class ResumePosition(Query[PagePlace | None]):
+    name: bytes
+
+
+class PresenceMembers(Query[Mapping[bytes, Present]]):
     """The members of a presence channel by id, in the order in which they joined."""
 
     channel: bytes

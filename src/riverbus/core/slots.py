@@ -12,6 +12,7 @@ from functools import lru_cache
 from riverbus.commands.databases import plain_name
 from riverbus.limits import SLOTS
 
+PARTITIONS = 1024  # of a shard's names, by CRC32: so many that growing, copying or scanning one takes no time
 _CACHE_MAX = 50_000  # names whose shard is remembered; a name costs some 250 bytes
 
 

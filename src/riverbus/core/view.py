@@ -13,7 +13,7 @@ from riverbus.core.state.rules import QUORUM, ChannelRule, Rules
 from riverbus.limits import MESSAGE_BYTES_MAX, RULE_MEMO_MAX
 
 
-class View:
+class ClusterView:
     def __init__(self, shards: int, shard_of: Callable[[bytes], int]) -> None:
         self.shards = range(shards)
         self.levels = [LEVEL_MIN] * shards

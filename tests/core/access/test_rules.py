@@ -56,7 +56,7 @@ def user_of(*rules: str) -> User:
 
 
 def rights(*rules: str) -> Rights:
-    found = rights_of(user_of(*rules), CATEGORIES, FakeNode().machine)
+    found = rights_of(user_of(*rules), CATEGORIES, FakeNode().history.is_stream)
     assert found is not None
     return found
 
@@ -186,9 +186,9 @@ def test_a_name_of_any_language_is_good() -> None:
 
 
 def test_all_rights_are_none_to_ask() -> None:
-    assert rights_of(user_of("~*", "&*", "+@all"), CATEGORIES, FakeNode().machine) is None
+    assert rights_of(user_of("~*", "&*", "+@all"), CATEGORIES, FakeNode().history.is_stream) is None
     for rules in (["~*", "&*", "+@all", "-get"], ["~*", "+@all"], ["&*", "+@all"], ["~*", "&*", "-@all", "+@read"]):
-        assert rights_of(user_of(*rules), CATEGORIES, FakeNode().machine) is not None
+        assert rights_of(user_of(*rules), CATEGORIES, FakeNode().history.is_stream) is not None
 
 
 @pytest.mark.parametrize(

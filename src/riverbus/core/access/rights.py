@@ -12,7 +12,7 @@ right to that key too (`_with_streams`).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from riverbus.commands import (
     FACTS,
@@ -41,16 +41,7 @@ Categories = Mapping[
     str, frozenset[str]
 ]  # the categories of each command by its full lower-case name: "client|list" -> {"admin", ...}
 
-
-class Streams(Protocol):
-    """The state of a shard, as far as this node has applied it."""
-
-    def is_stream(self, name: bytes) -> bool: ...
-
-    def is_xadd_stream(self, name: bytes) -> bool: ...
-
-
-StreamsOf = Callable[[bytes], Streams]  # the shard of a name
+IsStream = Callable[[bytes, bool], bool]  # `History.is_stream`
 
 
 class Denial(NamedTuple):
@@ -126,10 +117,10 @@ class _Grants:
 class Rights:
     """The rights of one user who is restricted in some way. `user` is the user's name."""
 
-    __slots__ = ("_grants", "_publishes", "_streams_of", "user")
+    __slots__ = ("_grants", "_is_stream", "_publishes", "user")
 
-    def __init__(self, user: User, categories: Categories, streams_of: StreamsOf) -> None:
-        self._streams_of = streams_of
+    def __init__(self, user: User, categories: Categories, is_stream: IsStream) -> None:
+        self._is_stream = is_stream
         self.user = user.name
         self._grants = [_Grants(each, categories) for each in (user.root, *user.selectors)]
         # The hot path's answers: for a channel, and for a stream of that name.
@@ -146,10 +137,9 @@ class Rights:
         return self._judge(name_of(command), subjects)
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
-        streams = self._streams_of(channel)
         if type(command) is Erase:  # in any database, because a queued SELECT may come first
-            return any(streams.is_stream(stored_name(channel, database)) for database in range(DATABASES))
-        return streams.is_xadd_stream(channel)
+            return any(self._is_stream(stored_name(channel, database), False) for database in range(DATABASES))
+        return self._is_stream(channel, True)
 
     def publish_denial(self, command: Publish) -> Denial | None:
         key = (command.channel, command.kind, command.style)
@@ -184,12 +174,12 @@ def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjec
     return subjects._replace(keys=(*subjects.keys, *written)) if written else subjects
 
 
-def rights_of(user: User, categories: Categories, streams_of: StreamsOf) -> Rights | None:
+def rights_of(user: User, categories: Categories, is_stream: IsStream) -> Rights | None:
     """The user's compiled rights. None: the user may do everything."""
     root = user.root
     if root.is_allkeys and root.is_allchannels and root.is_allcommands and not root.commands:
         return None
-    return Rights(user, categories, streams_of)
+    return Rights(user, categories, is_stream)
 
 
 def allowed_commands(selector: Selector, categories: Categories) -> frozenset[str]:

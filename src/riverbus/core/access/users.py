@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from riverbus.core.access.log import DenialLog
 from riverbus.core.access.logins import FailedLogins
 from riverbus.core.access.replicated import DEFAULT
-from riverbus.core.access.rights import Rights, StreamsOf, rights_of
+from riverbus.core.access.rights import IsStream, Rights, rights_of
 from riverbus.core.access.rules import User, bytes_of, default_user
 from riverbus.limits import FAILED_LOGINS_MAX
 
@@ -66,8 +66,8 @@ class Access(Protocol):
 class Users:
     """See the header of this file. Each node has one."""
 
-    def __init__(self, access: Access, replicated: Callable[[], AclState], streams_of: StreamsOf) -> None:
-        self._streams_of = streams_of
+    def __init__(self, access: Access, replicated: Callable[[], AclState], is_stream: IsStream) -> None:
+        self._is_stream = is_stream
         self._access = access
         self._replicated = replicated  # the users in the state of shard 0, as this node has applied it
         self.is_stale = True  # the users of the configuration, or the replicated ones, may have changed
@@ -120,7 +120,7 @@ class Users:
         user = self.get(name) or User(name)
         compiled = self._compiled.get(name)
         if compiled is None or compiled[0] != user:
-            compiled = self._compiled[name] = (user, rights_of(user, self._access.categories(), self._streams_of))
+            compiled = self._compiled[name] = (user, rights_of(user, self._access.categories(), self._is_stream))
         return compiled[1]
 
     # --- logging in -------------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ import msgspec
 
 from riverbus.core.delivery.topics import Told
 from riverbus.core.glob import Glob
+from riverbus.core.queries import AppliedIndex
 from riverbus.core.steps import Task, slices
 from riverbus.limits import ANSWER_BYTES_MAX
 
@@ -174,7 +175,7 @@ def subscribed(registry: Delivery, pattern: bytes | None) -> Task[NameCounts]:
 
 
 def _holds(registry: Delivery, applied: list[int]) -> bool:
-    here = [machine.applied_index for machine in registry.backend.machines]
+    here = [registry.backend.query(shard, AppliedIndex()) for shard in registry.backend.view.shards]
     return len(applied) == len(here) and all(a <= b for a, b in zip(applied, here, strict=True))
 
 

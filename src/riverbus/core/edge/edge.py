@@ -34,8 +34,8 @@ from riverbus.edge_messages import USER_CHANNEL, App, ClientEvent, Failure, Join
 if TYPE_CHECKING:
     from riverbus.core.edge.ports import EdgeEncoder, Handlers
     from riverbus.core.ports import Output
+    from riverbus.core.presence import MemberChange
     from riverbus.core.sessions.registry import Registry
-    from riverbus.core.state.attendance import MemberChange
 
 _LOOK_S = 1.0
 _MALFORMED = 4302  # the page may go on
@@ -55,6 +55,7 @@ class Edge:
         registry.applied.pages = self
         self.apps: dict[str, App] = {}  # by key
         self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
+        self.deferred: dict[tuple[EdgeSession, bytes], Join] = {}  # subscriptions that wait for history
         self.sessions: dict[str, EdgeSession] = {}  # by socket id
         registry.pages = self.sessions
         self.handlers: Handlers = {

@@ -15,7 +15,7 @@ another node has a page of the user.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, NamedTuple
@@ -28,7 +28,8 @@ from riverbus.core.edge import subscribing
 from riverbus.core.edge.member_info import id_of, list_of, parts_of, read_member
 from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.core.edge.writing import write
-from riverbus.core.state.attendance import Present
+from riverbus.core.presence import Present, notified_count
+from riverbus.core.queries import IsPresenceFull, PresenceMembers
 from riverbus.core.state.levels import AT_HOME
 from riverbus.core.steps import Task
 from riverbus.edge_messages import Failure, Join, Told
@@ -37,8 +38,8 @@ from riverbus.messages import BusError, OutcomeUnknown
 if TYPE_CHECKING:
     from riverbus.core.edge.session import EdgeSession
     from riverbus.core.ports import Backend
+    from riverbus.core.presence import MemberChange, Pair
     from riverbus.core.sessions.registry import Registry
-    from riverbus.core.state.attendance import MemberChange, Pair
 
 ADDED, REMOVED = "pusher_internal:member_added", "pusher_internal:member_removed"
 _RETRY_S = 0.2
@@ -46,7 +47,7 @@ _RETRY_S = 0.2
 
 def members_of(backend: Backend, channel: bytes) -> list[str]:
     """The ids of a presence channel's members, as this node's replica has them. `channel` is the name on the bus."""
-    return [member.decode() for member in backend.machine(channel).attendance.members(channel)]
+    return [member.decode() for member in backend.query(backend.shard_of(channel), PresenceMembers(channel))]
 
 
 class _Wait(NamedTuple):
@@ -101,7 +102,7 @@ class Presence:
         except ValueError as error:
             subscribing.refuse(session, wanted.channel, str(error), 401)
             return
-        present = self._backend.machine(channel).attendance.members(channel)
+        present = self._members(channel)
         if member not in present and len(present) >= session.app.members_max:
             self._refuse_full(session, wanted, channel)
             return
@@ -133,7 +134,7 @@ class Presence:
 
     def occupy(self, session: EdgeSession, channel: bytes) -> None:
         """The page has subscribed to a channel without members. Its app may want to know which ones are occupied."""
-        can_count = self._backend.machine(channel).level >= AT_HOME
+        can_count = self._backend.view.levels[self._backend.shard_of(channel)] >= AT_HOME
         if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS if can_count else OCCUPANCY):
             self.hold(session, channel, b"", hooks=hooks)
 
@@ -202,7 +203,7 @@ class Presence:
         if shard in self._unknown:  # this write follows the unknown one: then the outcome of that is known
             self._write(shard, Attend(self._origin))
             return
-        attendance, now = self._backend.machines[shard].attendance, self._backend.time()
+        now = self._backend.time()
         come: list[Attendee] = []
         gone: list[Pair] = []
         size = told = 0
@@ -210,8 +211,10 @@ class Presence:
         for pair in list(islice(pairs, limits.ATTEND_MAX)):
             local = self._local.get(pair)
             is_here = local is not None and (bool(local.pages) or now < local.until)
-            is_old = local is not None and self._is_old(pair, local)
-            if is_here == attendance.is_held(self._origin, pair) and not is_old:
+            members = self._members(pair[0])
+            present = members.get(pair[1])
+            is_old = local is not None and present is not None and self._is_old(present, local)
+            if is_here == self._is_held(present) and not is_old:
                 if self._registry.queue.left <= 0:
                     continue
                 del pairs[pair]
@@ -225,7 +228,7 @@ class Presence:
                 size += len(local.info)
             if is_old or not is_here:
                 gone.append(pair)
-            told += attendance.told_of(self._origin, pair) * (1 + is_old)
+            told += notified_count(members, pair[1], self._origin) * (1 + is_old)
             if size > limits.ENTRY_BYTES_TARGET or told > limits.ATTEND_TOLD_MAX:
                 break
             if len(come) + len(gone) >= limits.ATTEND_MAX:
@@ -233,11 +236,15 @@ class Presence:
         if come or gone:
             self._write(shard, Attend(self._origin, tuple(come), tuple(gone)))
 
-    def _is_old(self, pair: Pair, local: _Local) -> bool:
+    def _members(self, channel: bytes) -> Mapping[bytes, Present]:
+        return self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel))
+
+    def _is_held(self, present: Present | None) -> bool:
+        return present is not None and self._origin in present.origins
+
+    def _is_old(self, present: Present, local: _Local) -> bool:
         """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
-        present = self._backend.machine(pair[0]).attendance.members(pair[0]).get(pair[1])
-        is_ours = present is not None and present.origins == (self._origin,)
-        return present is not None and is_ours and bool(local.pages) and present.info != local.info
+        return present.origins == (self._origin,) and bool(local.pages) and present.info != local.info
 
     def _write(self, shard: int, noun: Attend) -> None:
         self._writing.add(shard)
@@ -253,7 +260,7 @@ class Presence:
             pause_s = _RETRY_S
         else:
             self._unknown.discard(shard)
-            if self._backend.machines[shard].attendance.is_full:
+            if self._backend.query(shard, IsPresenceFull()):
                 self._on_full(shard)
         self._backend.schedule(now + pause_s, partial(self._go_on, shard))
 
@@ -271,8 +278,10 @@ class Presence:
 
     def _on_full(self, shard: int) -> None:
         """The shard is full and left some members out. Pages that wait are refused; no other member is tried again."""
-        attendance, pairs = self._backend.machines[shard].attendance, self._unsure[shard]
-        for pair in [pair for pair in pairs if pair in self._local and not attendance.is_held(self._origin, pair)]:
+        pairs = self._unsure[shard]
+        for pair in [pair for pair in pairs if pair in self._local]:
+            if self._is_held(self._members(pair[0]).get(pair[1])):
+                continue
             for session, wait in list(self._local[pair].pages.items()):
                 if isinstance(wait, _Wait):
                     self.quit(session, pair[0])
@@ -285,7 +294,7 @@ class Presence:
     def _subscribe(self, pair: Pair, local: _Local) -> int:
         """Returns how many pages have waited for it."""
         channel, member = pair
-        members = self._backend.machine(channel).attendance.members(channel)
+        members = self._members(channel)
         subscribed = 0
         for session, wait in list(local.pages.items()):
             if not isinstance(wait, _Wait):
@@ -294,9 +303,12 @@ class Presence:
             if len(members) > most and member not in islice(members, most):  # many have come at the same time
                 self._refuse_full(session, wait.wanted, channel)
                 continue
+            if (recent := subscribing.recent_events(session, wait.wanted, channel)) is None:
+                self._look_at(pair)
+                continue
             local.pages[session] = local.info if wait.info == local.info else wait.info  # one copy for all
             self._audience.setdefault(channel, {})[session] = member
-            subscribing.begin(session, wait.wanted, channel, self._list_for(session, channel))
+            subscribing.confirm(session, wait.wanted, channel, recent, self._list_for(session, channel))
             subscribed += 1
         return subscribed
 
@@ -309,7 +321,7 @@ class Presence:
 
         Others may see an older info of the same user.
         """
-        members, member = self._backend.machine(channel).attendance.members(channel), session.member_of[channel]
+        members, member = self._members(channel), session.member_of[channel]
         info = self._local[channel, member].pages[session]
         if member in members and isinstance(info, bytes) and members[member].info != info:
             return subscribing.Answer(list_of({**members, member: Present(info, ())}))
@@ -318,7 +330,7 @@ class Presence:
     def _list(self, channel: bytes) -> subscribing.Answer:
         """The list of a channel. It is made once for all pages that get it before the next change."""
         if (known := self._lists.get(channel)) is None:
-            members = self._backend.machine(channel).attendance.members(channel)
+            members = self._members(channel)
             known = self._lists[channel] = subscribing.Answer(list_of(members))
         return known
 
@@ -328,7 +340,7 @@ class Presence:
             return
         self._registry.fanout.spill()
         name = channel[len(session.app.prefix) :].decode()
-        self._list_for(session, channel).give(session, name, self._backend.machine(channel).last_id(channel))
+        self._list_for(session, channel).give(session, name, self._backend.history.last_id(channel))
 
     def on_attend(self, noun: Attend, changes: Sequence[MemberChange]) -> None:
         """Some node's pages have come or gone, as the log says now."""

@@ -103,11 +103,11 @@ def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: s
     if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
     command = PublishOnce(channel, PUBLISH, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
-    ack = ack_of(command, backend.rule_of) if backend.has_special_rules else QUORUM
+    ack = ack_of(command, backend.view.rule_of) if backend.view.has_special_rules else QUORUM
     if ack is NO_KEYS:
         raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
     if isinstance(ack, ErrorReply):
-        raise BadRequest(413, f"a message of {name} has at most {backend.rule_of(channel).payload} bytes")
+        raise BadRequest(413, f"a message of {name} has at most {backend.view.rule_of(channel).payload} bytes")
     return command, ack
 
 

@@ -23,13 +23,14 @@ from riverbus.commands import Command, PageLeft, PageOpen, PagesAt, PagesLost
 from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.writing import write
+from riverbus.core.queries import AppliedTime, ResumePosition
 from riverbus.core.state.levels import AT_HOME
 from riverbus.edge_messages import Failure
 from riverbus.messages import SEQ_MAX, MessageId
 
 if TYPE_CHECKING:
+    from riverbus.core.presence import Mark, PagePlace
     from riverbus.core.sessions.registry import Registry
-    from riverbus.core.state.places import Mark, PagePlace
     from riverbus.messages import BusError
 
 _RETRY_MS = 1000
@@ -162,7 +163,7 @@ class Returns(Checkpoints[NamedSession]):
 
     def _look_at_logs(self) -> None:
         self._registry.fanout.spill()
-        self.mark = tuple([machine.time_ms for machine in self._backend.machines])
+        self.mark = tuple([self._backend.query(shard, AppliedTime()) for shard in self._backend.view.shards])
 
     # --- pages come and go --------------------------------------------------------------------------------------------
 
@@ -184,7 +185,7 @@ class Returns(Checkpoints[NamedSession]):
         write(self._backend, session.shard, noun, partial(self._on_opened, session, greet), AT_HOME)
 
     def _is_at_level(self, page: bytes) -> bool:
-        return self._backend.machine(page).level >= AT_HOME
+        return self._backend.view.levels[self._backend.shard_of(page)] >= AT_HOME
 
     def _on_fresh(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
         if not session.page:
@@ -213,14 +214,15 @@ class Returns(Checkpoints[NamedSession]):
         if (place := self._place_of(session)) is not None:
             session.take_place(place)
             self._early.append(session)
-        elif session.page in self._backend.machine(session.page).pages.places:
+        elif self._backend.query(self._backend.shard_of(session.page), ResumePosition(session.page)) is not None:
             self._try_again(session, greet)  # an earlier connection of the page came to the log later than this one
             return
         greet()
 
     def _place_of(self, session: NamedSession) -> PagePlace | None:
         """The page's place as the log has it now. None if the log had no room, or the page is somewhere else by now."""
-        place = self._backend.machine(session.page).pages.places.get(session.page)
+        shard = self._backend.shard_of(session.page)
+        place = self._backend.query(shard, ResumePosition(session.page))
         if place is None or place.sockets[-1] != session.socket_id.encode():
             return None
         self._numbers[session.shard] = max(place.number, self._numbers.get(session.shard, 0))

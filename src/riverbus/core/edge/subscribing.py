@@ -7,7 +7,8 @@ a gap if the client asks for more history than it may get; what it has missed; t
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -15,12 +16,11 @@ from riverbus.core.counters import MEMBERS_FULL, PAGE_UNSIGNED
 from riverbus.core.edge.signatures import is_authorized
 from riverbus.core.state.rules import NONE
 from riverbus.edge_messages import CHANNEL_NAME, USER_CHANNEL, App, Join, Quit, Told
-from riverbus.messages import ID_MAX, ID_MIN, Kind, Message, MessageId
+from riverbus.messages import ID_MIN, Kind, Message, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.edge.members import Presence
     from riverbus.core.edge.session import EdgeSession
-    from riverbus.core.state.machine import StateMachine
 
 SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher_internal:subscription_succeeded",
@@ -45,10 +45,10 @@ def join(presence: Presence, session: EdgeSession, wanted: Join) -> None:
         presence.join(session, wanted, channel)
     elif channel in session.subscribed["bus"]:
         session.tell(SUCCEEDED, {}, name)
-    else:
+    elif name.startswith(USER_CHANNEL):
         begin(session, wanted, channel)
-        if not name.startswith(USER_CHANNEL):
-            session.edge.on_subscribed(session, channel)
+    else:
+        begin(session, wanted, channel, partial(session.edge.on_subscribed, session, channel))
 
 
 def refuse(session: EdgeSession, name: str, error: str, status: int) -> None:
@@ -76,8 +76,33 @@ class Answer:
         session.send(frame)
 
 
-def begin(session: EdgeSession, wanted: Join, channel: bytes, answer: Answer | None = None) -> None:
-    """The page may subscribe, and gets the answer."""
+def begin(session: EdgeSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
+    """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
+    deferred, key = session.edge.deferred, (session, channel)
+
+    def retry() -> None:
+        if (latest := deferred.pop(key, None)) is not None and not session.is_closed:
+            begin(session, latest, channel, then)
+
+    if key in deferred:
+        return
+    if (recent := recent_events(session, wanted, channel)) is None:
+        deferred[key] = wanted
+        session.backend.schedule(session.backend.time(), retry)
+    else:
+        confirm(session, wanted, channel, recent, Answer({}))
+        then()
+
+
+def recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message] | None:
+    """The events that decide where a subscription starts, newest first. None if they are not available yet."""
+    if wanted.since and isinstance(wanted.since, int):
+        return session.backend.history.newest(channel, min(wanted.since, HISTORY_EVENTS_MAX + 1))
+    return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []
+
+
+def confirm(session: EdgeSession, wanted: Join, channel: bytes, recent: list[Message], answer: Answer) -> None:
+    """Sends the answer, and starts the subscription."""
     name, since = wanted.channel, wanted.since
     session.registry.fanout.spill()
     if since is not None:
@@ -85,20 +110,19 @@ def begin(session: EdgeSession, wanted: Join, channel: bytes, answer: Answer | N
     if len(session.sockets) <= 2 * limits.PAGE_SOCKETS_MAX:  # an honest page names the same ones each time
         was = wanted.was[-limits.PAGE_SOCKETS_MAX :]
         session.sockets.update([socket for socket in was if len(socket) <= limits.PAGE_SOCKET_LENGTH_MAX])
-    machine = session.backend.machine(channel)
-    last = start = machine.last_id(channel)
+    last = start = session.backend.history.last_id(channel)
     cached: Message | None = None
-    if session.backend.rule_of(channel).durability != NONE:
+    if session.backend.view.rule_of(channel).durability != NONE:
         if since:
-            start = _start(machine, channel, since)
-        elif _CACHE.match(name) and (newest := machine.range(channel, ID_MIN, ID_MAX, 1, reverse=True)):
-            cached = newest[0]
+            start = _start(recent, last, since)
+        elif recent:
+            cached = recent[0]
             start = cached.id.previous()
         if since is None and (missed := session.missed_since(channel)) is not None:
             start = min(start, missed)
     # If the connection ends before what was missed has arrived, the page comes back with this id.
-    (answer or Answer({})).give(session, name, start)
-    if isinstance(since, int) and since > HISTORY_EVENTS_MAX and machine.range(channel, ID_MIN, start, 1):
+    answer.give(session, name, start)
+    if len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     session.subscribe("bus", channel)
     session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
@@ -147,20 +171,20 @@ def stream_refusal(app: App, name: str, query: Mapping[str, str], now_s: float) 
     return None
 
 
-def _start(machine: StateMachine, channel: bytes, since: MessageId | int) -> MessageId:
+def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> MessageId:
     """The id behind which the subscription begins.
 
     One that this node doesn't know yet stays as it is: the page had it from a node that is ahead.
     """
     if isinstance(since, MessageId):
         return since
-    newest = machine.range(channel, ID_MIN, ID_MAX, min(since, HISTORY_EVENTS_MAX), reverse=True)
-    return newest[-1].id.previous() if newest else machine.last_id(channel)
+    return recent[:HISTORY_EVENTS_MAX][-1].id.previous() if recent else last
 
 
 def quit_(presence: Presence, session: EdgeSession, wanted: Quit) -> None:
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
+    session.edge.deferred.pop((session, channel), None)
     session.unsubscribe("bus", channel)
     if not wanted.channel.startswith(USER_CHANNEL):  # a page that leaves its user's channel is still online
         presence.quit(session, channel)

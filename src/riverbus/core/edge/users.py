@@ -19,7 +19,7 @@ from riverbus.core.counters import PAGE_UNSIGNED
 from riverbus.core.edge.member_info import member_of
 from riverbus.core.edge.signatures import is_authorized
 from riverbus.core.edge.writing import write
-from riverbus.core.queries import Members
+from riverbus.core.queries import PresenceMembers
 from riverbus.edge_messages import USER_CHANNEL, Failure, SignIn, decode_json
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ class SignedIn:
         by_event: dict[str, list[str]] = {"online": [], "offline": []}
         for user in session.watched:
             channel = channel_of(session.app, user)
-            is_online = bool(self._backend.query(self._backend.shard_of(channel), Members(channel)))
+            is_online = bool(self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel)))
             by_event["online" if is_online else "offline"].append(user)
         _tell(session, by_event)
 

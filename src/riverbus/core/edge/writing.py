@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 def write(backend: Backend, shard: int, noun: Command, done: Done = lambda error: None, level: int = PAGES) -> None:
     """Like `submit_one`, for a command that needs `level`. `done` is called once: with None if it is applied."""
-    if backend.machines[shard].level < level:
+    if backend.view.levels[shard] < level:
         done(NotAccepted(UPGRADE_IS_UNDER_WAY))
     else:
         submit_one(backend, shard, noun, lambda result: done(result if isinstance(result, BusError) else None))

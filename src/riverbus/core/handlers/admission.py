@@ -23,20 +23,20 @@ _CHECKED = frozenset((Answered, MSet, Rename))  # without special rules, no othe
 
 def admits_whole(session: Session) -> bool:
     """Do all shards admit transactions as a whole?"""
-    return all(machine.level >= ALL_OR_NOTHING for machine in session.backend.machines)
+    return min(session.backend.view.levels) >= ALL_OR_NOTHING
 
 
 def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
     """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
     backend = session.backend
-    for command in commands if backend.has_special_rules else (one for one in commands if type(one) in _CHECKED):
+    for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in _CHECKED):
         if isinstance(command, Answered) and command.is_over_limit:
             assert isinstance(command.reply, ErrorReply)
             return command.reply
         needs_one_shard = isinstance(command, Rename) or (isinstance(command, MSet) and command.command == "msetnx")
         if needs_one_shard and len(set(map(backend.shard_of, keys_of(command)))) > 1:
             return CROSS_SHARD
-        if isinstance(error := ack_of(command, backend.rule_of), ErrorReply):
+        if isinstance(error := ack_of(command, backend.view.rule_of), ErrorReply):
             return error
     return None
 

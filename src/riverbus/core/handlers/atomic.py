@@ -101,7 +101,7 @@ def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation |
     backend = session.backend
     if not all(map(is_plain, queued)) or len(shards := set(map(backend.shard_of, _names_of(queued)))) > 1:
         return None
-    if backend.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
+    if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
         return None
     noun = commands.Transaction((), tuple([with_node_size(session, command) for command in queued]))
     is_small = Publish not in map(type, queued) or work_of(noun) <= TRANSACTION_WORK_MAX
@@ -114,7 +114,7 @@ def _names_of(plain: Sequence[Command]) -> set[bytes]:
 
 def _is_ephemeral(session: Session, command: Command) -> bool:
     """It is in no log, so it is published after the operations."""
-    return ack_of(command, session.backend.rule_of) == NONE
+    return ack_of(command, session.backend.view.rule_of) == NONE
 
 
 def _admitted(session: Session, operations: list[Operation]) -> list[Operation] | ErrorReply | None:
@@ -152,7 +152,7 @@ def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> ErrorR
 def _pieces(session: Session, command: Command) -> dict[int, Command]:
     """Each shard's part of a command."""
     if isinstance(command, _FLUSHES):
-        return dict.fromkeys(range(len(session.backend.machines)), command)
+        return dict.fromkeys(session.backend.view.shards, command)
     return by_shard(session, command)
 
 

@@ -11,6 +11,7 @@ from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order, stor
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
+from riverbus.core.queries import AppliedIndex
 from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.channels.store import PARTITIONS
@@ -49,7 +50,7 @@ def bus_channels(session: Session, command: BusChannels) -> Reply:
     session.pipeline.expect(pending)
 
     def on_answers(answers: list[bytes]) -> None:
-        backend.fresh_shards(range(len(backend.machines)), lambda error: on_fresh(answers, error))
+        backend.fresh_shards(backend.view.shards, lambda error: on_fresh(answers, error))
 
     def on_fresh(answers: list[bytes], error: BusError | None) -> None:
         if session.is_closed:
@@ -127,6 +128,6 @@ def erased(session: Session, _: BusErased) -> Reply:
 
     status = backend.status()
     not_known = status.nodes if status.erased_on_disk else status.nodes - 1
-    applied = [machine.applied_index for machine in backend.machines]
+    applied = [backend.query(shard, AppliedIndex()) for shard in backend.view.shards]
     backend.ask_peers(census.encode(census.Cleaned(applied)), on_answers)
     return NOTHING

@@ -76,7 +76,7 @@ class GroupRead(BlockingCommand):
             self._submit(self._parts)
 
     def _read_last_ids(self) -> list[MessageId]:
-        return [self._session.backend.machine(key).last_id(key) for key in self.channels]
+        return [self._session.backend.history.last_id(key) for key in self.channels]
 
     def _without_group(self) -> XReadGroup | None:
         """The command, reduced to the first key that has no such group."""

@@ -244,7 +244,7 @@ _INFO_ONLY = ("process-os", "process-run-id")
 def settings_of(registry: Registry) -> dict[str, str]:
     """All that CONFIG GET shows."""
     own = {name: value for name, value in registry.backend.access().config().items() if name not in _INFO_ONLY}
-    own["maxmemory"] = str(registry.backend.status().data.memory_bytes_max)
+    own["maxmemory"] = str(sum(rules.shard_bytes_max for rules in registry.backend.view.rules))
     return {**_REDIS_CONFIG, **own, **registry.settings.shown}
 
 

@@ -35,6 +35,7 @@ from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
 from riverbus.core.handlers.parts import by_shard, in_turn, joined, parts_of, put_together, together
 from riverbus.core.handlers.reads import read_fresh, read_shards
+from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
 from riverbus.core.state.levels import AT_HOME
@@ -109,7 +110,7 @@ def read(session: Session, command: Any) -> Reply:
     """Carries out any noun that asks about the one key it names."""
     backend, key = session.backend, command.key
     shard = backend.shard_of(key)
-    return read_fresh(session, (key,), lambda: backend.machine(key).query_in_steps(command, backend.time_ms(shard)))
+    return read_fresh(session, (key,), lambda: backend.query(shard, LongRead(command)))
 
 
 # --- of several -------------------------------------------------------------------------------------------------------
@@ -160,7 +161,7 @@ def mget(session: Session, command: MGet) -> Reply:
     backend, parts = session.backend, by_shard(session, command)
 
     def produce() -> Reply:
-        replies = [backend.machines[shard].query(part, backend.time_ms(shard)) for shard, part in parts.items()]
+        replies = [backend.query(shard, part) for shard, part in parts.items()]
         values = put_together(command, replies)
         assert isinstance(values, list)
         is_too_large = sum(len(value) for value in values if value is not None) > session.pipeline.room_bytes
@@ -197,7 +198,7 @@ def exists(session: Session, command: Exists) -> Reply:
     def steps() -> Steps:
         count = 0
         for shard, part in parts.items():
-            some = session.backend.machines[shard].query(part, session.backend.time_ms(shard))
+            some = session.backend.query(shard, part)
             assert isinstance(some, int)
             count += some
             yield len(part.keys)
@@ -212,7 +213,7 @@ def flush_all(session: Session, command: FlushAll) -> Reply:
 
 def has_databases(session: Session) -> bool:
     """Can every node of the cluster tell databases apart?"""
-    return all(machine.level >= AT_HOME for machine in session.backend.machines)
+    return min(session.backend.view.levels) >= AT_HOME
 
 
 def flush_database(session: Session, command: FlushDatabase) -> Reply:
@@ -233,7 +234,7 @@ def flush_database(session: Session, command: FlushDatabase) -> Reply:
 
 
 def _every_shard(session: Session) -> range:
-    return range(len(session.backend.machines))
+    return session.backend.view.shards
 
 
 def keys(session: Session, command: Keys) -> Reply:
@@ -263,7 +264,7 @@ def db_size(session: Session, command: DbSize) -> Reply:
 
 def _sizes(session: Session, database: int) -> list[int]:
     """How many keys each shard has."""
-    return [machine.key_counts(database)[0] for machine in session.backend.machines]
+    return [session.backend.query(shard, KeyCount(database)) for shard in session.backend.view.shards]
 
 
 def random_key(session: Session, command: RandomKey) -> Reply:
@@ -279,7 +280,7 @@ def random_key(session: Session, command: RandomKey) -> Reply:
         for shard, size in enumerate(sizes):
             if choice < size:
                 chosen = command._replace(choice=number)
-                return session.backend.machines[shard].query(chosen, session.backend.time_ms(shard))
+                return session.backend.query(shard, chosen)
             choice -= size
         return None
 
@@ -292,7 +293,7 @@ def scan(session: Session, command: Scan) -> Reply:
     A call goes on into the next shards until it has looked at as many keys as it may. So a few keys take one call, as
     on Redis.
     """
-    shards = len(session.backend.machines)
+    shards = len(session.backend.view.shards)
     first_inner, first = divmod(command.cursor, shards)
     limit = min(command.limit, SCAN_KEYS_MAX)
 
@@ -300,9 +301,8 @@ def scan(session: Session, command: Scan) -> Reply:
         found: list[Reply] = []
         inner, room = first_inner, limit
         for shard in range(first, shards):
-            machine, now_ms = session.backend.machines[shard], session.backend.time_ms(shard)
-            size = machine.key_counts(command.database)[0]
-            reply = machine.query(command._replace(cursor=inner, limit=room), now_ms)
+            size = session.backend.query(shard, KeyCount(command.database))
+            reply = session.backend.query(shard, command._replace(cursor=inner, limit=room))
             assert isinstance(reply, list)
             next_inner, some = reply
             found += some

@@ -167,9 +167,9 @@ def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
         return TOO_MANY_SUBSCRIPTIONS
     if _is_full(session):
         return SUBSCRIPTIONS_FULL
-    if session.backend.has_special_rules and session.backend.rule_of(channel).durability == NONE:
+    if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
         return NO_HISTORY if since is not None else _bus_subscribe_fleeting(session, channel)
-    start = session.backend.machine(channel).end(channel) if since is None else since
+    start = session.backend.history.end(channel) if since is None else since
     session.subscribe("bus", channel)
     session.need_catch_up().restart(("bus", channel, None), start)
     session.want_turn()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import Command, Order
 from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.queries import KeyVersion
 from riverbus.core.steps import NOTHING, Steps
 from riverbus.messages import BusError, Reply, Status
 
@@ -63,11 +64,9 @@ def _expect(session: Session, produce: Callable[[], Reply]) -> Done:
 
 def query(session: Session, key: bytes, noun: Command) -> Reply:
     """Asks the local replica of the key's shard."""
-    backend = session.backend
-    return backend.machine(key).query(noun, backend.time_ms(backend.shard_of(key)))
+    return session.backend.query(session.backend.shard_of(key), noun)
 
 
 def version_of(session: Session, key: bytes) -> int:
     """For WATCH: a number that changes with the key."""
-    backend = session.backend
-    return backend.machine(key).version(key, backend.time_ms(backend.shard_of(key)))
+    return session.backend.query(session.backend.shard_of(key), KeyVersion(key))

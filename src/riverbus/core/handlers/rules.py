@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet
 from riverbus.core.handlers.reads import read_shards
+from riverbus.core.queries import LatestRules
 from riverbus.core.sessions.writing import Plan, write_by_plan
 from riverbus.core.state.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
 from riverbus.core.writes import first_error
@@ -23,10 +24,10 @@ if TYPE_CHECKING:
 def change(session: Session, command: RuleSet | RuleDel) -> Reply:
     def plan() -> Plan:
         results = yield {RULES_SHARD: command}
-        others = [shard for shard in range(len(session.backend.machines)) if shard != RULES_SHARD]
+        others = [shard for shard in session.backend.view.shards if shard != RULES_SHARD]
         if first_error(results) or not others:
             return results[0]
-        rules = session.backend.machines[RULES_SHARD].rules
+        rules = session.backend.query(RULES_SHARD, LatestRules())
         copies = yield dict.fromkeys(others, RulesCopy(rules.version, commanded_to_bytes(rules)))
         return first_error(copies) or results[0]
 
@@ -35,7 +36,7 @@ def change(session: Session, command: RuleSet | RuleDel) -> Reply:
 
 def get(session: Session, command: BusRuleGet) -> Reply:
     def produce() -> Reply:
-        rules = session.backend.machines[RULES_SHARD].rules
+        rules = session.backend.query(RULES_SHARD, LatestRules())
         found = [rule for rule in rules.commanded if rule.match.encode() == command.pattern]
         return _shown(found[0], "command") if found else None
 
@@ -46,7 +47,7 @@ def list_(session: Session, _: BusRuleList) -> Reply:
     """Lists the rules in order of precedence: the first that matches a channel holds for it."""
 
     def produce() -> Reply:
-        rules = session.backend.machines[RULES_SHARD].rules
+        rules = session.backend.query(RULES_SHARD, LatestRules())
         shown = [_shown(rule, "command") for rule in rules.commanded]
         shown += [_shown(rule, "configuration") for rule in rules.channels]
         return [*shown, _shown(rules.default, "default")]

@@ -31,6 +31,7 @@ from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import read_fresh
+from riverbus.core.queries import AppliedIndex
 from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
 from riverbus.core.sessions.settings import SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
@@ -50,7 +51,7 @@ def config_get(session: Session, command: ConfigGet) -> Reply:
     registry, backend = session.registry, session.backend
 
     def produce() -> Reply:
-        registry.settings.follow(backend.machines[SETTINGS_SHARD].settings)  # the change may be of this very turn
+        registry.settings.follow(backend.view.settings)  # the change may be of this very turn
         return introspection.config_matching(introspection.settings_of(registry), command.patterns)
 
     def done(_: BusError | None) -> None:
@@ -90,7 +91,7 @@ def config_set(session: Session, command: ConfigSet) -> Reply:
             registry.settings.check(name, text)
         except BadSetting as error:
             return _failed(name, str(error))
-    if registry.backend.machines[SETTINGS_SHARD].level < AT_HOME:
+    if registry.backend.view.levels[SETTINGS_SHARD] < AT_HOME:
         registry.settings.change(changes)
         return OK
     replicated = tuple([(name.encode(), text.encode()) for name, text in changes])
@@ -191,7 +192,7 @@ class Waiter:
         self._session = session
         self._command = command
         self._pending = PendingReply(session.pipeline.owner, Order.READ)
-        self._applied = [machine.applied_index for machine in session.backend.machines]
+        self._applied = [session.backend.query(shard, AppliedIndex()) for shard in session.backend.view.shards]
         self._count = 0
         self._is_over = False
         self._again: Cancellable | None = None

@@ -147,7 +147,7 @@ def key_slot(_: Session, command: ClusterKeySlot) -> Reply:
 
 def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
     """Looks only at database 0, as Redis Cluster has no other."""
-    shard = command.slot * len(session.backend.machines) // SLOTS
+    shard = command.slot * len(session.backend.view.shards) // SLOTS
 
     def steps() -> Steps:
         machine = session.backend.machines[shard]

@@ -9,7 +9,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.history import ReadResult
 from riverbus.core.local.answers import ANSWERS
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.view import View
+from riverbus.core.view import ClusterView
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 
 
@@ -19,7 +19,7 @@ class LocalState:
     def __init__(self, shards: int, shard_of: Callable[[bytes], int], time_ms: Callable[[int], int]) -> None:
         self.machines: list[StateMachine] = []
         self.shard_of = shard_of
-        self.view = View(shards, shard_of)
+        self.view = ClusterView(shards, shard_of)
         self._time_ms = time_ms
 
     def attach(self, machines: list[StateMachine]) -> None:

@@ -31,7 +31,7 @@ class Admission:
             return False
         backend = self._backend
         for key in names:
-            if (shard := backend.shard_of(key)) in backend.full_shards:
+            if (shard := backend.shard_of(key)) in backend.view.full_shards:
                 self.line.setdefault(session, shard)
                 return True
         return False
@@ -41,10 +41,10 @@ class Admission:
         for session, shard in list(self.line.items()):
             if session.is_closed:
                 del self.line[session]
-            elif shard not in self._backend.full_shards:
+            elif shard not in self._backend.view.full_shards:
                 session.want_resume()
 
     def let_in(self, session: Subscriber) -> None:
         """The session runs. It keeps its position in line if those before it have filled the shard again."""
-        if session in self.line and self.line[session] not in self._backend.full_shards:
+        if session in self.line and self.line[session] not in self._backend.view.full_shards:
             del self.line[session]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from riverbus.core.delivery.topics import Given, limit_of, name_of_text, shown, text_of
-from riverbus.core.delivery.window import first_after, has_lost, left_s
+from riverbus.core.queries import SubscriberLag
 from riverbus.core.steps import Task
 
 if TYPE_CHECKING:
@@ -225,17 +225,8 @@ class Clients:
         if catch_up is None or (oldest := catch_up.oldest()) is None:
             return None
         (_, channel, _), after = oldest
-        shard = self._backend.shard_of(channel)
-        machine, now_ms = self._backend.machines[shard], self._backend.time_ms(shard)
-        unread_ms = first_after(machine, channel, after)
-        if unread_ms is None:
-            return None
-        left: float | None
-        if has_lost(machine, channel, after):
-            unread_ms, left = after.ms, 0.0
-        else:
-            left = left_s(machine, channel, unread_ms, now_ms)
-        return Lateness(text_of(channel), max(0, now_ms - unread_ms) / 1000, left, catch_up.channel_count)
+        lag = self._backend.query(self._backend.shard_of(channel), SubscriberLag(channel, after))
+        return None if lag is None else Lateness(text_of(channel), *lag, catch_up.channel_count)
 
 
 def _left_s(client: ClientTold) -> float:

@@ -206,7 +206,7 @@ class Pipeline:
 
     def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
         """A write that its shard has no room for yet."""
-        return bool(self._backend.full_shards) and self._admission.holds_back(self._session, inflight, names)
+        return bool(self._backend.view.full_shards) and self._admission.holds_back(self._session, inflight, names)
 
     def _run(self, facts: Facts, command: Command) -> None:
         """For the present owner."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.access.replicated import DEFAULT
-from riverbus.core.access.users import USERS_SHARD, Users
+from riverbus.core.access.users import Users
 from riverbus.core.counters import CLIENTS_MEMORY
 from riverbus.core.delivery import census
 from riverbus.core.delivery.durable.names import DurableNames
@@ -33,7 +33,7 @@ from riverbus.core.sessions.monitors import Monitors
 from riverbus.core.sessions.pause import Pause
 from riverbus.core.sessions.script_line import ScriptLine
 from riverbus.core.sessions.session import Session
-from riverbus.core.sessions.settings import SETTINGS_SHARD, NodeSettings
+from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.slowlog import Slowlog
 from riverbus.core.steps import Task
 from riverbus.messages import ID_MIN, MessageId
@@ -56,7 +56,7 @@ class Registry(Delivery):
         self.monitors = Monitors()
         self.pause = Pause(backend, self._on_pause)
         self.admission = Admission(backend)
-        self.users = Users(backend.access(), lambda: backend.machines[USERS_SHARD].users, backend.machine)
+        self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users)
         self.holdings = Holdings()
@@ -124,7 +124,7 @@ class Registry(Delivery):
             self._started_at = self.backend.time()
         if self.users.is_stale:
             self._renew_rights()
-            self.settings.follow(self.backend.machines[SETTINGS_SHARD].settings)
+            self.settings.follow(self.backend.view.settings)
         if self.fanout.runs:
             self.fanout.spill()
         if self.fanout.first_out is not None:

@@ -50,8 +50,8 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
         session.rights is not None
         or session.database
         or owner.inflight.reads
-        or backend.full_shards
-        or backend.has_special_rules
+        or backend.view.full_shards
+        or backend.view.has_special_rules
         or session.registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
     )
     # A subscriber gets its own message after the reply, which therefore must not wait for another shard.
@@ -96,14 +96,14 @@ def _admit(session: Session, owner: ReplyLine, command: Command) -> tuple[Comman
         command = in_database(command, session.database)
     if owner.inflight.reads and not owner.inflight.may_start(_WRITE, keys_of(command)):
         return None
-    if backend.full_shards and backend.shard_of(keys_of(command)[0]) in backend.full_shards:
+    if backend.view.full_shards and backend.shard_of(keys_of(command)[0]) in backend.view.full_shards:
         return None
-    ack = _ack(session, owner, command) if backend.has_special_rules else QUORUM
+    ack = _ack(session, owner, command) if backend.view.has_special_rules else QUORUM
     return (with_node_size(session, command), ack) if isinstance(ack, str) else None
 
 
 def _ack(session: Session, owner: Owner, command: Command) -> str | ErrorReply:
-    ack = ack_of(command, session.backend.rule_of)
+    ack = ack_of(command, session.backend.view.rule_of)
     return QUORUM if ack == MEMORY and owner is not session.pipeline else ack
 
 
@@ -118,7 +118,7 @@ def with_node_size(session: Session, command: Command) -> Command:
 def write_to(session: Session, shard: int | None, command: Command) -> Reply:
     """For a handler: submits a batch of one, whose result is the reply. Without a `shard`, its key decides."""
     pipeline, backend = session.pipeline, session.backend
-    ack = _ack(session, pipeline.owner, command) if backend.has_special_rules else QUORUM
+    ack = _ack(session, pipeline.owner, command) if backend.view.has_special_rules else QUORUM
     if isinstance(ack, ErrorReply):
         return ack
     size = size_of(command)

@@ -56,12 +56,6 @@ class Attendance:
         room = self.rooms.get(channel)
         return {} if room is None else room.members
 
-    def told_of(self, origin: int, pair: Pair) -> int:
-        """How many members are told if this member comes to an origin, or leaves it."""
-        members = self.members(pair[0])
-        present = members.get(pair[1])
-        return len(members) if present is None or present.origins == (origin,) else 0
-
     def is_held(self, origin: int, pair: Pair) -> bool:
         return pair in self.origins.get(origin, ())
 

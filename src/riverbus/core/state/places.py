@@ -12,29 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import msgspec
-
 from riverbus.commands import PageLeft, PageOpen, PagesAt, PagesLost
+from riverbus.core.presence import Mark, PagePlace
 from riverbus.limits import PAGE_AWAY_MS, PAGE_PLACES_MAX, PAGE_SOCKETS_MAX
 
 PAGE_PLACE_COST = 800
-
-Mark = tuple[int, ...]
-
-
-class PagePlace(msgspec.Struct, frozen=True, array_like=True):
-    """`sockets` are the ids of the page's connections, the newest last. `digests` stand for the channels that it had.
-
-    `digests` is None if nobody knows the channels. `number` says in which order pages have connected, and `left_ms`
-    since when one is away.
-    """
-
-    mark: Mark
-    sockets: tuple[bytes, ...]
-    digests: tuple[int, ...] | None
-    number: int
-    origin: int  # the life of the node that has it, or 0
-    left_ms: int
 
 
 class PagePlaces:

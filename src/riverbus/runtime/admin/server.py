@@ -26,6 +26,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import pages
+from riverbus.core.status import BasicStatus
 from riverbus.runtime.admin.doors import EVERYBODY_READS, Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
 from riverbus.runtime.admin.operating import OPERATIONS, Operated, Operation, answer
@@ -40,7 +41,7 @@ FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
 class StatusSource(Operated, Protocol):
     """The node, as the admin server sees it."""
 
-    def status(self) -> dict[str, object]: ...
+    def status(self) -> BasicStatus: ...
 
     def unready(self) -> list[str]:
         """The reasons why this node can't take writes now. Empty if it can."""

@@ -109,7 +109,7 @@ class ChannelInfo:
         if not messages or messages[0].kind == Kind.XADD:
             return None
         age_ms = engine.time_ms(engine.shard_of(channel)) - messages[0].id.ms
-        ttl_s = (engine.rule_of(channel).age_ms - age_ms) // 1000
+        ttl_s = (engine.view.rule_of(channel).age_ms - age_ms) // 1000
         return {"data": text_of(read_event(messages[0].body)), "ttl": max(0, min(ttl_s, TTL_S_MAX))}
 
     async def _ask(self, question: census.Question, kind: type[census.AnswerT]) -> list[census.AnswerT]:

@@ -14,9 +14,10 @@ from zlib import crc32
 from riverbus.commands import DurablePlace
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.glob import Glob
+from riverbus.core.history import ReadResult
 from riverbus.core.journal.notes import Key
-from riverbus.core.state.channels.history import ReadResult
-from riverbus.core.state.channels.store import PARTITIONS
+from riverbus.core.queries import ChangedChannels
+from riverbus.core.slots import PARTITIONS
 from riverbus.limits import DURABLE_SCAN_CHANNELS, DURABLE_SCAN_CURSORS
 from riverbus.messages import MessageId
 
@@ -140,19 +141,15 @@ class DurableCatchUp(CatchUp):
 
         From here on the part's live messages are not left to the scan. Returns about how many channels it looked at.
         """
-        machine = self._session.backend.machines[scan.shard]
-        number, whole = scan.partition, scan.whole
+        changes = self._session.backend.query(scan.shard, ChangedChannels(scan.partition, scan.whole))
         scan.partition += 1
-        channels = machine.partition(number)
-        news = [(channel.name, channel.last_id) for channel in channels if channel.last_ms > whole.ms]
-        news += machine.forgotten_after(whole, number)
-        for name, last_id in news:
+        for name, last_id in changes.last_ids:
             after = scan.after(name)
             if last_id > after and scan.glob.matches(name):
                 self.fall_behind(("pattern", name, scan.pattern), after)
         if scan.partition == PARTITIONS:
-            self._end_scan(scan, machine.forgotten_until)
-        return _STEP_COST + len(channels)
+            self._end_scan(scan, changes.forgotten_until)
+        return _STEP_COST + changes.scanned
 
     def _end_scan(self, scan: PatternScan, forgotten_until: MessageId) -> None:
         del self._scans[scan.pattern, scan.shard]

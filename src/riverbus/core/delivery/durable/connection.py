@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from riverbus.commands import DurableCursor, DurablePlace, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
 from riverbus.core.journal.notes import Key
+from riverbus.core.queries import AppliedTime
 from riverbus.limits import DURABLE_EXACT_MAX, DURABLE_FLIGHTS_MAX, PATTERN_CACHE_CHANNELS_MAX
 from riverbus.messages import MessageId
 
@@ -149,7 +150,7 @@ class DurableConnection:
         for target in patterns:
             for shard, progress in self._progress[target].items():
                 if not self.catch_up.is_scanning(target.name, shard):
-                    time_ms = backend.machines[shard].time_ms
+                    time_ms = backend.query(shard, AppliedTime())
                     # A stream's ids may be ahead of the time: they say nothing of other channels.
                     progress.settle(whole_ms(min(time_ms, missing.get((target.name, shard), time_ms)) - 1))
 

@@ -21,6 +21,7 @@ from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress
 from riverbus.core.delivery.durable.opening import Opened, Opening
 from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.queries import CursorCount
 from riverbus.core.state.levels import AT_HOME
 from riverbus.limits import (
     DURABLE_CURSORS_MAX,
@@ -92,7 +93,7 @@ class DurableNames(Checkpoints[DurableProgress]):
             if other.name == connection.name:
                 other.look()
         if self._left:  # this connection may have left the target: then it goes on where it was
-            shards = range(len(self._backend.machines))
+            shards = self._backend.view.shards
             for left in product([connection.owner], [connection.token], targets, shards):
                 self._left.pop(left, None)
         self._flush()
@@ -108,9 +109,9 @@ class DurableNames(Checkpoints[DurableProgress]):
         """
         self.save_soon()
         backend = self._backend
-        machine = backend.machines[progress.shard]
-        cursors = len(machine.cursors.names.get(progress.owner, ()))
-        if machine.level < AT_HOME or cursors > DURABLE_LEAVE_CURSORS_MAX or len(self._left) >= DURABLE_LEFT_MAX:
+        level = backend.view.levels[progress.shard]
+        cursors = backend.query(progress.shard, CursorCount(progress.owner))
+        if level < AT_HOME or cursors > DURABLE_LEAVE_CURSORS_MAX or len(self._left) >= DURABLE_LEFT_MAX:
             progress.is_given_up = True
             return
         left = (progress.owner, progress.token, progress.target, progress.shard)

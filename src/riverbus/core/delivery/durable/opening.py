@@ -44,7 +44,7 @@ class Opening:
         by_shard: dict[int, list[DurableTarget]] = {}
         for target in self._begins:
             is_everywhere = target.space == "pattern"
-            shards = range(len(self._backend.machines)) if is_everywhere else (self._backend.shard_of(target.name),)
+            shards = self._backend.view.shards if is_everywhere else (self._backend.shard_of(target.name),)
             for shard in shards:
                 by_shard.setdefault(shard, []).append(target)
         self._unanswered = len(by_shard)
