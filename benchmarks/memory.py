@@ -14,7 +14,8 @@ import sys
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.commands import Publish
+from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 
@@ -54,11 +55,11 @@ def fill(machine: StateMachine, case: Case, prefix: bytes) -> None:
     per_entry = 256
     for turn in range(-(-case.messages // case.run)):
         for start in range(0, case.channels, per_entry):
-            builder = BatchBuilder(1)
+            publishes = []
             for number in range(start, min(start + per_entry, case.channels)):
                 payloads = [b"%0*d" % (case.payload_bytes, turn) for _ in range(case.run)]
-                builder.add_run(prefix + b"%d" % number, 0, payloads)
-            machine.apply(machine.applied_index + 1, encode_entry(START_MS + turn, [builder.finish(turn)]))
+                publishes.append(Publish(prefix + b"%d" % number, 0, payloads))
+            machine.apply(machine.applied_index + 1, encode_entry(START_MS + turn, [encode_batch(1, turn, publishes)]))
 
 
 def resident_bytes() -> int:

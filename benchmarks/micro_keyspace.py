@@ -10,11 +10,12 @@ import time
 import tracemalloc
 from collections.abc import Sequence
 
-from riverbus.commands import SetString, Trim, XAck, XAdd, XDel, XGroupCreate, XReadGroup
+from riverbus.commands import Publish, SetString, Trim, XAck, XAdd, XDel, XGroupCreate, XReadGroup
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.entries import BatchBuilder, encode_entry
-from riverbus.core.state.machine import StateMachine, WriteResult
+from riverbus.core.state.entries import encode_batch, encode_entry
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
+from riverbus.core.state.replies import Deferred
 from riverbus.core.state.rules import UNLIMITED, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 
@@ -31,10 +32,8 @@ def new_bus() -> StateMachine:
 def entries_of(machine: StateMachine, nouns: Sequence[Noun], per_entry: int = PER_ENTRY) -> list[bytes]:
     found: list[bytes] = []
     for at in range(0, len(nouns), per_entry):
-        builder = BatchBuilder(1)
-        for noun in nouns[at : at + per_entry]:
-            builder.add_write(noun)
-        found.append(encode_entry(machine.time_ms + 1 + len(found), [builder.finish(1)]))
+        batch = encode_batch(1, 1, nouns[at : at + per_entry])
+        found.append(encode_entry(machine.time_ms + 1 + len(found), [batch]))
     return found
 
 
@@ -43,17 +42,14 @@ def seconds(machine: StateMachine, entries: Sequence[bytes], with_replies: bool 
     for entry in entries:
         applied = machine.apply(machine.applied_index + 1, entry)
         if with_replies:
-            for result in applied.results[0].results:
-                assert isinstance(result, WriteResult)
-                _ = result.reply
+            _ = [outcome.render() for outcome in applied.results[0].outcomes if isinstance(outcome, Deferred)]
     return time.process_time() - begin
 
 
 def fill(machine: StateMachine, run: int) -> None:
     for at in range(MESSAGES // run):
-        builder = BatchBuilder(1)
-        builder.add_run(KEY, Kind.XADD, [BODY] * run)
-        machine.apply(machine.applied_index + 1, encode_entry(machine.time_ms + (at % 2), [builder.finish(1)]))
+        batch = encode_batch(1, 1, [Publish(KEY, Kind.XADD, [BODY] * run)])
+        machine.apply(machine.applied_index + 1, encode_entry(machine.time_ms + (at % 2), [batch]))
 
 
 def show(what: str, count: int, took: float) -> None:

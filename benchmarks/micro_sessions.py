@@ -10,13 +10,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from riverbus._native import Run, Runs
 from riverbus.commands import Publish, Subscribe
 from riverbus.core.access.users import Access
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.ports import Cancellable, Done, NodeAddress, Topology
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
-from riverbus.core.state.entries import Run
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.status import Status
@@ -144,7 +144,7 @@ def publishing(payloads: int, nouns: int = 2000) -> tuple[float, float]:
 
 
 def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 100) -> tuple[float, float]:
-    """Microseconds for one run: on_run and the turn's end; and all sessions' take_output."""
+    """Microseconds for one run: on_runs and the turn's end; and all sessions' take_output."""
     backend = Waiting()
     registry = Registry(backend, HANDLERS)
     for _ in range(subscribers):
@@ -152,8 +152,7 @@ def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 1
     for at in range(patterns):
         connect(registry).handle([Subscribe("pattern", (b"other.%d.*" % at,))])
     registry.flush()
-    run = Run.of(b"c", int(Kind.PUBLISH), [b"x" * size] * messages)
-    first = MessageId(1, 0)
+    runs = Runs([(Run(b"c", int(Kind.PUBLISH), [b"x" * size] * messages), MessageId(1, 0))])
     handing = taking = float("inf")
     turns = 200 if subscribers < 100 else 20
     for _ in range(ROUNDS):
@@ -161,7 +160,7 @@ def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 1
         for _ in range(turns):
             start = time.perf_counter()
             registry.fanout.receivers(b"c", 0)
-            registry.fanout.on_run(b"c", run, first)
+            registry.fanout.on_runs(runs)
             registry.end_turn()
             middle = time.perf_counter()
             registry.flush()
@@ -188,10 +187,10 @@ def main() -> None:
     handing, taking = delivering(1000, 1)
     print(f"{'one message to 1,000':28}{handing:12.2f}{taking:12.2f}{(handing + taking):14.2f}")
     registry = Registry(Waiting(), HANDLERS)
-    run, first = Run.of(b"c", 0, [b"x"]), MessageId(1, 0)
+    runs = Runs([(Run(b"c", 0, [b"x"]), MessageId(1, 0))])
     idle = best_us(registry.end_turn)
-    unheard = best_us(lambda: registry.fanout.on_run(b"c", run, first))
-    print(f"\nan idle end_turn: {idle:.2f} us; on_run that nobody hears: {unheard:.2f} us")
+    unheard = best_us(lambda: registry.fanout.on_runs(runs))
+    print(f"\nan idle end_turn: {idle:.2f} us; on_runs that nobody hears: {unheard:.2f} us")
 
 
 if __name__ == "__main__":

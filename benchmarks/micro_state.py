@@ -9,7 +9,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from riverbus.core.state.entries import BatchBuilder, decode_entry, encode_entry
+from riverbus.commands import Publish
+from riverbus.core.state.entries import decode_entry, encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import Kind
@@ -23,9 +24,8 @@ PAYLOAD = b"x" * 100
 def entries_of(run: int, channels: int) -> list[bytes]:
     found = []
     for at in range(ENTRIES // run):
-        builder = BatchBuilder(1)
-        builder.add_run(b"channel:%d" % (at % channels), Kind.PUBLISH, [PAYLOAD] * run)
-        found.append(encode_entry(at, [builder.finish(1)]))
+        batch = encode_batch(1, 1, [Publish(b"channel:%d" % (at % channels), Kind.PUBLISH, [PAYLOAD] * run)])
+        found.append(encode_entry(at, [batch]))
     return found
 
 

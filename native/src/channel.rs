@@ -3,10 +3,11 @@
 //! It decides nothing: core/state/channels/store.py says what is dropped, and when. The running hash of a shard covers
 //! the memory that is counted here. So neither the sizes of chunks nor the costs may change without a new level.
 
-pub mod append;
 mod chunks;
 pub mod excerpt;
+pub mod store;
 mod tail;
+pub mod trim;
 
 use std::io::Write;
 
@@ -196,13 +197,33 @@ impl Channel {
         Ok(freed)
     }
 
-    fn in_whole_nodes(&self, excess: u64, limit: u64, node_base: u64, node_entries: u64) -> u64 {
-        let (most, node) = (if limit == 0 { excess } else { excess.min(limit) }, node_entries.max(1));
-        if most >= self.length {
-            return self.length;
+    fn count_below(&self, py: Python<'_>, id: Id) -> PyResult<u64> {
+        let (mut count, mut index, mut head) = (0, self.base, self.head.unwrap_or_default());
+        while index < self.sealed(py) {
+            let whole = Trailer::of(self.chunk(py, index)?.as_bytes())?;
+            if whole.last >= id {
+                break;
+            }
+            (count, index, head) = (count + u64::from(whole.count - head.count), index + 1, Head::default());
         }
-        let in_oldest = node - self.added.saturating_sub(self.length).saturating_sub(node_base) % node;
-        most.checked_sub(in_oldest).map_or(0, |more| most - more % node)
+        let chunk = self.chunk(py, index)?;
+        while (head.offset as usize) < end_of_pieces(chunk.as_bytes()) {
+            let piece = Piece::at(chunk.as_bytes(), head.offset as usize)?;
+            if piece.id(head.skip) >= id {
+                break;
+            }
+            count += if piece.last() < id { piece.count.into() } else { id.1 - piece.first.1 } - u64::from(head.skip);
+            (head.offset, head.skip) = (head.offset + piece.size() as u32, 0);
+        }
+        Ok(count)
+    }
+
+    fn count_to_trim(&self, py: Python<'_>, how: trim::Trim<'_>, node_base: u64, derives_nodes: bool) -> PyResult<u64> {
+        trim::count(py, self, how, node_base, derives_nodes)
+    }
+
+    fn node_entries(&self, most: u64) -> u64 {
+        trim::node_entries(self, most)
     }
 
     fn drop_bytes(&mut self, excess: u64, garbage: &Garbage<'_>) -> PyResult<usize> {

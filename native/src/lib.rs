@@ -42,6 +42,7 @@
 //!
 //! `cargo test` needs no maturin (without the feature pyo3/extension-module the test binary links libpython).
 
+mod batch;
 mod channel;
 mod errors;
 mod ids;
@@ -76,15 +77,20 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<channel::Channel>()?;
     module.add_class::<channel::Head>()?;
     module.add_class::<channel::excerpt::Excerpt>()?;
+    module.add_class::<channel::store::ChannelStore>()?;
+    module.add_class::<channel::store::Cut>()?;
+    module.add_class::<channel::store::Retention>()?;
+    module.add_class::<batch::BatchCodec>()?;
+    module.add_class::<runs::Run>()?;
     module.add_class::<ids::Ids>()?;
     module.add_class::<pending::Pending>()?;
     module.add_class::<pending::PendingEntry>()?;
     module.add_class::<runs::Runs>()?;
     module.add_class::<tally::Tally>()?;
-    module.add_function(wrap_pyfunction!(channel::append::append_runs, module)?)?;
-    module.add_function(wrap_pyfunction!(channel::append::append_capped, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::trim::check_trim, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::trim::check_xadd, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
-    module.add_function(wrap_pyfunction!(runs::encode_runs, module)?)?;
+    module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;

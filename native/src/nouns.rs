@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyTuple, PyType};
+use pyo3::types::{PyBytes, PyTuple, PyType};
 
 /// ms, seq
 pub type Id = (u64, u64);
@@ -17,4 +17,9 @@ pub fn noun<'py>(class: &Bound<'py, PyType>, fields: impl IntoPyObject<'py>) -> 
 pub fn message_id(py: Python<'_>, id: Id) -> PyResult<Bound<'_, PyAny>> {
     static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
     noun(CLASS.import(py, "riverbus.messages", "MessageId")?, id)
+}
+
+/// `ms-seq`
+pub fn id_text(py: Python<'_>, (ms, seq): Id) -> Bound<'_, PyBytes> {
+    PyBytes::new(py, [itoa::Buffer::new().format(ms), "-", itoa::Buffer::new().format(seq)].concat().as_bytes())
 }

@@ -39,7 +39,7 @@ pub fn encode_fields<'a>(body: &'a mut Vec<u8>, fields: &[&[u8]]) -> PyResult<&'
 }
 
 /// None unless `encode_fields` can have made the body, of pairs.
-fn field_count(body: &[u8]) -> Option<usize> {
+pub fn field_count(body: &[u8]) -> Option<usize> {
     let (count, rest) = body.split_at_checked(LENGTH_BYTES)?;
     let count = length_of(count);
     let size: usize = items(rest, count)?.map(|item| Some(LENGTH_BYTES + item?.len())).sum::<Option<_>>()?;

@@ -1,194 +1,166 @@
-//! The runs of an entry (core/state/entries.py): how they are encoded, and the Python class `Runs`, which decodes them.
+//! The Python classes `Run`, consecutive messages to one channel, and `Runs`, the record of all that a batch appended.
 //!
-//! A run may be one message, and most nodes have neither its publisher nor a subscriber. So a run becomes a Python
-//! object only when somebody asks for it.
+//! Most nodes have neither a message's publisher nor a subscriber. So ids and payloads become objects only on demand.
 
-use std::io::Write;
-
-use pyo3::exceptions::{PyIndexError, PyLookupError, PyValueError};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyTuple, PyType};
+use pyo3::types::{PyBytes, PyDict, PyList, PySequence};
 
 use crate::nouns::{message_id, Id};
-use crate::payloads::{slices_of, split};
+use crate::payloads::{slices_of, split, LENGTH_BYTES};
 
-const OPCODE_RUN: u8 = 1;
+pub const KIND_XADD: u8 = 2;
 const RECORD_BYTES: usize = 33;
 
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.bytes(N)?.try_into().ok()
-    }
-
-    fn number(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    /// None for a run that is empty, or does not fit. The reader's bytes end at `end` of the entry.
-    fn run(&mut self, py: Python<'_>, end: usize) -> Option<Run> {
-        let [_, kind, low, high] = self.array()?;
-        let (count, body_bytes) = (self.number().filter(|count| *count > 0)?, self.number()?);
-        let channel = PyBytes::new(py, self.bytes(u16::from_le_bytes([low, high]).into())?).unbind();
-        let lengths_at = end - self.0.len();
-        self.bytes(4 * count as usize + body_bytes as usize)?;
-        Some(Run { channel, kind, count, body_bytes, lengths_at })
-    }
+#[derive(Clone, Copy)]
+pub enum Layout {
+    /// The data has `u32 lengths[count], bodies` at this offset.
+    Packed(usize),
+    /// The data is the only message, of this length.
+    Whole([u8; LENGTH_BYTES]),
 }
 
+#[pyclass(frozen, module = "riverbus._native")]
 pub struct Run {
+    #[pyo3(get)]
     pub channel: Py<PyBytes>,
+    #[pyo3(get)]
     pub kind: u8,
+    #[pyo3(get)]
     pub count: u32,
+    #[pyo3(get)]
     pub body_bytes: u32,
-    /// Where the entry has u32 lengths[count], then the bodies.
-    pub lengths_at: usize,
+    pub data: Py<PyBytes>,
+    pub layout: Layout,
 }
 
 impl Run {
-    fn adds_up(&self, data: &[u8]) -> bool {
-        let mut lengths = Reader(&data[self.lengths_at..]);
-        (0..self.count).filter_map(|_| lengths.number()).map(u64::from).sum::<u64>() == u64::from(self.body_bytes)
+    pub fn of_one(channel: Py<PyBytes>, kind: u8, body: Bound<'_, PyBytes>) -> PyResult<Run> {
+        let size = u32::try_from(body.as_bytes().len())?;
+        let layout = Layout::Whole(size.to_le_bytes());
+        Ok(Run { channel, kind, count: 1, body_bytes: size, data: body.unbind(), layout })
+    }
+
+    pub fn clone_ref(&self, py: Python<'_>) -> Run {
+        Run { channel: self.channel.clone_ref(py), data: self.data.clone_ref(py), ..*self }
+    }
+
+    /// The lengths and the bodies.
+    pub fn parts(&self, py: Python<'_>) -> (&[u8], &[u8]) {
+        let (data, lengths) = (self.data.as_bytes(py), LENGTH_BYTES * self.count as usize);
+        match &self.layout {
+            Layout::Packed(at) => data[*at..][..lengths + self.body_bytes as usize].split_at(lengths),
+            Layout::Whole(length) => (length, data),
+        }
     }
 }
 
-#[pyclass(sequence, module = "riverbus._native")]
-pub struct Runs {
-    pub data: Py<PyBytes>,
-    pub runs: Vec<Run>,
-    /// Of the runs that are applied so far: the id of the first message, or an error.
-    pub outcomes: Vec<Result<Id, Py<PyAny>>>,
-    #[pyo3(get)]
-    end: usize,
-    /// `Run` and `RunResult`
-    classes: (Py<PyType>, Py<PyType>),
+/// Writes `u32 lengths[count], bodies`.
+pub fn pack<'a>(out: &mut Vec<u8>, payloads: impl Iterator<Item = &'a [u8]> + Clone) {
+    payloads.clone().for_each(|payload| out.extend((payload.len() as u32).to_le_bytes()));
+    payloads.for_each(|payload| out.extend_from_slice(payload));
 }
 
-impl Runs {
-    pub fn accepted(&self) -> impl Iterator<Item = (&Run, Id)> {
-        self.runs.iter().zip(&self.outcomes).filter_map(|(run, outcome)| Some((run, *outcome.as_ref().ok()?)))
+#[pymethods]
+impl Run {
+    #[new]
+    fn new(channel: Py<PyBytes>, kind: u8, payloads: &Bound<'_, PySequence>) -> PyResult<Run> {
+        let count = match payloads.len()? {
+            0 => return Err(PyValueError::new_err("a publish of nothing")),
+            1 => return Run::of_one(channel, kind, payloads.get_item(0)?.cast_into()?),
+            count => count,
+        };
+        let mut packed = Vec::new();
+        pack(&mut packed, slices_of(&payloads.to_tuple()?)?.iter().copied());
+        let body_bytes = u32::try_from(packed.len() - LENGTH_BYTES * count)?;
+        let data = PyBytes::new(payloads.py(), &packed).unbind();
+        Ok(Run { channel, kind, count: count.try_into()?, body_bytes, data, layout: Layout::Packed(0) })
     }
 
-    fn at(&self, at: usize) -> PyResult<&Run> {
-        self.runs.get(at).ok_or_else(|| PyIndexError::new_err("no such run"))
+    fn payloads<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
+        match self.layout {
+            Layout::Packed(at) => split(py, self.data.as_bytes(py), at, self.count as usize, 0, None),
+            Layout::Whole(_) => PyList::new(py, [&self.data]),
+        }
     }
 }
+
+pub struct Appended {
+    pub run: Run,
+    pub first: Id,
+    /// The index in its batch of the operation that appended it.
+    pub operation: usize,
+    /// Does the running hash cover `first`? That of an XADD command is covered only as a part of its outcome.
+    pub is_hashed: bool,
+}
+
+#[pyclass(module = "riverbus._native")]
+#[derive(Default)]
+pub struct Runs(pub Vec<Appended>);
 
 #[pymethods]
 impl Runs {
     #[new]
-    fn new(
-        data: Bound<'_, PyBytes>,
-        at: usize,
-        end: usize,
-        kind_max: u8,
-        classes: (Py<PyType>, Py<PyType>),
-    ) -> PyResult<Runs> {
-        let (bytes, damaged) = (data.as_bytes(), PyValueError::new_err);
-        let (mut rest, mut runs) =
-            (Reader(bytes.get(at..end).ok_or_else(|| damaged("runs beyond the data"))?), Vec::new());
-        while rest.0.first() == Some(&OPCODE_RUN) {
-            let run = rest.run(data.py(), end).ok_or_else(|| damaged("a run does not fit its batch, or is empty"))?;
-            if run.kind > kind_max {
-                return Err(PyLookupError::new_err(format!("message of kind {}", run.kind)));
-            }
-            if !run.adds_up(bytes) {
-                return Err(damaged("lengths of messages do not add up to that of their run"));
-            }
-            runs.push(run);
-        }
-        Ok(Runs {
-            end: end - rest.0.len(),
-            outcomes: Vec::with_capacity(runs.len()),
-            runs,
-            data: data.unbind(),
-            classes,
-        })
+    fn new(py: Python<'_>, runs: Vec<(PyRef<'_, Run>, Id)>) -> Runs {
+        let all = runs.iter().zip(0..);
+        Runs(
+            all.map(|((run, first), operation)| Appended {
+                run: run.clone_ref(py),
+                first: *first,
+                operation,
+                is_hashed: true,
+            })
+            .collect(),
+        )
     }
 
     fn __len__(&self) -> usize {
-        self.runs.len()
+        self.0.len()
     }
 
-    fn __getitem__(&self, py: Python<'_>, at: usize) -> PyResult<Py<PyAny>> {
-        let (run, outcome) = (self.run(py, at)?, self.outcomes.get(at).map(Result::as_ref));
-        let first = outcome.and_then(Result::ok).map(|id| message_id(py, *id)).transpose()?;
-        self.classes.1.call1(py, (run, first, outcome.and_then(Result::err)))
+    fn between(&self, py: Python<'_>, start: usize, stop: usize) -> Runs {
+        let rest = &self.0[self.0.partition_point(|each| each.operation < start)..];
+        let some = rest.iter().take_while(|each| each.operation < stop);
+        Runs(some.map(|each| Appended { run: each.run.clone_ref(py), ..*each }).collect())
     }
 
-    fn run(&self, py: Python<'_>, at: usize) -> PyResult<Py<PyAny>> {
-        let run = self.at(at)?;
-        self.classes.0.call1(py, (&run.channel, run.kind, run.count, run.body_bytes, &self.data, run.lengths_at))
-    }
-
-    fn payloads<'py>(&self, py: Python<'py>, at: usize) -> PyResult<Bound<'py, PyList>> {
-        let run = self.at(at)?;
-        split(py, self.data.as_bytes(py), run.lengths_at, run.count as usize, 0, None)
-    }
-
-    #[getter]
-    fn messages(&self) -> u64 {
-        self.runs.iter().map(|run| u64::from(run.count)).sum()
-    }
-
-    fn next_unapplied(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        (self.outcomes.len() < self.runs.len()).then(|| self.run(py, self.outcomes.len())).transpose()
-    }
-
-    fn settle(&mut self, outcome: Bound<'_, PyAny>) -> PyResult<()> {
-        self.at(self.outcomes.len())?;
-        self.outcomes.push(if outcome.is_instance_of::<PyTuple>() {
-            Ok(outcome.extract()?)
-        } else {
-            Err(outcome.unbind())
-        });
-        Ok(())
-    }
-
-    fn effects<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        let mut packed = Vec::with_capacity(size_of::<Id>() * self.outcomes.len());
-        for outcome in &self.outcomes {
-            let numbers: &[u64] = if let Ok((ms, seq)) = *outcome { &[ms, seq] } else { &[0] };
-            numbers.iter().for_each(|number| packed.extend(number.to_le_bytes()));
-        }
-        PyBytes::new(py, &packed)
-    }
-
-    fn firsts<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
-        let (firsts, mut last) = (PyList::empty(py), None::<(Id, Bound<'py, PyAny>)>);
-        for (_, first) in self.accepted() {
-            // Most runs of an entry begin with the same id.
-            let id = last.filter(|(id, _)| *id == first).map_or_else(|| message_id(py, first), |(_, id)| Ok(id))?;
-            firsts.append(&id)?;
-            last = Some((first, id));
-        }
-        Ok(firsts)
-    }
-
-    fn named_in<'py>(&self, py: Python<'py>, tables: Option<Vec<Bound<'py, PyDict>>>) -> PyResult<Bound<'py, PyList>> {
+    #[pyo3(signature = (table = None))]
+    fn counts<'py>(&self, py: Python<'py>, table: Option<&Bound<'py, PyDict>>) -> PyResult<Bound<'py, PyList>> {
         let found = PyList::empty(py);
-        for (at, run) in self.runs.iter().enumerate() {
+        for Appended { run, .. } in &self.0 {
+            if table.map_or(Ok(true), |table| table.contains(&run.channel))? {
+                found.append((&run.channel, run.count))?;
+            }
+        }
+        Ok(found)
+    }
+
+    #[pyo3(signature = (tables = None, kinds = u8::MAX))]
+    fn select<'py>(
+        &self,
+        py: Python<'py>,
+        tables: Option<Vec<Bound<'py, PyDict>>>,
+        kinds: u8,
+    ) -> PyResult<Bound<'py, PyList>> {
+        let (found, mut last) = (PyList::empty(py), None::<(Id, Bound<'py, PyAny>)>);
+        for Appended { run, first, .. } in self.0.iter().filter(|each| kinds >> each.run.kind & 1 == 1) {
             let mut is_wanted = tables.is_none();
             for table in tables.iter().flatten() {
                 is_wanted = is_wanted || table.contains(&run.channel)?;
             }
             if is_wanted {
-                found.append((at, &run.channel, run.kind, run.count))?;
+                // Most runs of an entry begin with the same id.
+                let id = last.filter(|(id, _)| id == first).map_or_else(|| message_id(py, *first), |(_, id)| Ok(id))?;
+                found.append((&run.channel, run.kind, &id, run.payloads(py)?))?;
+                last = Some((*first, id));
             }
         }
         Ok(found)
     }
 
     fn records<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        let mut records = Vec::with_capacity(RECORD_BYTES * self.runs.len());
-        for (run, (ms, seq)) in self.accepted() {
+        let mut records = Vec::with_capacity(RECORD_BYTES * self.0.len());
+        for Appended { run, first: (ms, seq), .. } in &self.0 {
             records.extend((run.channel.bind(py).hash()? as i64).to_le_bytes());
             records.extend(ms.to_le_bytes());
             records.extend(seq.to_le_bytes());
@@ -198,25 +170,4 @@ impl Runs {
         }
         Ok(PyBytes::new(py, &records))
     }
-}
-
-#[pyfunction]
-pub fn encode_runs<'py>(runs: &Bound<'py, PyList>, size: usize) -> PyResult<Bound<'py, PyBytes>> {
-    PyBytes::new_with(runs.py(), size, |mut out| {
-        for run in runs {
-            let run = run.cast::<PyTuple>()?;
-            let channel: &[u8] = run.get_borrowed_item(0)?.extract()?;
-            let payloads = run.get_borrowed_item(2)?.cast::<PyList>()?.to_tuple();
-            let payloads = slices_of(&payloads)?;
-            let lengths = || payloads.iter().map(|payload| payload.len());
-            out.write_all(&[OPCODE_RUN, run.get_borrowed_item(1)?.extract()?])?;
-            out.write_all(&u16::try_from(channel.len())?.to_le_bytes())?;
-            out.write_all(&u32::try_from(payloads.len())?.to_le_bytes())?;
-            out.write_all(&u32::try_from(lengths().sum::<usize>())?.to_le_bytes())?;
-            out.write_all(channel)?;
-            lengths().try_for_each(|length| out.write_all(&(length as u32).to_le_bytes()))?;
-            payloads.iter().try_for_each(|payload| out.write_all(payload))?;
-        }
-        out.is_empty().then_some(()).ok_or_else(|| PyValueError::new_err("the runs have fewer bytes than was said"))
-    })
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use pyo3::prelude::*;
 
-use crate::runs::Runs;
+use crate::runs::{Appended, Runs};
 
 /// A channel's weight is its bytes, and so many more for each message.
 const MESSAGE_BYTES: u64 = 100;
@@ -48,7 +48,7 @@ impl Tally {
     }
 
     fn add_runs(&mut self, py: Python<'_>, runs: &Runs) {
-        for (run, _) in runs.accepted() {
+        for Appended { run, .. } in &runs.0 {
             self.add(run.channel.as_bytes(py), run.count.into(), run.body_bytes.into());
         }
     }

@@ -2,14 +2,13 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Self, final, overload
+from typing import Any, Self, TypeAlias, final, overload
 
-from riverbus.commands import Command, Publish, XAddCapped
-from riverbus.core.state.channels.channel import ChannelKey
+from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.channels.windows import Window
-from riverbus.core.state.entries import Run, RunResult
+from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.messages import BusError, EntryRun, MessageId, Reply
+from riverbus.messages import EntryRun, ErrorReply, MessageId, Reply
 from riverbus.peer_messages import PeerMessage, RaftMessage
 
 class RaftError(Exception): ...
@@ -219,7 +218,7 @@ class Channel:
     base: int
     head: Head | None
     is_explicit: bool  # a stream
-    stream: ChannelKey | None  # a stream's key
+    stream: StreamKey | None  # a stream's key
     def __new__(
         cls, queued: int, name: bytes, rule: Window, home: Window | None, epoch: int, last: tuple[int, int]
     ) -> Channel:
@@ -248,8 +247,11 @@ class Channel:
         """Adds messages with consecutive ids, given as u32 lengths and bodies. Returns the memory taken."""
     def drop_messages(self, count: int, garbage: list[bytes | None]) -> int:
         """Drops the `count` oldest messages."""
-    def in_whole_nodes(self, excess: int, limit: int, node_base: int, node_entries: int) -> int:
-        """How many of the `excess` oldest messages `~` trims: see streams/trimming.py. A `limit` of 0 is none."""
+    def count_below(self, id_: tuple[int, int], /) -> int: ...
+    def count_to_trim(self, how: Trim, node_base: int, derives_nodes: bool) -> int:
+        """Nodes are counted after `node_base` added entries. Unless derived, their size is `how.node_entries`."""
+    def node_entries(self, most: int) -> int:
+        """How many of its entries would be one node of a Redis stream."""
     def drop_bytes(self, excess: int, garbage: list[bytes | None]) -> int:
         """Drops the oldest messages until `excess` bytes or more are gone."""
     def drop_older(self, cut_ms: int, garbage: list[bytes | None], chunks_max: int) -> int:
@@ -332,42 +334,132 @@ class Pending:
     def is_sound(self) -> bool: ...
 
 @final
+class Run:
+    """Messages of one channel and kind. A decoded one keeps the bytes of its whole entry."""
+
+    channel: bytes
+    kind: int
+    count: int
+    body_bytes: int
+    def __new__(cls, channel: bytes, kind: int, payloads: Sequence[bytes]) -> Run: ...
+    def payloads(self) -> list[bytes]: ...
+
+@final
 class Runs:
-    """The runs at the start of `data[at:end]`. Once they are applied, it is the sequence of their results.
+    """All that a batch has appended, in order, each run with its first id."""
 
-    Raises ValueError for a damaged run, and LookupError for one of a higher kind.
-    """
-
-    end: int  # in `data`
-    messages: int
-    def __new__(
-        cls, data: bytes, at: int, end: int, kind_max: int, classes: tuple[type[Run], type[RunResult]]
-    ) -> Runs: ...
+    def __new__(cls, runs: Sequence[tuple[Run, MessageId]]) -> Runs: ...
     def __len__(self) -> int: ...
-    def __getitem__(self, at: int, /) -> RunResult: ...
-    def __iter__(self) -> Iterator[RunResult]: ...
-    def run(self, at: int) -> Run: ...
-    def payloads(self, at: int) -> list[bytes]: ...
-    def named_in(self, tables: Sequence[dict[bytes, Any]] | None) -> list[tuple[int, bytes, int, int]]:
-        """Place, channel, kind and count of each run whose channel is in one of the tables. With None, of all runs."""
-    def next_unapplied(self) -> Run | None: ...
-    def settle(self, outcome: MessageId | BusError) -> None:
-        """That run was appended with this first id, or refused."""
-    def effects(self) -> bytes:
-        """For the running hash, as u64: ms and seq of each run's first id, or one 0 for a refused run."""
-    def firsts(self) -> list[MessageId]:
-        """The first ids of the runs that were appended."""
+    def between(self, start: int, stop: int) -> Runs:
+        """Those of the batch's operations `[start:stop]`."""
+    def counts(self, table: dict[bytes, Any] | None = None) -> list[tuple[bytes, int]]:
+        """Channel and count of each run whose channel is in the table, or of all."""
+    def select(
+        self, tables: Sequence[dict[bytes, Any]] | None = None, kinds: int = ...
+    ) -> list[tuple[bytes, int, MessageId, list[bytes]]]:
+        """Likewise channel, kind, first id and payloads. `kinds` is a mask of 1 << kind."""
     def records(self) -> bytes:
-        """The journal's records of these (`RUN` in core/journal/pages.py)."""
+        """The journal's records (`RUN` in core/journal/pages.py)."""
 
-def append_runs(space: Keyspace, runs: Runs) -> tuple[int, int, int, int, int, int]:
-    """Appends the runs that are not applied yet, and trims their channels. It stops before an unusual one.
+class Retention:
+    """The part of a `Window` that an append obeys."""
 
-    Returns the arguments of `Store.count_growth`.
+    count: int
+    bytes: int
+    is_retired: bool
+
+@final
+class Cut:
+    """Counts what was dropped, by the reason, and what was refused. Not part of the replicated state."""
+
+    count: int
+    age: int
+    bytes: int
+    memory: int
+    memory_ms: int  # time of the newest message that was dropped for lack of memory
+    refused: int  # writes to keys and streams, for which not even history could make room
+    def refuse(self) -> bool:
+        """Returns False: there is no room."""
+
+_Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], MessageId | ErrorReply]
+
+class ChannelStore:
+    """The base of `Store`. Its methods keep the counters exact."""
+
+    def get(self, name: bytes) -> Channel | None: ...
+    def append(self, run: Run, time_ms: int, opener: _Open, space: Keyspace, /) -> MessageId | ErrorReply:
+        """Assigns ids, appends and trims. First calls `opener` for a stream, or a channel that needs `Store.open`."""
+    def append_entry(self, channel: Channel, body: bytes, time_ms: int, floor: tuple[int, int]) -> bytes:
+        """Appends to a stream. Returns the id: the lowest from `time_ms` on that is above the last one and `floor`."""
+    def is_ready(self, channel: Channel, key_epoch: int, floor: tuple[int, int], count: int) -> bool:
+        """True if the stream has entries and `count` more ids, and no snapshot needs a copy of it or its key."""
+    def trim(self, channel: Channel, added: int, added_bytes: int) -> None:
+        """Drops what exceeds the channel's rule, but only a bounded amount more than was added."""
+    def expire(self, channel: Channel, cut_ms: int, chunks_max: int = ...) -> None:
+        """Drops the messages of `cut_ms` and before."""
+    def drop_messages(self, channel: Channel, count: int) -> int: ...
+    def drop_chunk(self, channel: Channel) -> int: ...
+    def discard(self, channel: Channel) -> int:
+        """Drops all messages of a channel that stays."""
+    def count_out(self, channel: Channel, messages: int, size: int, memory: int, /) -> None: ...
+    def charge(self, memory: int) -> None:
+        """Counts that the keyspace holds so much more memory, or less."""
+
+    partitions: list[dict[bytes, Channel]]  # by the name's CRC-32
+    garbage: list[bytes | None]  # dropped, but not freed yet
+    cut: Cut
+    appended: Runs  # by the present batch
+    operation: int  # the index of the one that is being applied
+    applies_rules: bool  # False: an append drops nothing
+    epoch: int  # number of the latest snapshot
+    messages: int
+    bytes: int
+    memory_bytes: int
+    explicit_bytes: int  # the part of memory_bytes that keys and streams hold, which are never dropped
+    dropped: int  # messages that were ever dropped
+
+@final
+class BatchCodec:
+    """See core/state/entries.py. Consecutive publishes of one channel and kind are one operation, a run."""
+
+    def __new__(
+        cls,
+        publish: type[Publish],
+        encoders: dict[type, Any],
+        decoders: dict[int | None, Any],
+        explain: Callable[[int | None, bytes, BaseException], BaseException],
+        name_bytes_max: int,
+    ) -> BatchCodec: ...
+    def encode(self, origin: int, seq: int, commands: Sequence[object], command_bytes_max: int) -> bytes: ...
+    def decode(self, data: bytes, at: int, end: int) -> list[Any]:
+        """Raises ValueError for damaged framing, LookupError for newer framing, or what `explain` returns."""
+    def results(
+        self,
+        commands: Sequence[object],
+        outcomes: list[Any],
+        appended: Runs,
+        receivers: Callable[[bytes, int], int] | None,
+        refuse: Callable[[ErrorReply], object],
+    ) -> tuple[list[Any], list[int]]:
+        """For each command its outcome, or a publish's reply; and how many messages it has appended."""
+
+def apply_batch(
+    store: ChannelStore,
+    space: Keyspace,
+    operations: list[Any],
+    time_ms: int,
+    functions: tuple[dict[type, Any], _Open, Callable[[Any], tuple[int, ...]]],
+) -> tuple[list[Any], Runs, bytes]:
+    """Appends each run, and gives each other operation to the function of its type.
+
+    Returns the outcomes, what was appended, and the bytes for the running hash.
     """
 
-def append_capped(space: Keyspace, noun: XAddCapped, replies: list[Reply]) -> tuple[int, int, int, int, int, int]:
-    """The same for the XADDs that have no reply yet. It appends their ids to `replies`."""
+def check_trim(trim: Trim) -> None:
+    """Raises ValueError unless it has either a length or an id."""
+
+def check_xadd(command: XAdd) -> None:
+    """Raises ValueError for such a trim, or for a damaged body."""
 
 def most_fields(bodies: tuple[bytes, ...]) -> int:
     """The highest `field_count` of these bodies of XADD. Raises ValueError where `decode_fields` would."""
@@ -381,9 +473,6 @@ class Tally:
     def add(self, channel: bytes, messages: int, size: int, /) -> None: ...
     def add_runs(self, runs: Runs) -> None: ...
     def heaviest(self, count: int) -> list[tuple[bytes, tuple[int, int]]]: ...
-
-def encode_runs(runs: Sequence[tuple[bytes, int, list[bytes]] | Publish], size: int) -> bytes:
-    """A list of (channel, kind, payloads) as operations of a batch. It fails unless they take exactly `size` bytes."""
 
 def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | None = None, /) -> list[bytes]:
     """`keep` messages, or all, after the first `skip` ones of `u32 lengths[count], bodies` at `lengths_at`.

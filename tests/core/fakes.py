@@ -14,7 +14,6 @@ from typing import Any
 
 import hiredis
 
-from riverbus._native import Runs
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
@@ -24,10 +23,10 @@ from riverbus.core.health import data_status, sessions_status
 from riverbus.core.local.state import LocalState
 from riverbus.core.ports import Done, NodeAddress, Topology, Written
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.batches import encode_batch, results_of
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.batches import results_of
+from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.machine import StateMachine, WriteResult
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import NONE, ChannelRule, Rules
 from riverbus.core.status import Status
 from riverbus.core.writes import Write, hand_out, split, split_by_shard, submit_one
@@ -35,6 +34,7 @@ from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import ROWS, noun_of
 from riverbus.wire.redis.users import categories_of
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import machine_at
 
 RESP2 = Resp2Encoder()
@@ -262,19 +262,15 @@ class FakeNode:
                 writes.append(write)
         machine, sessions = self.machines[shard], self.registry
         commands = [command for write in writes for command in write.commands]
-        applied = machine.apply(machine.applied_index + 1, encode_entry(self.wall_ms(), [encode_batch(1, 1, commands)]))
+        applied = machine.apply(
+            machine.applied_index + 1,
+            encode_entry(self.wall_ms(), [encode_batch(1, 1, commands)]),
+            sessions.applied.wants_events,
+        )
         self.local.push_view(shard)
         hand_out(writes, *results_of(applied.results[0], commands, sessions.fanout), sessions.counters)
-        results = applied.results[0].results
-        if isinstance(results, Runs):
-            sessions.fanout.on_runs(results)
-            results = []
-        for result in results:
-            if isinstance(result, WriteResult):
-                sessions.applied.on_write(result)
-            elif result.first is not None:
-                sessions.fanout.on_run(result.run.channel, result.run, result.first)
-        sessions.applied.on_events(applied.events)
+        sessions.applied.on_batch(applied.results[0])
+        sessions.applied.on_entry(applied)
 
     def release_passwords(self) -> None:
         checks, self.password_checks = self.password_checks, []

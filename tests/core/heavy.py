@@ -41,13 +41,14 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import StringKey
 from riverbus.core.state.levels import LEVEL
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import FOREVER, START_MS, machine_at
 
 PENDING = 40_000

@@ -11,11 +11,12 @@ from typing import Annotated, NamedTuple, Protocol
 from annotated_types import Interval
 from hypothesis import strategies as st
 
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.fuzz import earlier, hint
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, MessageId
+from tests.core.state.batches import BatchBuilder
 
 CHANNEL = b"window"
 Milliseconds = Annotated[int, Interval(ge=0, le=3)]

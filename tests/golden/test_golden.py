@@ -14,9 +14,10 @@ from typing import NamedTuple, get_args
 import pytest
 
 import riverbus
+from riverbus._native import Run
 from riverbus.commands import Transaction
 from riverbus.core.state.backup import BackupReader, states
-from riverbus.core.state.entries import RulesOp, Run, WriteOp, decode_entry
+from riverbus.core.state.entries import decode_entry
 from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import TYPES
@@ -25,6 +26,7 @@ from riverbus.core.state.restore import Restore
 from riverbus.core.state.rules import Rules
 from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
+from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
@@ -42,13 +44,7 @@ def meaning_of(data: bytes) -> NamedTuple | Rules:
     """What an entry of one operation says."""
     [batch] = decode_entry(data).batches
     [op] = batch.ops
-    match op:
-        case Run():
-            return Messages(op.channel, op.kind, op.payloads())
-        case RulesOp():
-            return op.rules
-        case WriteOp():
-            return op.noun
+    return Messages(op.channel, op.kind, op.payloads()) if isinstance(op, Run) else op
 
 
 @each_set
@@ -72,9 +68,9 @@ def test_transactions_that_level_5_left_half_done_replay_so_and_level_6_refuses_
     def replies_in(name):
         machine = StateMachine(Rules())
         for index, (_, data) in enumerate(entries_of(Path(__file__).with_name(name)), 1):
-            [batch] = machine.apply(index, data).results
+            [result] = results_in(machine.apply(index, data))
             if getattr(meaning_of(data), "commands", None) in (TOO_MUCH.commands, OVERTAKEN.commands):
-                yield plain(batch.results[0].reply)
+                yield plain(result.reply)
 
     half_done = [[1, OUT_OF_MEMORY.text], [1, TOO_SMALL]]
     assert list(replies_in("zzz-level-5")) == half_done

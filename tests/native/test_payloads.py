@@ -8,11 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import Runs, split
+from riverbus._native import split
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.entries import Run, RunResult
-from riverbus.messages import PUBLISH, XADD, EntryRun
+from riverbus.core.state.entries import CODEC, DamagedEntry, UnknownEntry
+from riverbus.messages import XADD, EntryRun
 from riverbus.wire.redis.encoders import Resp2Encoder
+from tests.core.state.batches import packed
 
 PAYLOADS = st.lists(st.binary(max_size=20), min_size=1, max_size=12)
 SIZES = st.integers(0, 40) | st.sampled_from([2**32, 2**62, 2**64 - 1])
@@ -22,13 +23,13 @@ SIZES = st.integers(0, 40) | st.sampled_from([2**32, 2**62, 2**64 - 1])
 def test_split_gives_the_messages_that_are_asked_for(
     payloads: list[bytes], before: bytes, behind: bytes, skip: int, keep: int | None
 ) -> None:
-    data = before + Run.of(b"c", PUBLISH, payloads).data + behind
+    data = before + packed(payloads) + behind
     assert split(data, len(before), len(payloads), skip, keep) == payloads[skip:][:keep]
 
 
 @given(PAYLOADS, st.data())
 def test_what_is_cut_short_is_refused(payloads: list[bytes], data: st.DataObject) -> None:
-    run, fields = Run.of(b"c", PUBLISH, payloads).data, encode_fields(payloads * 2)
+    run, fields = packed(payloads), encode_fields(payloads * 2)
     with pytest.raises(ValueError, match="do not fit"):
         split(run[: data.draw(st.integers(0, len(run) - 1))], 0, len(payloads))
     with pytest.raises(ValueError, match="do not fit"):
@@ -41,5 +42,5 @@ def test_no_bytes_and_no_numbers_make_them_panic(data: bytes, at: int, count: in
         assert sum(map(len, split(data, at, count, skip, keep))) <= len(data)
     with suppress(ValueError):
         Resp2Encoder().encode(EntryRun((at, count), XADD, [data]))
-    with suppress(ValueError, LookupError):
-        assert at <= Runs(b"\1" + data, at, count, 2, (Run, RunResult)).end <= count
+    with suppress(ValueError, LookupError, DamagedEntry, UnknownEntry):
+        assert len(CODEC.decode(b"\1" + data, at, count)) <= count - at

@@ -13,7 +13,6 @@ from unittest.mock import patch
 from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
 from riverbus.core.consensus.route import Route
-from riverbus.core.state import execute
 from riverbus.core.state.idempotency.producers import Used
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
@@ -92,7 +91,7 @@ def claimed_too_early() -> Iterator[None]:
     def greedy(space: Keyspace, noun: XAutoClaim) -> Outcome:
         return deliveries.xautoclaim(space, noun._replace(min_idle_ms=noun.min_idle_ms // 4))
 
-    with patch.dict(execute._WRITES, {XAutoClaim: greedy}):
+    with patch.dict("riverbus.core.state.machine._APPLIERS", {XAutoClaim: greedy}):
         yield
 
 
@@ -130,14 +129,14 @@ def numbers_lost_in_a_snapshot() -> Iterator[None]:
 
 @contextmanager
 def numbers_of_a_bundle_forgotten() -> Iterator[None]:
-    """Only the numbers of runs that come alone are remembered."""
-    publish_runs = execute._publish_runs
+    """Only the numbers of the first run of a batch are remembered."""
+    remember = Keyspace.remember_run
 
-    def forgetful(*args: Any) -> Outcome:
-        with patch.object(Keyspace, "remember_run"):
-            return publish_runs(*args)
+    def forgetful(space: Keyspace, *args: Any) -> None:
+        if not space.store.operation:
+            remember(space, *args)
 
-    with patch.object(execute, "_publish_runs", forgetful):
+    with patch.object(Keyspace, "remember_run", forgetful):
         yield
 
 

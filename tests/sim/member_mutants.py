@@ -15,7 +15,6 @@ from riverbus.core.consensus.membership import ConfChange, RaftGroup, Ripeness, 
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.core.leaving import Leaving
-from riverbus.core.state import execute
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.roster import Roster, from_bytes
 from riverbus.peer_messages import PeerMessage, RaftMessage
@@ -51,7 +50,7 @@ def last_writer_wins() -> Iterator[None]:
         space.roster = from_bytes(noun.table)
         return 1
 
-    with patch.dict(execute._WRITES, {RosterSet: roster_set}):
+    with patch.dict("riverbus.core.state.machine._APPLIERS", {RosterSet: roster_set}):
         yield
 
 

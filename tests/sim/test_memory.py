@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.state.entries import Run, RunResult
 from riverbus.messages import PUBLISH, MessageId
 from riverbus.sim.checkers import Event, check
 from riverbus.sim.excuses import EarlyEntry, count_unread, without_excused, without_lost
@@ -56,7 +55,7 @@ def test_nodes_that_outlive_a_majority_take_back_what_it_has_forgotten() -> None
 
 def test_an_entry_that_was_applied_early_may_be_lost_only_near_a_loss_of_a_majority() -> None:
     first = MessageId(1000, 0)
-    lost = EarlyEntry(5.0, 1, 0, 9, [RunResult(Run.of(b"c", PUBLISH, [b"x", b"y"]), first, None)])
+    lost = EarlyEntry(5.0, 1, 0, 9, [(b"c", PUBLISH, first, [b"x", b"y"])])
     events = [Event(5.0, 5.0, "s", "deliver", "c", at, id=first.plus(at)) for at in range(3)]
     assert without_lost(events, [lost], [5.5]) == (events[2:], [])
     assert [violation.rule for violation in without_lost(events, [lost], [9.0])[1]] == ["C1"]

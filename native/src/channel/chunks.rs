@@ -30,8 +30,8 @@ pub struct Piece<'a> {
     pub kind: u8,
     pub count: u32,
     pub body_bytes: u32,
-    /// u32 lengths[count], bodies
-    packed: &'a [u8],
+    pub lengths: &'a [u8],
+    pub bodies: &'a [u8],
 }
 
 impl<'a> Piece<'a> {
@@ -39,7 +39,8 @@ impl<'a> Piece<'a> {
     pub fn new(first: Id, kind: u8, count: u32, body_bytes: u32, data: &'a [u8]) -> PyResult<Piece<'a>> {
         let has_ids = count > 0 && first.1.checked_add(u64::from(count - 1)).is_some();
         let packed = data.get(..LENGTH_BYTES * count as usize + body_bytes as usize).filter(|_| has_ids);
-        Ok(Piece { first, kind, count, body_bytes, packed: packed.ok_or_else(damaged)? })
+        let (lengths, bodies) = packed.ok_or_else(damaged)?.split_at(LENGTH_BYTES * count as usize);
+        Ok(Piece { first, kind, count, body_bytes, lengths, bodies })
     }
 
     pub fn at(chunk: &'a [u8], offset: usize) -> PyResult<Piece<'a>> {
@@ -48,8 +49,16 @@ impl<'a> Piece<'a> {
         Piece::new(id_at(&header, 0)?, header[16], number_at(&header, 17)?, number_at(&header, 21)?, data)
     }
 
+    /// The piece without its oldest messages.
+    pub fn skip(&self, skip: u32) -> Piece<'a> {
+        let (count, body_bytes) = (self.count - skip, self.lengths(skip).sum());
+        let lengths = &self.lengths[LENGTH_BYTES * skip as usize..];
+        let bodies = &self.bodies[self.bodies.len() - body_bytes as usize..];
+        Piece { first: self.id(skip), kind: self.kind, count, body_bytes, lengths, bodies }
+    }
+
     pub fn size(&self) -> usize {
-        HEADER_BYTES + self.packed.len()
+        HEADER_BYTES + self.lengths.len() + self.bodies.len()
     }
 
     pub fn id(&self, at: u32) -> Id {
@@ -61,8 +70,7 @@ impl<'a> Piece<'a> {
     }
 
     pub fn lengths(&self, skip: u32) -> impl Iterator<Item = u32> + use<'a> {
-        let all = self.packed[..LENGTH_BYTES * self.count as usize].chunks_exact(LENGTH_BYTES);
-        all.skip(skip as usize).map(|length| length_of(length) as u32)
+        self.lengths.chunks_exact(LENGTH_BYTES).skip(skip as usize).map(|length| length_of(length) as u32)
     }
 
     pub fn write(&self, out: &mut impl std::io::Write) -> std::io::Result<()> {
@@ -70,7 +78,8 @@ impl<'a> Piece<'a> {
         out.write_all(&[self.kind])?;
         out.write_all(&self.count.to_le_bytes())?;
         out.write_all(&self.body_bytes.to_le_bytes())?;
-        out.write_all(self.packed)
+        out.write_all(self.lengths)?;
+        out.write_all(self.bodies)
     }
 }
 

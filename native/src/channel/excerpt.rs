@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
 
 use crate::channel::chunks::{Piece, HEADER_BYTES};
+use crate::channel::store::next_id;
 use crate::channel::Channel;
 use crate::nouns::{message_id, noun, Id};
 use crate::payloads::{damaged, split};
@@ -46,16 +47,12 @@ impl Excerpt {
     }
 }
 
-fn next((ms, seq): Id) -> Option<Id> {
-    seq.checked_add(1).map(|seq| (ms, seq)).or(ms.checked_add(1).map(|ms| (ms, 0)))
-}
-
 #[pymethods]
 impl Excerpt {
     #[new]
     fn new(py: Python<'_>, channel: &Channel, mut after: Id, count_max: usize, bytes_max: u64) -> PyResult<Excerpt> {
         let mut found = Excerpt::default();
-        while let Some((ms, seq)) = next(after).filter(|_| after < (channel.last_ms, channel.last_seq)) {
+        while let Some((ms, seq)) = next_id(after, 0, 1).filter(|_| after < (channel.last_ms, channel.last_seq)) {
             let Some((chunk, mut offset, skip, end)) = channel.seek(py, ms, seq)? else { break };
             let mut skip = skip as u32;
             while offset < end {

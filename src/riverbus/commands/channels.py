@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, NamedTuple
 
+from riverbus.commands.bounds import Name
 from riverbus.commands.facts import Order, Subjects, command
 from riverbus.messages import MessageId
 
@@ -23,7 +24,7 @@ class BusChannels(NamedTuple):
 class Erase(NamedTuple):
     """Erases the messages with these ids, or all messages, from channels and streams. Reply: how many there were."""
 
-    channels: tuple[bytes, ...]
+    channels: tuple[Name, ...]
     ids: tuple[MessageId, ...] = ()
 
 

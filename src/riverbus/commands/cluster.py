@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.commands.bounds import Count
 from riverbus.commands.facts import command
 
 
@@ -22,7 +23,7 @@ class RosterSet(NamedTuple):
 class LevelSet(NamedTuple):
     """What this shard's log may hold from now on (core/state/levels.py). A level never falls. Reply: the level."""
 
-    level: int
+    level: Count
 
 
 @command("", log=96)

@@ -10,8 +10,9 @@ agree whatever their configurations say. Fields are only ever added at a noun's 
 
 from __future__ import annotations
 
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
+from riverbus.commands.bounds import Count, Name, Space
 from riverbus.commands.facts import command
 from riverbus.limits import DURABLE_EXACT_MAX
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
@@ -20,8 +21,8 @@ from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 class DurableTarget(NamedTuple):
     """The channel, pattern or shard channel of a subscription."""
 
-    space: Annotated[str, ("channel", "pattern", "shard")]
-    name: bytes
+    space: Space
+    name: Name
 
 
 class DurablePlace(NamedTuple):
@@ -32,7 +33,7 @@ class DurablePlace(NamedTuple):
     """
 
     id: MessageId
-    exact: tuple[tuple[bytes, MessageId], ...] = ()
+    exact: tuple[tuple[Name, MessageId], ...] = ()
 
     def of(self, channel: bytes) -> MessageId:
         """The id after which to go on in a channel that matches the pattern."""
@@ -49,20 +50,20 @@ class DurableOpen(NamedTuple):
     A target without a cursor gets one at the place that the shard is at.
     """
 
-    user: bytes
-    durable: bytes
-    token: int
-    keep_ms: int
+    user: Name
+    durable: Name
+    token: Count
+    keep_ms: Count
     targets: tuple[DurableTarget, ...]
 
 
 class DurableCursor(NamedTuple):
     """How far a connection has come. `place` None: the name's subscription was ended (UNSUBSCRIBE)."""
 
-    user: bytes
-    durable: bytes
-    token: int
-    keep_ms: int
+    user: Name
+    durable: Name
+    token: Count
+    keep_ms: Count
     target: DurableTarget
     place: DurablePlace | None
 

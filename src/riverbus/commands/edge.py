@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.commands.bounds import U64, Count, Name, Value, Word
 from riverbus.commands.facts import command
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
@@ -20,10 +21,10 @@ class Attendee(NamedTuple):
     without a name only makes the channel an occupied one.
     """
 
-    channel: bytes
-    member: bytes
-    info: bytes = b""
-    hooks: int = 0
+    channel: Name
+    member: Name
+    info: Value = b""
+    hooks: Count = 0
 
 
 @command("", log=97)
@@ -33,24 +34,24 @@ class Attend(NamedTuple):
     Reply: a `MemberChange` for each one that nobody held before, or that nobody holds any more.
     """
 
-    origin: int
+    origin: U64
     come: tuple[Attendee, ...] = ()
-    gone: tuple[tuple[bytes, bytes], ...] = ()  # channel and member
+    gone: tuple[tuple[Name, Name], ...] = ()  # channel and member
 
 
 @command("", log=98)
 class Dismiss(NamedTuple):
     """All pages of a user must go, on whatever node. `user` is the user's own channel. Reply: 1."""
 
-    user: bytes
+    user: Name
 
 
 class Hook(NamedTuple):
     """An event for webhooks. `more` is a JSON object with its fields other than `name` and `channel`."""
 
-    name: str
-    channel: bytes
-    more: bytes = b"{}"
+    name: Word
+    channel: Name
+    more: Value = b"{}"
 
 
 @command("", log=99)
@@ -64,7 +65,7 @@ class QueueHooks(NamedTuple):
 class HooksSent(NamedTuple):
     """These hooks need not be posted any more. Reply: how many of them were waiting."""
 
-    numbers: tuple[int, ...]
+    numbers: tuple[Count, ...]
 
 
 @command("", log=120)
@@ -74,8 +75,8 @@ class HooksSeen(NamedTuple):
     Reply: how many were queued, or 0.
     """
 
-    origin: int
-    sequence: int
+    origin: U64
+    sequence: Count
     hooks: tuple[Hook, ...]
 
 
@@ -83,7 +84,7 @@ class HooksSeen(NamedTuple):
 class CountSubscribers(NamedTuple):
     """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
-    counts: tuple[tuple[bytes, int], ...]
+    counts: tuple[tuple[Name, Count], ...]
 
 
 @command("", log=122)
@@ -93,34 +94,34 @@ class PageOpen(NamedTuple):
     Reply: the page's `Place`, or None if there was no room for it.
     """
 
-    page: bytes
-    socket: bytes
-    origin: int
-    mark: tuple[int, ...]
+    page: Name
+    socket: Name
+    origin: U64
+    mark: tuple[Count, ...]
 
 
 @command("", log=123)
 class PageLeft(NamedTuple):
     """A page's connection is gone. Without `mark` all stays as `PageOpen` found it. Reply: 1 if it has no newer one."""
 
-    page: bytes
-    socket: bytes
-    mark: tuple[int, ...] = ()
-    digests: tuple[int, ...] | None = None
+    page: Name
+    socket: Name
+    mark: tuple[Count, ...] = ()
+    digests: tuple[Count, ...] | None = None
 
 
 @command("", log=124)
 class PagesAt(NamedTuple):
     """All pages of a node's life that were opened up to `number` have come as far as `mark`. Reply: 1."""
 
-    origin: int
-    number: int
-    mark: tuple[int, ...]
+    origin: U64
+    number: Count
+    mark: tuple[Count, ...]
 
 
 @command("", log=125)
 class PagesLost(NamedTuple):
     """A life of a node is over, and these were its pages. Reply: how many of them have no other node yet."""
 
-    origin: int
-    pages: tuple[bytes, ...]
+    origin: U64
+    pages: tuple[Name, ...]

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
+from riverbus.commands.bounds import I64, Count, NackMode, Name, References
 from riverbus.commands.facts import READ, WRITE, Order, ShardOf, command
-from riverbus.commands.streams import References
 from riverbus.messages import MessageId
 
 
@@ -14,41 +14,41 @@ from riverbus.messages import MessageId
 class XGroupCreate(NamedTuple):
     """`after` None: `$`."""
 
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
     after: MessageId | None
     mkstream: bool = False
-    entries_read: int | None = None
+    entries_read: I64 | None = None
 
 
 @command("xgroup|setid", Order.WRITE, keys=WRITE, log=9)
 class XGroupSetId(NamedTuple):
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
     after: MessageId | None
-    entries_read: int | None = None
+    entries_read: I64 | None = None
 
 
 @command("xgroup|destroy", Order.WRITE, keys=WRITE, log=10, frees_space=True)
 class XGroupDestroy(NamedTuple):
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
 
 
 @command("xgroup|createconsumer", Order.WRITE, keys=WRITE, log=11)
 class XGroupCreateConsumer(NamedTuple):
-    key: bytes
-    group: bytes
-    consumer: bytes
+    key: Name
+    group: Name
+    consumer: Name
 
 
 @command("xgroup|delconsumer", Order.WRITE, keys=WRITE, log=12, frees_space=True)
 class XGroupDelConsumer(NamedTuple):
     """Reply: how many entries it had pending."""
 
-    key: bytes
-    group: bytes
-    consumer: bytes
+    key: Name
+    group: Name
+    consumer: Name
 
 
 def _order_of_read(noun: XReadGroup, shard_of: ShardOf) -> Order:
@@ -64,20 +64,20 @@ class XReadGroup(NamedTuple):
     `claim_ms` (Redis 8.4): pending entries idle at least so long come first, as [id, fields, idle ms, deliveries].
     """
 
-    group: bytes
-    consumer: bytes
-    keys: tuple[bytes, ...]
+    group: Name
+    consumer: Name
+    keys: tuple[Name, ...]
     after: tuple[MessageId | None, ...]
-    limit: int | None = None
-    block_ms: int | None = None
+    limit: Count | None = None
+    block_ms: Count | None = None
     no_ack: bool = False
-    claim_ms: int | None = None
+    claim_ms: Count | None = None
 
 
 @command("xack", Order.WRITE, keys=WRITE, log=14, is_plain=lambda it: len(it.ids) < 16, frees_space=True)
 class XAck(NamedTuple):
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
     ids: Sequence[MessageId]  # a tuple, or the native `Ids`
 
 
@@ -85,8 +85,8 @@ class XAck(NamedTuple):
 class BusAck(NamedTuple):
     """Like XACK. Then it drops old messages that all groups are done with, and that the rule no longer keeps."""
 
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
     ids: Sequence[MessageId] = ()
 
 
@@ -94,8 +94,8 @@ class BusAck(NamedTuple):
 class XAckDel(NamedTuple):
     """Redis 8.2. The reply is like XDELEX's, with -1 for an id that is not pending in this group."""
 
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
     references: References
     ids: tuple[MessageId, ...]
 
@@ -104,24 +104,24 @@ class XAckDel(NamedTuple):
 class XNack(NamedTuple):
     """Redis 8.8. `deliveries` None: as `mode` has it. Reply: how many entries have no consumer now that had one."""
 
-    key: bytes
-    group: bytes
-    mode: Annotated[str, ("silent", "fail", "fatal")]
+    key: Name
+    group: Name
+    mode: NackMode
     ids: tuple[MessageId, ...]
-    deliveries: int | None = None
+    deliveries: Count | None = None
     force: bool = False
 
 
 @command("xclaim", Order.WRITE, keys=WRITE, log=15)
 class XClaim(NamedTuple):
-    key: bytes
-    group: bytes
-    consumer: bytes
-    min_idle_ms: int
+    key: Name
+    group: Name
+    consumer: Name
+    min_idle_ms: Count
     ids: tuple[MessageId, ...]
-    idle_ms: int | None = None
-    time_ms: int | None = None
-    retry_count: int | None = None
+    idle_ms: I64 | None = None
+    time_ms: I64 | None = None
+    retry_count: I64 | None = None
     force: bool = False
     just_id: bool = False
     last_id: MessageId | None = None
@@ -131,12 +131,12 @@ class XClaim(NamedTuple):
 class XAutoClaim(NamedTuple):
     """Reply: [where to go on, entries or ids, ids that were deleted]."""
 
-    key: bytes
-    group: bytes
-    consumer: bytes
-    min_idle_ms: int
+    key: Name
+    group: Name
+    consumer: Name
+    min_idle_ms: Count
     start: MessageId
-    limit: int = 100
+    limit: Count = 100
     just_id: bool = False
 
 
@@ -144,25 +144,25 @@ class XAutoClaim(NamedTuple):
 class XPending(NamedTuple):
     """A read. If `limit` is None, the reply is the summary, and the other options are ignored. Ends are inclusive."""
 
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name
     first: MessageId | None = None
     last: MessageId | None = None
-    limit: int | None = None
-    consumer: bytes | None = None
-    min_idle_ms: int = 0
+    limit: Count | None = None
+    consumer: Name | None = None
+    min_idle_ms: Count = 0
 
 
 @command("xinfo|groups", Order.READ, keys=READ, log=65)
 class XInfoGroups(NamedTuple):
     """A read."""
 
-    key: bytes
+    key: Name
 
 
 @command("xinfo|consumers", Order.READ, keys=READ, log=66)
 class XInfoConsumers(NamedTuple):
     """A read."""
 
-    key: bytes
-    group: bytes
+    key: Name
+    group: Name

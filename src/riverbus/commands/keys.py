@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
+from riverbus.commands.bounds import I64, Condition, Count, Name, ObjectFact, Pattern, Value, Word
 from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Subjects, command
 
 _TTL_NAMES = {(True, False): "ttl", (False, False): "pttl", (True, True): "expiretime", (False, True): "pexpiretime"}
@@ -13,31 +14,31 @@ _TTL_NAMES = {(True, False): "ttl", (False, False): "pttl", (True, True): "expir
 class Del(NamedTuple):
     """DEL and UNLINK (`command`). Reply: how many there were."""
 
-    keys: tuple[bytes, ...]
-    command: str = "del"
+    keys: tuple[Name, ...]
+    command: Word = "del"
 
 
 @command(order=Order.READ, keys=EXISTS, log=70)
 class Exists(NamedTuple):
     """A read. EXISTS and TOUCH (`command`); a key that is named twice counts twice."""
 
-    keys: tuple[bytes, ...]
-    command: str = "exists"
+    keys: tuple[Name, ...]
+    command: Word = "exists"
 
 
 @command("type", Order.READ, keys=EXISTS, log=71)
 class Type(NamedTuple):
     """A read. Reply: Status none | string | stream."""
 
-    key: bytes
+    key: Name
 
 
 @command("keys", Order.READ, log=72)
 class Keys(NamedTuple):
     """A read of the whole shard."""
 
-    pattern: bytes
-    database: int = 0
+    pattern: Pattern
+    database: Count = 0
 
 
 @command("scan", Order.READ, log=73)
@@ -48,26 +49,26 @@ class Scan(NamedTuple):
     hint. `type` (lower case) None: any.
     """
 
-    cursor: int
-    pattern: bytes | None = None
-    limit: int = 10
-    type: bytes | None = None
-    database: int = 0
+    cursor: Count
+    pattern: Pattern | None = None
+    limit: Count = 10
+    type: Pattern | None = None
+    database: Count = 0
 
 
 @command("randomkey", Order.READ, log=74)
 class RandomKey(NamedTuple):
     """A read of one shard. `choice` picks the key, modulo the number of keys. Reply: a key or null."""
 
-    choice: int
-    database: int = 0
+    choice: Count
+    database: Count = 0
 
 
 @command("dbsize", Order.READ, log=75)
 class DbSize(NamedTuple):
     """A read of one shard."""
 
-    database: int = 0
+    database: Count = 0
 
 
 @command(order=Order.WRITE, log=21, frees_space=True)
@@ -77,7 +78,7 @@ class FlushAll(NamedTuple):
     Before there were several databases it was FLUSHDB, too (`command`), which leaves the channels alone.
     """
 
-    command: str = "flushall"
+    command: Word = "flushall"
 
 
 @command("flushdb", Order.WRITE, log=101, frees_space=True)
@@ -87,8 +88,8 @@ class FlushDatabase(NamedTuple):
     In a transaction it `is_whole`: one step, answered by OK.
     """
 
-    database: int = 0
-    cursor: int = 0
+    database: Count = 0
+    cursor: Count = 0
     is_whole: bool = False
 
 
@@ -100,8 +101,8 @@ def _renamed(noun: Rename) -> Subjects:
 class Rename(NamedTuple):
     """RENAME: Status OK; RENAMENX (`nx`): 1, or 0 if the new key is there."""
 
-    key: bytes
-    new_key: bytes
+    key: Name
+    new_key: Name
     nx: bool = False
 
 
@@ -109,16 +110,16 @@ class Rename(NamedTuple):
 class Move(NamedTuple):
     """Moves a key to the database `to`. Reply: 1, or 0 if the key is not here, or exists there already."""
 
-    key: bytes
-    to: int
+    key: Name
+    to: Count
 
 
 @command(lambda it: f"object|{it.subcommand}", Order.READ, keys=EXISTS, log=76)
 class Object(NamedTuple):
     """A read."""
 
-    subcommand: Annotated[str, ("encoding", "refcount", "idletime", "freq")]
-    key: bytes
+    subcommand: ObjectFact
+    key: Name
 
 
 @command(order=Order.WRITE, keys=WRITE, log=23, is_plain=True, frees_space=True)
@@ -128,25 +129,25 @@ class Expire(NamedTuple):
     `command` is the name for the error text of a time that does not fit.
     """
 
-    key: bytes
-    ms: int
+    key: Name
+    ms: I64
     is_absolute: bool
-    condition: Annotated[str, ("", "nx", "xx", "gt", "lt", "xxgt", "xxlt")] = ""
-    command: str = "expire"
+    condition: Condition = ""
+    command: Word = "expire"
 
 
 @command(lambda it: _TTL_NAMES[it.in_seconds, it.is_absolute], Order.READ, keys=READ, log=77)
 class Ttl(NamedTuple):
     """A read. TTL (in_seconds), PTTL, EXPIRETIME (is_absolute, in_seconds), PEXPIRETIME."""
 
-    key: bytes
+    key: Name
     in_seconds: bool
     is_absolute: bool = False
 
 
 @command("persist", Order.WRITE, keys=WRITE, log=24, is_plain=True)
 class Persist(NamedTuple):
-    key: bytes
+    key: Name
 
 
 @command(
@@ -161,15 +162,15 @@ class SetString(NamedTuple):
     Reply: Status OK, or null if NX or XX held it back; with `get` the old value or null. `command` is for errors.
     """
 
-    key: bytes
-    value: bytes
-    expire_ms: int | None = None
+    key: Name
+    value: Value
+    expire_ms: I64 | None = None
     is_absolute: bool = False
     keep_ttl: bool = False
     nx: bool = False
     xx: bool = False
     get: bool = False
-    command: str = "set"
+    command: Word = "set"
 
 
 def _read(noun: GetString) -> Subjects:
@@ -181,31 +182,31 @@ def _read(noun: GetString) -> Subjects:
 class GetString(NamedTuple):
     """A read. GET, or GETEX without an option (`command`)."""
 
-    key: bytes
-    command: str = "get"
+    key: Name
+    command: Word = "get"
 
 
 @command("strlen", Order.READ, keys=EXISTS, log=81)
 class StrLen(NamedTuple):
     """A read."""
 
-    key: bytes
+    key: Name
 
 
 @command("getrange", Order.READ, keys=READ, log=132)
 class GetRange(NamedTuple):
     """A read. Both ends are inclusive; below 0 they count from the string's end."""
 
-    key: bytes
-    start: int
-    end: int
+    key: Name
+    start: I64
+    end: I64
 
 
 @command("mget", Order.READ, keys=READ, log=110)
 class MGet(NamedTuple):
     """A read. A key that is not a string gives null. With `is_part` the reply is Pairs of keys and values."""
 
-    keys: tuple[bytes, ...]
+    keys: tuple[Name, ...]
     is_part: bool = False
 
 
@@ -213,46 +214,46 @@ class MGet(NamedTuple):
 class MSet(NamedTuple):
     """MSET, and MSETNX (`command`), which sets all keys or none. Each key has the value at its place."""
 
-    keys: tuple[bytes, ...]
-    values: tuple[bytes, ...]
-    command: str = "mset"
+    keys: tuple[Name, ...]
+    values: tuple[Value, ...]
+    command: Word = "mset"
 
 
 @command(order=Order.WRITE, keys=READ | WRITE, log=112, is_plain=True)
 class Increase(NamedTuple):
     """INCR, INCRBY, DECR, DECRBY (`command`)."""
 
-    key: bytes
-    by: int
-    command: str = "incr"
+    key: Name
+    by: I64
+    command: Word = "incr"
 
 
 @command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, is_plain=True)
 class IncreaseFloat(NamedTuple):
     """`by` is a decimal number, as text. Reply: the new value, in the same form."""
 
-    key: bytes
-    by: bytes
+    key: Name
+    by: Value
 
 
 @command("append", Order.WRITE, keys=WRITE, log=113, is_plain=True)
 class Append(NamedTuple):
     """Reply: the string's length."""
 
-    key: bytes
-    value: bytes
+    key: Name
+    value: Value
 
 
 @command("getdel", Order.WRITE, keys=READ | WRITE, log=31, frees_space=True)
 class GetDel(NamedTuple):
-    key: bytes
+    key: Name
 
 
 @command("getex", Order.WRITE, keys=READ | WRITE, log=32, frees_space=True)
 class GetEx(NamedTuple):
     """A write, unless neither `expire_ms` nor `persist` is given: then the session asks GetString."""
 
-    key: bytes
-    expire_ms: int | None = None
+    key: Name
+    expire_ms: I64 | None = None
     is_absolute: bool = False
     persist: bool = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, NamedTuple
 
+from riverbus.commands.bounds import NOT_EMPTY, Count, Name, Payloads, ReplyStyle, Value
 from riverbus.commands.facts import WRITE, Command, Order, Subjects, command, nothing
 from riverbus.messages import XADD, Kind, MessageId
 
@@ -41,10 +42,10 @@ class Publish(NamedTuple):
     payload is the body that `encode_fields` made.
     """
 
-    channel: bytes
+    channel: Name
     kind: int
-    payloads: list[bytes]
-    style: Annotated[str, ("receivers", "id")] = "receivers"
+    payloads: Payloads
+    style: ReplyStyle = "receivers"
 
 
 def count_of(command: Command) -> int:
@@ -56,10 +57,10 @@ def count_of(command: Command) -> int:
 class PublishOnce(NamedTuple):
     """BUS.PUBLISH channel message KEY idempotency_key. Reply: the id (of the first, if it is a duplicate)."""
 
-    channel: bytes
+    channel: Name
     kind: int
-    payload: bytes
-    idempotency_key: bytes
+    payload: Value
+    idempotency_key: Value
 
 
 @command("bus.publishrun", Order.WRITE, subjects=_its_channel, log=42, is_plain=lambda it: len(it.payloads) < 64)
@@ -69,20 +70,20 @@ class PublishRun(NamedTuple):
     Reply: an array of ids. A number that is known is answered by its id of then; one that may be known, by an error.
     """
 
-    channel: bytes
-    producer: bytes
-    sequence: int  # the number of the first payload; the others follow
-    payloads: tuple[bytes, ...]
+    channel: Name
+    producer: Value
+    sequence: Count  # the number of the first payload; the others follow
+    payloads: Annotated[tuple[Value, ...], NOT_EMPTY]
 
 
 @command("bus.publishrun", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=135)
 class PublishRuns(NamedTuple):
-    """Pipelined BUS.PUBLISHRUNs whose numbers follow each other, as one operation. Reply: that of each."""
+    """Pipelined BUS.PUBLISHRUNs whose numbers follow each other, as levels 5 and 6 have logged them."""
 
-    channels: tuple[bytes, ...]
-    producer: bytes
-    sequence: int
-    runs: tuple[list[bytes], ...]  # the payloads for each of the channels
+    channels: tuple[Name, ...]
+    producer: Value
+    sequence: Count
+    runs: Annotated[tuple[Payloads, ...], NOT_EMPTY]  # the payloads for each of the channels
 
 
 @command(

@@ -6,11 +6,12 @@ fields are plain, only ever added at the end, with a default, and their order ne
 
 from __future__ import annotations
 
-from typing import Annotated, NamedTuple
+from typing import NamedTuple, get_args
 
+from riverbus.commands.bounds import Count, Durability, Pattern
 from riverbus.commands.facts import Order, command
 
-DURABILITIES = ("quorum", "memory", "none")
+DURABILITIES = get_args(Durability)
 
 
 @command("bus.rule|get", Order.READ)
@@ -31,27 +32,27 @@ class BusRuleList(NamedTuple): ...
 class RuleSet(NamedTuple):
     """BUS.RULE SET, on shard 0. None: as in the configuration's [history], or the default. Reply: Status OK."""
 
-    pattern: bytes
-    messages: int | None = None
-    age_ms: int | None = None
-    size: int | None = None  # bytes of the window
-    durability: Annotated[str, DURABILITIES] = "quorum"
-    window_ms: int | None = None
-    payload: int | None = None
+    pattern: Pattern
+    messages: Count | None = None
+    age_ms: Count | None = None
+    size: Count | None = None  # bytes of the window
+    durability: Durability = "quorum"
+    window_ms: Count | None = None
+    payload: Count | None = None
 
 
 @command("bus.rule|del", Order.WRITE, log=91, frees_space=True)
 class RuleDel(NamedTuple):
     """BUS.RULE DEL, on shard 0. Reply: 1, or 0 if there was no rule with this pattern."""
 
-    pattern: bytes
+    pattern: Pattern
 
 
 @command("", log=92, frees_space=True)
 class RulesCopy(NamedTuple):
     """Copies shard 0's commanded rules (rules.py `commanded_to_bytes`) to a shard, unless that has a newer version."""
 
-    version: int
+    version: Count
     commanded: bytes
 
 
@@ -59,4 +60,4 @@ class RulesCopy(NamedTuple):
 class MemoryShare(NamedTuple):
     """How much of the node's memory a shard may take from now on (core/consensus/retention.py), in bytes."""
 
-    size: int
+    size: Count

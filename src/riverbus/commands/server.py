@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.commands.bounds import Name
 from riverbus.commands.facts import EXISTS, Order, command
 
 
@@ -34,7 +35,7 @@ class ConfigSet(NamedTuple):
 class SettingsChange(NamedTuple):
     """CONFIG SET, for all nodes, on shard 0. A node ignores a setting that it does not know. Reply: Status OK."""
 
-    settings: tuple[tuple[bytes, bytes], ...]
+    settings: tuple[tuple[Name, Name], ...]
 
 
 @command("config|resetstat")

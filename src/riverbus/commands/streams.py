@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
+from riverbus.commands.bounds import Count, Name, References, Value
 from riverbus.commands.facts import EXISTS, READ, WRITE, Order, command
 from riverbus.messages import MessageId, Reply
-
-References = Annotated[str, ("keepref", "delref", "acked")]
 
 
 class Trim(NamedTuple):
     """MAXLEN | MINID [= | ~] threshold [LIMIT limit] [KEEPREF | DELREF | ACKED]; one of `maxlen` and `minid` is set.
 
-    `limit` None: none was given; 0: no limit. `node_entries` is CONFIG's stream-node-max-entries where the client is.
+    `limit` None: none was given; 0: no limit. `node_entries` is the configured stream-node-max-entries.
     """
 
-    maxlen: int | None = None
+    maxlen: Count | None = None
     minid: MessageId | None = None
     is_approximate: bool = False
-    limit: int | None = None
+    limit: Count | None = None
     references: References = "keepref"  # what becomes of the pending entries of trimmed messages
-    node_entries: int = 100
+    node_entries: Count = 100
 
 
 def _ignores_groups(command: XAdd | XTrim) -> bool:
@@ -36,44 +35,44 @@ class XAdd(NamedTuple):
     IDMPAUTO: the fields themselves are the key. A duplicate is answered by the id of the first.
     """
 
-    key: bytes
-    body: bytes
+    key: Name
+    body: Value
     id: MessageId | None = None
     is_seq_auto: bool = False
     no_mkstream: bool = False
     trim: Trim | None = None
-    producer: bytes | None = None
-    idempotent_id: bytes | None = None
+    producer: Value | None = None
+    idempotent_id: Value | None = None
 
 
 @command("xadd", Order.WRITE, keys=WRITE, log=134)
 class XAddCapped(NamedTuple):
-    """Pipelined XADDs with `*` and the same MAXLEN, as one operation (core/sessions/bundles.py). Reply: that of each.
+    """Pipelined XADDs with `*` and the same MAXLEN, as levels 5 and 6 have logged them. Reply: that of each.
 
     Each has a key, a body, and a `Trim.node_entries`. An exact MAXLEN is `~` with nodes of one entry, and `limit` 0.
     """
 
-    keys: tuple[bytes, ...]
-    bodies: tuple[bytes, ...]
-    nodes: tuple[int, ...]
-    maxlen: int
-    limit: int
+    keys: tuple[Name, ...]
+    bodies: tuple[Value, ...]
+    nodes: tuple[Count, ...]
+    maxlen: Count
+    limit: Count
 
 
 @command("xcfgset", Order.WRITE, keys=WRITE, log=7)
 class XCfgSet(NamedTuple):
     """XCFGSET: the idempotency window of a stream; None keeps what holds. Forgets what the window has."""
 
-    key: bytes
-    idmp_duration_s: int | None
-    idmp_max_size: int | None
+    key: Name
+    idmp_duration_s: Count | None
+    idmp_max_size: Count | None
 
 
 @command("xtrim", Order.WRITE, keys=WRITE, log=2, is_plain=_ignores_groups, frees_space=True)
 class XTrim(NamedTuple):
     """Reply: how many entries are gone."""
 
-    key: bytes
+    key: Name
     trim: Trim
 
 
@@ -81,7 +80,7 @@ class XTrim(NamedTuple):
 class XDel(NamedTuple):
     """Reply: how many of the entries existed."""
 
-    key: bytes
+    key: Name
     ids: tuple[MessageId, ...]
 
 
@@ -89,16 +88,16 @@ class XDel(NamedTuple):
 class XDelEx(NamedTuple):
     """Redis 8.2. Reply: for each id 1 deleted, -1 no such entry, 2 acked: somebody has it pending still."""
 
-    key: bytes
+    key: Name
     references: References
     ids: tuple[MessageId, ...]
 
 
 @command("xsetid", Order.WRITE, keys=WRITE, log=6, is_plain=True)
 class XSetId(NamedTuple):
-    key: bytes
+    key: Name
     last_id: MessageId
-    entries_added: int | None = None
+    entries_added: Count | None = None
     max_deleted: MessageId | None = None
 
 
@@ -106,16 +105,16 @@ class XSetId(NamedTuple):
 class XRange(NamedTuple):
     """Both ends inclusive (the parser resolved `(`, `-`, `+` and missing sequence parts)."""
 
-    channel: bytes
+    channel: Name
     first: MessageId
     last: MessageId
-    limit: int | None
+    limit: Count | None
     reverse: bool
 
 
 @command("xlen", Order.READ, keys=EXISTS, log=61)
 class XLen(NamedTuple):
-    channel: bytes
+    channel: Name
 
 
 NEWEST = MessageId(-1, -1)  # no id: XREAD's `+`
@@ -125,17 +124,17 @@ NEWEST = MessageId(-1, -1)  # no id: XREAD's `+`
 class XRead(NamedTuple):
     """`after[i]` is None for `$`, NEWEST for `+`; `block_ms` None: don't block, 0: for ever."""
 
-    channels: tuple[bytes, ...]
+    channels: tuple[Name, ...]
     after: tuple[MessageId | None, ...]
-    limit: int | None
-    block_ms: int | None
+    limit: Count | None
+    block_ms: Count | None
 
 
 @command("xinfo|stream", Order.READ, keys=READ, log=63)
 class XInfoStream(NamedTuple):
-    key: bytes
+    key: Name
     full: bool
-    limit: int
+    limit: Count
 
 
 class Pairs(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.commands.bounds import Count, Name
 from riverbus.commands.facts import EXISTS, Order, command
 
 
@@ -40,13 +41,14 @@ class Transaction(NamedTuple):
     with defaults need that level.
     """
 
-    watched: tuple[tuple[bytes, int], ...]
+    watched: tuple[tuple[Name, Count], ...]
     commands: tuple[NamedTuple, ...]
-    expected: tuple[int, ...] = ()  # for each write of a script, a digest of the result that the script was told
+    expected: tuple[Count, ...] = ()  # for each write of a script, a digest of the result that the script was told
     ignores_memory: bool = False  # it is the rest of an operation that other shards have admitted
 
 
 class Receivers(NamedTuple):
-    """In a reply, in place of the number of local subscribers that `WriteResult.runs[run]` is delivered to."""
+    """In a reply, in place of the number of local subscribers that a message is delivered to."""
 
-    run: int
+    channel: bytes
+    kind: int

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.commands.bounds import Value
 from riverbus.commands.facts import Command, Order, command
 from riverbus.messages import Reply
 
@@ -79,12 +80,12 @@ class AclDryRun(NamedTuple):
 class AclSetUser(NamedTuple):
     """ACL SETUSER, on shard 0. The rules are in order. Passwords are digests with `#` or `!`, not text."""
 
-    name: bytes
-    rules: tuple[bytes, ...]
+    name: Value
+    rules: tuple[Value, ...]
 
 
 @command("acl|deluser", Order.WRITE, log=46, frees_space=True)
 class AclDelUser(NamedTuple):
     """ACL DELUSER, on shard 0. Reply: how many of the users existed."""
 
-    names: tuple[bytes, ...]
+    names: tuple[Value, ...]

@@ -14,8 +14,8 @@ from dataclasses import replace
 from itertools import count
 
 from riverbus import limits
-from riverbus._native import BadMessage, Log, Raft, Runs
-from riverbus.commands import Command, Publish, PublishRuns, RosterSet, XAddCapped
+from riverbus._native import BadMessage, Log, Raft
+from riverbus.commands import Command, Publish, RosterSet
 from riverbus.core.access.users import Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
@@ -38,15 +38,15 @@ from riverbus.core.local.state import LocalState
 from riverbus.core.places import Places
 from riverbus.core.ports import Done, Links, Snapshots, Topology, Written
 from riverbus.core.regrouping import Regrouping
+from riverbus.core.results import AppliedEntry
 from riverbus.core.rows import Rows
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.slots import ShardMap
 from riverbus.core.state.batches import writes_in
-from riverbus.core.state.entries import DamagedEntry, RunResult
-from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
+from riverbus.core.state.entries import DamagedEntry
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.roster import Roster, name_of
 from riverbus.core.state.rules import NONE, ChannelRule, Rules
-from riverbus.core.state.work import work_of
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
@@ -70,7 +70,6 @@ from riverbus.peer_messages import (
 )
 
 _MSG_SNAPSHOT = 7  # eraftpb.MessageType
-_BUNDLES = (PublishRuns, XAddCapped)
 
 
 class Engine:
@@ -327,6 +326,9 @@ class Engine:
         self._touch()
         return False
 
+    def wants_events(self) -> bool:
+        return self.registry.applied.wants_events
+
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         shard = self.shards[replica.shard]
         origin = self.settings.origin
@@ -337,25 +339,14 @@ class Engine:
             term = replica.term if is_early else replica.applied_term
             self._journal.add(shard.number, index, term, applied, origin, is_early)
         for batch in applied.results:
-            self._apply_room -= len(batch.results)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)
-            if isinstance(batch.results, Runs):
-                self.fanout.on_runs(batch.results)
-                continue
-            for result in batch.results:
-                if type(result) is WriteResult:
-                    noun = result.op.noun
-                    self._apply_room -= work_of(noun) if type(noun) in _BUNDLES else len(result.events)
-                    self.registry.applied.on_write(result)
-                    if type(noun) is RosterSet:
-                        self._look_who_belongs()
-                elif type(result) is RunResult and result.first is not None:
-                    self.fanout.on_run(result.run.channel, result.run, result.first)
-        self._apply_room -= self.fanout.take_pattern_work()
-        if applied.events:
-            self.registry.applied.on_events(applied.events)
+            self.registry.applied.on_batch(batch)
+            if shard.number == ROSTER_SHARD and RosterSet in map(type, batch.ops):
+                self._look_who_belongs()
+        self.registry.applied.on_entry(applied)
+        self._apply_room -= applied.work + self.fanout.take_pattern_work()
         if is_early:
             self._touch()  # the next round may begin
         else:

@@ -28,9 +28,9 @@ from riverbus.core.consensus.retention import Retention
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.consensus.successors import SETTLED_S, Successors
 from riverbus.core.ports import Links
-from riverbus.core.state.entries import BatchBuilder
+from riverbus.core.state.entries import encode_batch
 from riverbus.core.state.levels import LINKS, ROSTER
-from riverbus.core.state.rules import RULES_SHARD, commanded_to_bytes, rules_to_bytes
+from riverbus.core.state.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.timers import Timers
 from riverbus.peer_messages import Health, Stage
 
@@ -141,9 +141,7 @@ class Upkeep:
     def _maybe_propose_rules(self, shard: Shard) -> None:
         replica, rules = shard.replica, self.retention.rules_for(shard)
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
-            builder = BatchBuilder(self._settings.origin)
-            builder.add_rules(rules_to_bytes(rules))
-            self._propose(shard, builder)
+            self._write(shard, rules)
 
     def _follow_budget(self) -> None:
         for shard in self._shards:
@@ -158,14 +156,11 @@ class Upkeep:
         if shard.replica.machine.awaits_tear:
             self._write(shard, Tear())
 
-    def _write(self, shard: Shard, noun: Attend | LevelSet | MemoryShare | PagesLost | RulesCopy | Tear) -> None:
-        builder = BatchBuilder(self._settings.origin)
-        builder.add_write(noun)
-        self._propose(shard, builder)
-
-    def _propose(self, shard: Shard, builder: BatchBuilder) -> None:
+    def _write(
+        self, shard: Shard, noun: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | Tear
+    ) -> None:
         """Nobody waits for the outcome: no batch of clients has the number 0."""
-        shard.replica.submit(None, 0, builder.finish(0))
+        shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [noun]))
         self._mark(shard.number)
 
     def on_rules(self, shard: Shard) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from riverbus.core.state.entries import RunResult
+from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event, Violation
 
 FLUSHED_S = 1.0  # after an early acknowledgement, on the slowest of the disks that such a world has
@@ -39,7 +39,7 @@ class EarlyEntry(NamedTuple):
     node: int
     shard: int
     entry: int
-    runs: list[RunResult]
+    runs: list[tuple[bytes, int, MessageId, list[bytes]]]  # as `Runs.select` gives them
 
 
 def without_lost(
@@ -51,9 +51,8 @@ def without_lost(
         if not any(early.at - FLUSHED_S <= at <= early.at + FLUSHED_S for at in losses):
             text = f"node {early.node} applied entry {early.entry} at {early.at:.3f}, and it was never committed"
             violations.append(Violation("C1", f"shard {early.shard}", text))
-        for each in early.runs:
-            if each.first is not None:
-                gone.update((each.run.channel.decode(), each.first.plus(at)) for at in range(each.run.count))
+        for channel, _, first, payloads in early.runs:
+            gone.update((channel.decode(), first.plus(at)) for at in range(len(payloads)))
     if not gone:
         return events, violations
     seen = ("deliver", "read")

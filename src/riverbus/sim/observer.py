@@ -13,7 +13,7 @@ fault.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 import xxhash
@@ -26,9 +26,9 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.ports import Links, Snapshots
-from riverbus.core.state.entries import RunResult
+from riverbus.core.results import AppliedEntry
 from riverbus.core.state.levels import ROSTER
-from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
+from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import Violation
 from riverbus.sim.excuses import EarlyEntry
@@ -107,16 +107,15 @@ class Observer:
     def on_early(self, node: int, shard: int, index: int, term: int, applied: AppliedEntry) -> None:
         known = self._entries.get((shard, index))
         if (known is None or known[1] not in (term, None)) and (shard, index, term) not in self.uncommitted:
-            runs = [each for batch in applied.results for each in batch.runs]
+            runs = [each for batch in applied.results for each in batch.appended.select()]
             self.uncommitted[shard, index, term] = EarlyEntry(self._now(), node, shard, index, runs)
             self._note_runs(runs)
 
-    def _note_runs(self, runs: Sequence[RunResult]) -> None:
-        for each in runs:
-            if each.first is not None:
-                self._runs.setdefault(each.run.channel, []).append((each.first, each.run.count))
-                if (watched := self.watched.get(each.run.channel)) is not None:
-                    watched += [(each.first.plus(at), body) for at, body in enumerate(each.run.payloads())]
+    def _note_runs(self, runs: Sequence[tuple[bytes, int, MessageId, list[bytes]]]) -> None:
+        for channel, _, first, payloads in runs:
+            self._runs.setdefault(channel, []).append((first, len(payloads)))
+            if (watched := self.watched.get(channel)) is not None:
+                watched += [(first.plus(at), body) for at, body in enumerate(payloads)]
 
     def on_applied(
         self, node: int, shard: int, index: int, term: int | None, digest: bytes, applied: AppliedEntry
@@ -131,13 +130,13 @@ class Observer:
             self._applied[shard] = max(index, self._applied.get(shard, 0))
             self.time_ms[shard] = max(applied.time_ms, self.time_ms.get(shard, 0))
             for batch in applied.results:
-                for result in batch.results:
-                    if isinstance(result, WriteResult) and type(result.op.noun) is Attend:
-                        self.on_members(cast("list[MemberChange]", result.outcome))
-                    if isinstance(result, WriteResult) and type(result.op.noun) is Tear:
+                for op, outcome in zip(batch.ops, batch.outcomes, strict=True):
+                    if type(op) is Attend:
+                        self.on_members(outcome)
+                    if type(op) is Tear:
                         self.tears.add(MessageId(applied.time_ms - 1, 0))
-                    if not was_early:
-                        self._note_runs((result,) if isinstance(result, RunResult) else result.runs)
+                if not was_early:
+                    self._note_runs(batch.appended.select())
             return
         if known[0] != digest:
             text = f"after entry {index} node {node} has {digest.hex()}, node {known[2]} had {known[0].hex()}"
@@ -266,10 +265,8 @@ class ObservedEngine(Engine):
     def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         term = replica.raft.term_of(index)
         self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
-        if self._is_old:
-            results = [result for batch in applied.results for result in batch.results if type(result) is WriteResult]
-            if any(type(result.op.noun) in (LevelSet, RosterSet) for result in results):
-                self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
+        if self._is_old and any(type(op) in (LevelSet, RosterSet) for batch in applied.results for op in batch.ops):
+            self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
         if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
             self._groups[replica.shard] = now
             if before is not None and now != before:

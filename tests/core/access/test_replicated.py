@@ -11,11 +11,12 @@ from riverbus.commands import AclDelUser, AclSetUser
 from riverbus.core.access import replicated as acl_state
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.rules import default_user
-from riverbus.core.state.entries import BatchBuilder, encode_entry
-from riverbus.core.state.machine import StateMachine, WriteResult
+from riverbus.core.state.entries import encode_entry
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.rules import Rules
 from riverbus.messages import ErrorReply, Status
+from tests.core.state.batches import BatchBuilder
 
 
 def apply(machine: StateMachine, *nouns: AclSetUser | AclDelUser) -> list[object]:
@@ -24,11 +25,7 @@ def apply(machine: StateMachine, *nouns: AclSetUser | AclDelUser) -> list[object
         builder.add_write(noun)
     applied = machine.apply(machine.applied_index + 1, encode_entry(machine.time_ms + 1, [builder.finish(1)]))
     machine.invariants()
-    replies: list[object] = []
-    for result in applied.results[0].results:
-        assert isinstance(result, WriteResult)
-        replies.append(result.reply)
-    return replies
+    return applied.results[0].outcomes
 
 
 def restored(machine: StateMachine, slice_bytes: int = 512) -> StateMachine:

@@ -9,10 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.core.engine import Engine
-from riverbus.core.state.entries import IN_MEMORY, BatchBuilder, encode_entry, is_in_memory
+from riverbus.core.state.entries import IN_MEMORY, encode_entry, is_in_memory
 from riverbus.limits import MEMORY_FLUSH_S
 from riverbus.messages import PUBLISH
 from riverbus.sim.scenario import Story
+from tests.core.state.batches import BatchBuilder
 
 STEP_S = MEMORY_FLUSH_S / 5
 

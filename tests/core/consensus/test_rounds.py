@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from benchmarks.micro_consensus import FOLLOWERS, LEADER, Trio
 from riverbus.core.consensus.rounds import Rounds
-from riverbus.core.state.entries import BatchBuilder
 from riverbus.core.timers import Timers
 from riverbus.limits import GATHER_S, RETURN_PAUSE_S, RETURN_S, RETURN_WRITES_MIN, ROUND_BYTES, ROUND_S
 from riverbus.messages import PUBLISH
 from riverbus.peer_messages import Forward
+from tests.core.state.batches import BatchBuilder
 
 STEP_S = 0.0001
 

@@ -47,7 +47,11 @@ class Waiter:
 
     def done(self, write: Write) -> None:
         if write.is_final:
-            self.outcomes += [each.first if type(each) is RunIds else each for each in write.results]
+            for command, result in zip(write.commands, write.results, strict=True):
+                if type(command) is Publish and type(result) is bytes:
+                    self.outcomes.append(MessageId(*map(int, result.split(b"-"))))
+                else:
+                    self.outcomes.append(result.first if type(result) is RunIds else result)
         else:
             self.outcomes += [("held", each.value) for each in write.results]
 

@@ -13,7 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Command, Hello, Subscribe, Unsubscribe
 from riverbus.core.state.channels import store
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.limits import BEHIND_READ_BYTES, BEHIND_VISITS_MAX
@@ -21,6 +21,7 @@ from riverbus.messages import ID_MIN, Kind
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 from tests.core.fakes import FakeClient, FakeNode, publish
 from tests.core.shapes import SHAPES
+from tests.core.state.batches import BatchBuilder
 
 CHANNELS = [b"a", b"b", b"ab"]
 PATTERNS = [b"a*", b"*"]

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus._native import Runs
+from riverbus._native import Run, Runs
 from riverbus.core.counters import Counters
 from riverbus.core.delivery import fanout as fanout_module
 from riverbus.core.delivery.fanout import Fanout
@@ -20,8 +20,9 @@ from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.run_queue import RunQueue
 from riverbus.core.sessions.session import Session
-from riverbus.core.state.entries import BatchBuilder, Run, decode_batch
+from riverbus.core.state.entries import decode_batch
 from riverbus.messages import Kind, MessageId, Reply
+from tests.core.state.batches import BatchBuilder
 
 
 class CountingEncoder:
@@ -77,7 +78,7 @@ class Hall:
 
     def run(self, channel: bytes, *payloads: bytes, kind: int = Kind.PUBLISH, seq: int = 0) -> int:
         receivers = self.fanout.receivers(channel, kind)
-        self.fanout.on_run(channel, Run.of(channel, kind, payloads), MessageId(self.ms, seq))
+        self.fanout.on_runs(Runs([(Run(channel, kind, payloads), MessageId(self.ms, seq))]))
         return receivers
 
 
@@ -227,12 +228,12 @@ def test_what_patterns_take_of_a_turn_is_measured(hall: Hall) -> None:
     names = [b"*%d*" % number for number in range(10)]
     hall.member(*[("pattern", name) for name in names])
     hall.member(*[("pattern", b"[ab]" + b"?" * number + b"*") for number in range(2 * fanout_module.ASKED_PER_PUBLISH)])
-    hall.run(b"c")
+    hall.run(b"c", b"x")
     assert hall.fanout.take_pattern_work() == 2
-    hall.run(b"c", seq=1)
+    hall.run(b"c", b"x", seq=1)
     assert hall.fanout.take_pattern_work() == 0
     for seq in range(2, 6):
-        hall.run(b"0123456789", seq=seq)
+        hall.run(b"0123456789", b"x", seq=seq)
     hall.fanout.spill()
     assert hall.fanout.take_pattern_work() >= len(names) // fanout_module.MATCHED_PER_PUBLISH
 
@@ -242,7 +243,7 @@ def test_what_patterns_hold_is_counted(hall: Hall, part: str) -> None:
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
     hall.member(*[("pattern", part.encode() * 200 + b"%d" % number) for number in range(20)])
-    hall.run(b"c")
+    hall.run(b"c", b"x")
     held = tracemalloc.get_traced_memory()[0] - before
     tracemalloc.stop()
     assert held / 2 < hall.fanout.held_bytes
@@ -262,16 +263,13 @@ def test_the_runs_of_a_batch_are_delivered_as_if_each_came_alone(
     members = [(alone.member(*sorted(each)), together.member(*sorted(each))) for each in subscribed]
     alone.blocked.waiting[b"a"] = together.blocked.waiting[b"a"] = {}
     for ms, batch in enumerate(batches, 1):
-        builder, alone.ms, receivers = BatchBuilder(1), ms, []
+        builder, alone.ms = BatchBuilder(1), ms
         for at, (channel, kind, count) in enumerate(batch):
             builder.add_run(channel, kind, [b"%d" % (at % 10)] * count)
-        [runs] = decode_batch(builder.finish(1)).parts
-        assert isinstance(runs, Runs)
-        for at, run in enumerate(iter(runs.next_unapplied, None)):
-            runs.settle(MessageId(ms, 1000 * at))
-            receivers.append(alone.run(run.channel, *run.payloads(), kind=run.kind, seq=1000 * at))
-        assert together.fanout.receivers_of(runs) == receivers
-        together.fanout.on_runs(runs)
+        runs = [(run, MessageId(ms, 1000 * at)) for at, run in enumerate(decode_batch(builder.finish(1)).ops)]
+        for run, first in runs:
+            alone.run(run.channel, *run.payloads(), kind=run.kind, seq=first.seq)
+        together.fanout.on_runs(Runs(runs))
 
     def outcome(hall: Hall, side: int) -> object:
         hall.fanout.spill()

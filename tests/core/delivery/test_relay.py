@@ -11,13 +11,14 @@ from riverbus.commands import Del, Publish, Subscribe
 from riverbus.core.consensus.members import Members
 from riverbus.core.counters import RELAY_DROPPED
 from riverbus.core.delivery.relay import Relayer
-from riverbus.core.state.entries import BatchBuilder, DamagedEntry, decode_batch
+from riverbus.core.state.entries import DamagedEntry, decode_batch
 from riverbus.core.state.rules import Rules, rules_to_bytes
 from riverbus.core.writes import Write
 from riverbus.messages import Kind
 from riverbus.peer_messages import Relay
 from riverbus.wire.peers.frames import LINK, FrameDecoder, encode
 from tests.core.delivery.links import FakeLinks
+from tests.core.state.batches import BatchBuilder
 
 
 def runs_of(frame: Any) -> list[tuple[bytes, list[bytes]]]:

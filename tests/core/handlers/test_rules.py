@@ -25,7 +25,7 @@ from riverbus.commands import (
 from riverbus.commands.fields import encode_fields
 from riverbus.core.counters import FLEETING_UNREAD
 from riverbus.core.refusals import NO_HISTORY
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
 from riverbus.core.writes import NO_KEYS
@@ -34,6 +34,7 @@ from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
 from tests.core.shapes import several_shards
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import Shard
 
 NONE = Rules(channels=(ChannelRule("live.*", durability="none"), ChannelRule("small.*", payload=4)))

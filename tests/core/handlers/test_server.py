@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from riverbus._native import Run, Runs
 from riverbus.commands import (
     ClientPause,
     ClientUnpause,
@@ -22,7 +23,6 @@ from riverbus.commands import (
 )
 from riverbus.core.sessions.monitors import quoted
 from riverbus.core.sessions.settings import BadSetting, NodeSettings, read_flags, show_flags
-from riverbus.core.state.entries import Run
 from riverbus.messages import Kind, MessageId, NotAccepted
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
@@ -99,8 +99,8 @@ def test_histograms_count_a_publish_until_its_answer_and_a_turn_until_its_delive
     assert sum(counters.acknowledgements.counts) == 3, "monitoring's totals never go back"
     assert (sum(counters.deliveries.counts), counters.deliveries.usec) == (2, 0)
     for number in range(2):
-        node.registry.fanout.on_run(
-            b"news", Run.of(b"news", Kind.PUBLISH, [b"4"]), MessageId(node.wall_ms() - 30, number)
+        node.registry.fanout.on_runs(
+            Runs([(Run(b"news", Kind.PUBLISH, [b"4"]), MessageId(node.wall_ms() - 30, number))])
         )
     node.end_turn()
     assert (sum(counters.deliveries.counts), counters.deliveries.usec) == (3, 30_000)

@@ -8,17 +8,19 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import Runs
+from riverbus._native import Run, Runs
 from riverbus.commands import PublishOnce, SetString
 from riverbus.commands.fields import encode_fields
 from riverbus.core.journal.journal import FOR_ROOM, Journal, ms_of
 from riverbus.core.journal.notes import Party, WasSubscribed
-from riverbus.core.journal.pages import SentBatch
-from riverbus.core.state.entries import BatchBuilder, Run, RunResult, WriteOp, encode_entry
-from riverbus.core.state.machine import AppliedEntry, BatchResult, StateMachine, WriteResult
+from riverbus.core.journal.pages import RUN, SentBatch
+from riverbus.core.results import AppliedEntry, BatchResult
+from riverbus.core.state.entries import encode_entry
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import Rules
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, KIB
-from riverbus.messages import Kind, MessageId, NotAccepted
+from riverbus.messages import Kind, MessageId
+from tests.core.state.batches import BatchBuilder, results_in
 from tests.golden.record import entry_of
 
 CHANNELS = (b"a", b"b", b"c")
@@ -40,8 +42,8 @@ def opened(size: int = 1024 * KIB) -> Journal:
     return journal
 
 
-def entry(index: int, results: Sequence[RunResult | WriteResult], origin: int = ORIGIN) -> AppliedEntry:
-    return AppliedEntry(index, [BatchResult(origin, index, list(results))])
+def entry(index: int, results: Sequence[tuple[Run, MessageId]], origin: int = ORIGIN) -> AppliedEntry:
+    return AppliedEntry(index, [BatchResult(origin, index, [], [], Runs(results), {})])
 
 
 RUNS = st.tuples(
@@ -58,7 +60,7 @@ def test_each_message_is_found_with_who_published_it(
     numbers = count(first_session)
     for index, (runs, waited_ms) in enumerate(entries, 7):
         journal.time = index
-        results: list[RunResult | WriteResult] = []
+        results: list[tuple[Run, MessageId]] = []
         items: list[Item] = []
         for at, (channel, counts, kind) in enumerate(runs):
             first, place = MessageId(index, 1000 * at), 0
@@ -70,17 +72,12 @@ def test_each_message_is_found_with_who_published_it(
                     known = (index, by, early_ms if waited_ms > 1 else 0)
                     expected |= {(channel, first.plus(place + each)): known for each in range(messages)}
                 place += messages
-            result = RunResult(Run.of(channel, Kind.PUBLISH, [b"xyz"] * place), first, None)
-            if kind == "write":
-                results.append(
-                    WriteResult(WriteOp(PublishOnce(channel, Kind.PUBLISH, b"xyz", b"key")), None, [result], [])
-                )
-            else:
-                results.append(RunResult(result.run, None, NotAccepted("no")) if kind == "refused" else result)
+            if kind != "refused":
+                results.append((Run(channel, Kind.PUBLISH, [b"xyz"] * place), first))
         journal.add(3, index, 6, entry(index, results), ORIGIN)
         if items:
             journal.add_sent(index, SentBatch(journal.moment, 2, 6, FOR_ROOM), items, [each.messages for each in items])
-        other = [RunResult(Run.of(b"other", Kind.PUBLISH, [b"x"]), MessageId(index, 0), None)]
+        other = [(Run(b"other", Kind.PUBLISH, [b"x"]), MessageId(index, 0))]
         journal.add(4, index, 6, entry(index, other, OTHER), ORIGIN)
     found = {}
     for channel in CHANNELS:
@@ -109,10 +106,10 @@ OPS = st.tuples(
 
 
 @given(st.lists(st.lists(st.tuples(st.sampled_from((ORIGIN, OTHER)), st.lists(OPS)))), st.integers(1, 2**60))
-def test_the_records_from_the_bytes_of_an_entry_are_those_from_its_results(
+def test_the_records_are_those_of_all_appended_runs(
     entries: list[list[tuple[int, list[tuple[bytes, Kind | None, list[bytes]]]]]], time_ms: int
 ) -> None:
-    machine, by_bytes, by_results = StateMachine(Rules()), opened(), opened()
+    machine, journal, expected = StateMachine(Rules()), opened(), b""
     machine.apply(1, entry_of(1, SetString(STRING, b"x")))
     for index, batches in enumerate(entries, 2):
         encoded = []
@@ -125,21 +122,18 @@ def test_the_records_from_the_bytes_of_an_entry_are_those_from_its_results(
                     builder.add_run(channel, kind, [encode_fields([b"f", each]) for each in payloads])
             encoded.append(builder.finish(seq))
         applied = machine.apply(index, encode_entry(time_ms + index // 2, encoded))
-        for batch in applied.results:
-            are_plain = [isinstance(each, RunResult) and each.first is not None for each in batch.results]
-            assert isinstance(batch.results, Runs) == (set(are_plain) == {True})
-        one_by_one = [BatchResult(batch.origin, batch.seq, list(batch.results)) for batch in applied.results]
-        by_bytes.add(0, index, 1, applied, ORIGIN)
-        by_results.add(0, index, 1, AppliedEntry(applied.time_ms, one_by_one), ORIGIN)
-        ours, theirs = by_bytes.pages[0][-1], by_results.pages[0][-1]
-        assert (ours.runs, ours.entries, by_bytes._own_runs) == (theirs.runs, theirs.entries, by_results._own_runs)
+        journal.add(0, index, 1, applied, ORIGIN)
+        for result in results_in(applied):
+            for channel, kind, first, payloads in result.runs:
+                expected += RUN.pack(hash(channel), *first, len(payloads), sum(map(len, payloads)), kind)
+        assert b"".join(page.runs for page in journal.pages[0]) == expected
 
 
 def test_the_oldest_goes_first_and_the_size_is_kept() -> None:
     journal = opened(size=16 * JOURNAL_PAGE_BYTES)
     for index in range(1, 60_000):
         journal.time = 100 + index / 1000
-        run = RunResult(Run.of(b"a", Kind.PUBLISH, [b"x"]), MessageId(index, 0), None)
+        run = (Run(b"a", Kind.PUBLISH, [b"x"]), MessageId(index, 0))
         journal.add(index % 2, index // 2, 6, entry(index, [run]), ORIGIN)
         journal.on_disk(0, index)
     held = sum(page.size for pages in journal.pages.values() for page in pages)

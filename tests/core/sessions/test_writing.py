@@ -12,8 +12,9 @@ import pytest
 
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
+from riverbus.core.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
-from riverbus.core.state.machine import AppliedEntry, WriteResult
+from riverbus.core.state.machine import WriteResult
 from riverbus.core.state.work import work_of
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command

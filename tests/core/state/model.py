@@ -11,9 +11,10 @@ from typing import NamedTuple
 
 from hypothesis import strategies as st
 
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
+from tests.core.state.batches import BatchBuilder
 
 START_MS = 1_000_000
 CHANNELS = [b"a.one", b"a.two", b"b.one", b"c"]

@@ -6,12 +6,14 @@ from collections.abc import Sequence
 
 from riverbus.commands import Pairs, XAdd
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.entries import BatchBuilder, encode_entry, message_fields
+from riverbus.core.results import AppliedEntry
+from riverbus.core.state.entries import encode_entry, message_fields
 from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.machine import AppliedEntry, StateMachine, WriteResult
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import NULL_ARRAY, Entries, ErrorReply, Kind, MessageId, Status
+from tests.core.state.batches import BatchBuilder, Result, results_in
 
 START_MS = 1_000_000
 FOREVER = Rules(default=ChannelRule(count=UNLIMITED, age_ms=UNLIMITED, bytes=UNLIMITED), shard_bytes_max=UNLIMITED)
@@ -66,20 +68,19 @@ class Shard:
         self.machine = machine_at(level, rules)
         self.at_ms = START_MS
         self.entries: list[bytes] = []
-        self.last: WriteResult | None = None
+        self.last: Result | None = None
         self.applied: AppliedEntry | None = None
 
     def apply(self, builder: BatchBuilder) -> AppliedEntry:
         self.entries.append(encode_entry(self.at_ms, [builder.finish(1)]))
-        self.applied = self.machine.apply(self.machine.applied_index + 1, self.entries[-1])
+        self.applied = self.machine.apply(self.machine.applied_index + 1, self.entries[-1], wants_events=True)
         self.machine.invariants()
         return self.applied
 
     def do(self, noun: Noun) -> object:
         builder = BatchBuilder(1)
         builder.add_write(noun)
-        [result] = self.apply(builder).results[0].results
-        assert isinstance(result, WriteResult)
+        [result] = results_in(self.apply(builder))
         self.last = result
         return plain(result.reply)
 
@@ -89,8 +90,8 @@ class Shard:
     def publish(self, channel: bytes, *payloads: bytes, kind: int = Kind.PUBLISH) -> object:
         builder = BatchBuilder(1)
         builder.add_run(channel, kind, payloads)
-        [result] = self.apply(builder).results[0].runs
-        return result.first if result.error is None else str(result.error)
+        [result] = results_in(self.apply(builder))
+        return result.first or result.outcome.text
 
     def tick(self, later_ms: int) -> None:
         self.at_ms += later_ms

@@ -1,19 +1,17 @@
-"""The native loop over runs gives the state that Python gives, and that releases without the loop gave."""
+"""Appending runs gives the state that earlier releases gave."""
 
 from __future__ import annotations
 
 from random import Random
-from unittest.mock import patch
 
-import pytest
 from xxhash import xxh3_64
 
 from riverbus.commands import Del, RuleSet, XAdd
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import SEQ_MAX, MessageId
-from tests.core.seeds import seeds
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import body
 
 NAMES = [b"a", b"b", b"", b"long" * 50]
@@ -46,13 +44,6 @@ def digest_of_life(seed: int) -> int:
             writer = machine.begin_snapshot()
     machine.invariants()
     return digest.intdigest()
-
-
-@pytest.mark.parametrize("seed", seeds(100, 130))
-def test_python_alone_comes_to_the_same_state(seed: int) -> None:
-    with patch("riverbus.core.state.execute.append_runs", lambda *_: (0,) * 6):
-        expected = digest_of_life(seed)
-    assert digest_of_life(seed) == expected
 
 
 def test_the_state_is_that_of_the_release_whose_channels_were_python() -> None:

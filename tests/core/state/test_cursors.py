@@ -16,11 +16,12 @@ from riverbus.commands import (
     whole_ms,
 )
 from riverbus.core.state import cursors
+from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.operations import DamagedNoun, decode_noun, encode_noun
 from riverbus.core.state.restore import Restore
 from riverbus.limits import DURABLE_EXACT_MAX
 from riverbus.messages import MessageId
+from tests.core.state.batches import decode_noun, encode_noun
 from tests.core.state.shard import FOREVER, START_MS, Shard, plain
 
 KEEP_MS = 1000
@@ -156,7 +157,7 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
     ],
 )
 def test_what_is_malformed_never_reaches_the_state(noun: DurableOpen | DurableSave) -> None:
-    with pytest.raises(DamagedNoun):
+    with pytest.raises(DamagedEntry):
         decode_noun(*encode_noun(noun))
 
 

@@ -6,22 +6,22 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from riverbus._native import Run
+from riverbus.commands import Publish
 from riverbus.commands.fields import encode_fields
 from riverbus.core.state.entries import (
     ENTRY,
-    BatchBuilder,
     DamagedEntry,
-    RulesOp,
-    Run,
     UnknownEntry,
-    WriteOp,
     decode_batch,
     decode_entry,
+    encode_batch,
     encode_entry,
     message_fields,
 )
 from riverbus.core.state.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
 from riverbus.messages import Kind
+from tests.core.state.batches import BatchBuilder
 
 runs = st.tuples(
     st.binary(min_size=1, max_size=8), st.sampled_from(list(Kind)), st.lists(st.binary(max_size=9), min_size=1)
@@ -32,10 +32,11 @@ def batch_of(*given_runs: tuple[bytes, int, list[bytes]], seq: int = 1) -> bytes
     builder = BatchBuilder(7)
     for run in given_runs:
         builder.add_run(*run)
+    assert encode_batch(7, seq, [Publish(*run) for run in given_runs]) == builder.finish(seq)
     return builder.finish(seq)
 
 
-def contents(ops: list[Run | RulesOp | WriteOp]) -> list[tuple[bytes, int, bytes]]:
+def contents(ops: list[object]) -> list[tuple[bytes, int, bytes]]:
     return [(op.channel, op.kind, payload) for op in ops if isinstance(op, Run) for payload in op.payloads()]
 
 
@@ -50,20 +51,12 @@ def test_what_was_built_is_read_back(batches: list[list[tuple[bytes, int, list[b
         assert contents(batch.ops) == expected
         for op in batch.ops:
             assert isinstance(op, Run)
-            assert op.body == b"".join(op.payloads())
-            assert len(op.lengths) == 4 * op.count
+            assert op.body_bytes == len(b"".join(op.payloads()))
+            assert len(op.payloads()) == op.count
 
 
 def test_neighbours_of_one_channel_and_kind_become_one_run() -> None:
-    builder = BatchBuilder(1)
-    assert builder.add_run(b"a", 0, [b"1", b"2"]) == (0, 0)
-    assert builder.add_run(b"a", 0, [b"3"]) == (0, 2)
-    assert builder.add_run(b"a", 1, [b"4"]) == (1, 0)
-    assert builder.add_run(b"b", 1, [b"5"]) == (2, 0)
-    assert builder.add_run(b"a", 1, [b"6"]) == (3, 0)
-    size = builder.size
-    data = builder.finish(9)
-    assert len(data) == size
+    data = batch_of((b"a", 0, [b"1", b"2"]), (b"a", 0, [b"3"]), (b"a", 1, [b"4"]), (b"b", 1, [b"5"]), (b"a", 1, [b"6"]))
     assert [op.count for op in decode_batch(data).ops if isinstance(op, Run)] == [3, 1, 1, 1]
 
 
@@ -74,8 +67,7 @@ def test_rules_part_the_runs_around_them() -> None:
     builder.add_rules(rules_to_bytes(rules))
     builder.add_run(b"a", 0, [b"2"])
     first, second, third = decode_batch(builder.finish(1)).ops
-    assert isinstance(second, RulesOp)
-    assert second.rules == rules
+    assert second == rules
     assert contents([first, third]) == [(b"a", 0, b"1"), (b"a", 0, b"2")]
 
 
@@ -101,7 +93,7 @@ def test_a_changed_byte_is_an_error_of_ours_or_a_valid_entry(at: int, byte: int)
     for batch in entry.batches:
         for op in batch.ops:
             assert isinstance(op, Run)
-            assert sum(map(len, op.payloads())) == op.body_bytes == len(op.body)
+            assert sum(map(len, op.payloads())) == op.body_bytes
 
 
 @pytest.mark.parametrize(

@@ -110,7 +110,7 @@ def test_a_keyed_publish_is_delivered_once(shard: Shard) -> None:
     first = shard.do(noun)
     assert shard.last is not None
     [run] = shard.last.runs
-    assert (run.run.channel, run.run.payloads(), run.first) == (b"c", [b"hello"], MessageId(shard.at_ms, 0))
+    assert (run.channel, run.payloads, run.first) == (b"c", [b"hello"], MessageId(shard.at_ms, 0))
     shard.tick(7)
     assert shard.do(noun._replace(payload=b"other")) == first
     assert shard.last.runs == []
@@ -159,8 +159,8 @@ def test_a_transaction_is_one_operation_with_one_array_of_replies(shard: Shard) 
     assert reply == [
         "OK",
         b"v",
-        [0],
-        [0],
+        [b"c", 0],
+        [b"c", 0],
         "OK",
         b"1-0",
         [[b"s", [[b"1-0", [b"f", b"x"]]]]],
@@ -170,8 +170,8 @@ def test_a_transaction_is_one_operation_with_one_array_of_replies(shard: Shard) 
     ]
     assert shard.last is not None
     assert isinstance(shard.last.reply, list)
-    assert shard.last.reply[2:4] == [Receivers(0), Receivers(0)]
-    assert [(run.run.channel, run.first) for run in shard.last.runs] == [
+    assert shard.last.reply[2:4] == [Receivers(b"c", 0), Receivers(b"c", 0)]
+    assert [(run.channel, run.first) for run in shard.last.runs] == [
         (b"c", MessageId(shard.at_ms, 0)),
         (b"c", MessageId(shard.at_ms, 2)),
         (b"c", MessageId(shard.at_ms, 3)),

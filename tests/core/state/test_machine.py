@@ -6,14 +6,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from riverbus._native import Run
 from riverbus.commands import Append, Del, GetString, MemoryShare, RuleSet, SetString, StrLen, Transaction
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.channels import store
-from riverbus.core.state.entries import BatchBuilder, DamagedEntry, Run, UnknownEntry, encode_entry
+from riverbus.core.state.entries import DamagedEntry, UnknownEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
+from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
-from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId, OutOfMemory
+from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId
+from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.model import CHANNELS, START_MS, GivenEntry, GivenRun, Model, entry_lists, rule_sets
 from tests.core.state.shard import Shard
 
@@ -24,10 +27,10 @@ def publish(
     machine: StateMachine, time_ms: int, *runs: tuple[bytes, list[bytes]], kind: int = Kind.PUBLISH
 ) -> list[MessageId]:
     entry = GivenEntry(time_ms, [GivenRun(channel, kind, payloads) for channel, payloads in runs])
-    [batch] = machine.apply(machine.applied_index + 1, entry.encode()).results
-    assert all(run.error is None for run in batch.runs)
+    runs = results_in(machine.apply(machine.applied_index + 1, entry.encode()), Run)
+    assert all(run.outcome is None for run in runs)
     machine.invariants()
-    return [run.first for run in batch.runs if run.first is not None]
+    return [run.first for run in runs if run.first is not None]
 
 
 def tick(machine: StateMachine, time_ms: int, times: int = 1) -> None:
@@ -96,7 +99,7 @@ def test_windows_hold_exactly_what_the_rules_say(rules: Rules, entries: list[Giv
     machine, model = StateMachine(rules), Model(rules)
     for index, entry in enumerate(entries, 1):
         applied = machine.apply(index, entry.encode())
-        assert [run.first for run in applied.results[0].runs] == model.apply(entry)
+        assert [run.first for run in results_in(applied, Run)] == model.apply(entry)
         machine.invariants()
     check_against_model(machine, model, data)
 
@@ -107,7 +110,7 @@ def test_explicit_streams_keep_everything(rules: Rules, entries: list[GivenEntry
     machine, model = StateMachine(rules), Model(rules)
     for index, entry in enumerate(entries, 1):
         applied = machine.apply(index, entry.encode())
-        assert [run.first for run in applied.results[0].runs] == model.apply(entry)
+        assert [run.first for run in results_in(applied, Run)] == model.apply(entry)
         machine.invariants()
         for name, expected in model.channels.items():
             assert machine.range(name, ID_MIN, ID_MAX) == expected.visible(model.time_ms)
@@ -127,10 +130,10 @@ def test_short_of_memory_each_channel_keeps_its_newest(
     rules = Rules(default=default, shard_bytes_max=shard_bytes_max)
     machine, model = StateMachine(rules), Model(rules)
     for index, entry in enumerate(entries, 1):
-        results = machine.apply(index, entry.encode()).results[0].runs
-        admitted = [run for run, result in zip(entry.runs, results, strict=True) if result.error is None]
+        results = results_in(machine.apply(index, entry.encode()), Run)
+        admitted = [run for run, result in zip(entry.runs, results, strict=True) if result.outcome is None]
         for result in results:
-            assert result.error is None or isinstance(result.error, OutOfMemory)
+            assert result.outcome is None or result.outcome == OUT_OF_MEMORY
         assert [r.first for r in results if r.first] == model.apply(GivenEntry(entry.time_ms, admitted))
         machine.invariants()
         assert machine.memory_bytes <= shard_bytes_max
@@ -156,7 +159,7 @@ def test_ids_rise_and_no_gap_is_silent_whatever_was_forgotten(
         patch.setattr(store, "EVICT_STEPS", steps)
         machine, ever = StateMachine(rules), dict[bytes, list[MessageId]]()
         for index, entry in enumerate(entries, 1):
-            for run, result in zip(entry.runs, machine.apply(index, entry.encode()).results[0].runs, strict=True):
+            for run, result in zip(entry.runs, results_in(machine.apply(index, entry.encode()), Run), strict=True):
                 assert result.first is not None
                 ids = ever.setdefault(run.channel, [ID_MIN])
                 assert result.first > ids[-1]
@@ -236,8 +239,8 @@ def test_xadd_beyond_the_memory_is_refused_and_leaves_nothing() -> None:
     entry = GivenEntry(
         START_MS, [GivenRun(b"new", Kind.XADD, [b"y" * 6000]), GivenRun(b"s", Kind.PUBLISH, [b"y" * 6000])]
     )
-    [batch] = machine.apply(machine.applied_index + 1, entry.encode()).results
-    assert [(run.first, type(run.error)) for run in batch.runs] == [(None, OutOfMemory), (None, OutOfMemory)]
+    runs = results_in(machine.apply(machine.applied_index + 1, entry.encode()), Run)
+    assert [(run.first, run.outcome) for run in runs] == [(None, OUT_OF_MEMORY), (None, OUT_OF_MEMORY)]
     assert machine.running_hash != before
     assert machine.channel(b"new") is None
     assert len(bodies(machine, b"s")) == 1
@@ -352,8 +355,8 @@ def test_a_read_that_skips_unwanted_kinds_is_bounded_and_goes_on() -> None:
 
 
 def test_a_run_made_by_hand_reads_like_one_from_an_entry() -> None:
-    run = Run.of(b"a", 0, [b"x", b"", b"yz"])
-    assert (run.payloads(), run.body, len(run.lengths)) == ([b"x", b"", b"yz"], b"xyz", 12)
+    run = Run(b"a", 0, [b"x", b"", b"yz"])
+    assert (run.payloads(), run.body_bytes, run.count) == ([b"x", b"", b"yz"], 3, 3)
 
 
 @pytest.mark.parametrize("kept", [1, 10], ids=["larger than the window", "plain"])

@@ -16,8 +16,6 @@ from riverbus.commands import (
     FlushDatabase,
     HooksSent,
     Publish,
-    PublishOnce,
-    PublishRun,
     PublishRuns,
     SetString,
     Transaction,
@@ -31,12 +29,13 @@ from riverbus.commands import (
 )
 from riverbus.core.state import execute
 from riverbus.core.state import operations as codes
-from riverbus.core.state.entries import BatchBuilder, DamagedEntry, UnknownEntry, WriteOp, decode_batch, encode_entry
+from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, encode_entry
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import AT_HOME, PAGES
-from riverbus.core.state.operations import CODES, TYPES, DamagedNoun, UnknownNoun, decode_noun, encode_noun
+from riverbus.core.state.operations import CODES, TYPES
 from riverbus.core.state.streams import deliveries
 from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
+from tests.core.state.batches import BatchBuilder, decode_noun, encode_noun
 from tests.core.state.shard import Shard, body, ids
 
 EXAMPLES = [
@@ -54,12 +53,12 @@ EXAMPLES = [
 def test_a_command_comes_out_of_the_log_as_it_went_in(noun: NamedTuple) -> None:
     builder = BatchBuilder(1)
     builder.add_run(b"c", 0, [b"before"])
-    assert builder.add_write(noun) == 1
-    assert builder.add_run(b"c", 0, [b"after"]) == (2, 0)
+    builder.add_write(noun)
+    builder.add_run(b"c", 0, [b"after"])
     batch = decode_batch(builder.finish(3))
-    [op] = [op for op in batch.ops if isinstance(op, WriteOp)]
-    assert op.noun == noun
-    assert type(op.noun) is type(noun)
+    [op] = [op for op in batch.ops if isinstance(op, tuple)]
+    assert op == noun
+    assert type(op) is type(noun)
     assert batch.ops[1] is op
 
 
@@ -68,11 +67,10 @@ def test_every_command_has_a_code_of_its_own() -> None:
 
 
 def test_every_command_of_the_log_is_carried_out_as_its_code_says() -> None:
-    of_their_own = {Publish, PublishOnce, PublishRun, PublishRuns, Transaction}
-    assert execute._WRITES.keys() | execute._READS.keys() | of_their_own == CODES.keys()
-    assert not execute._WRITES.keys() & execute._READS.keys()
+    assert execute.WRITES.keys() | execute._READS.keys() == CODES.keys()
+    assert not execute.WRITES.keys() & execute._READS.keys()
     assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute._READS} == {True}
-    assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute._WRITES} == {False}
+    assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.WRITES.keys() - {Publish}} == {False}
 
 
 def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,14 +86,14 @@ def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPa
 def test_no_cut_or_changed_byte_does_more_than_raise(noun: NamedTuple) -> None:
     code, fields = encode_noun(noun)
     for at in range(min(len(fields), 200)):
-        with pytest.raises(DamagedNoun):
+        with pytest.raises(DamagedEntry):
             decode_noun(code, fields[:at])
         changed = bytearray(fields)
         for bit in (1, 0x80):
             changed[at] ^= bit
             try:
                 decode_noun(code, bytes(changed))
-            except (DamagedNoun, UnknownNoun):
+            except (DamagedEntry, UnknownEntry):
                 pass
 
 
@@ -113,7 +111,7 @@ def test_no_cut_or_changed_byte_does_more_than_raise(noun: NamedTuple) -> None:
     ],
 )
 def test_what_no_session_sends_is_refused(fields: object) -> None:
-    with pytest.raises(DamagedNoun):
+    with pytest.raises(DamagedEntry):
         decode_noun(CODES[XDel], msgspec.msgpack.encode(fields))
 
 
@@ -137,15 +135,15 @@ def test_what_no_session_sends_is_refused(fields: object) -> None:
     ],
 )
 def test_fields_that_make_no_sense_are_refused(noun: NamedTuple) -> None:
-    with pytest.raises(DamagedNoun):
+    with pytest.raises(DamagedEntry):
         decode_noun(*encode_noun(noun))
 
 
 def test_what_a_newer_node_wrote_is_told_apart_from_damage() -> None:
-    with pytest.raises(UnknownNoun):
+    with pytest.raises(UnknownEntry):
         decode_noun(255, b"\x90")
     code, fields = encode_noun(XDel(b"s", ()))
-    with pytest.raises(UnknownNoun):
+    with pytest.raises(UnknownEntry):
         decode_noun(code, msgspec.msgpack.encode([*msgspec.msgpack.decode(fields), 1]))
     for number, error in ((255, UnknownEntry), (CODES[XDel], DamagedEntry)):
         builder = BatchBuilder(1)
@@ -162,10 +160,10 @@ def test_until_an_upgrade_is_finished_the_log_takes_what_the_release_before_know
 
 def test_reads_and_transactions_have_their_places() -> None:
     read = XRange(b"s", ID_MIN, ID_MAX, None, False)
-    with pytest.raises(DamagedNoun):
+    with pytest.raises(DamagedEntry):
         decode_noun(*encode_noun(read))
     nested = Transaction((), (Transaction((), ()),))
-    with pytest.raises(DamagedNoun):
+    with pytest.raises(DamagedEntry):
         decode_noun(*encode_noun(nested))
 
 
@@ -173,8 +171,13 @@ def test_reads_and_transactions_have_their_places() -> None:
 @given(code=st.sampled_from(sorted(TYPES)), fields=st.binary(max_size=40), depth=st.integers(0, 1))
 def test_any_bytes_are_a_command_or_an_error(code: int, fields: bytes, depth: int) -> None:
     try:
-        noun = decode_noun(code, fields, bool(depth))
-    except (DamagedNoun, UnknownNoun):
+        if depth:
+            [noun] = decode_noun(
+                CODES[Transaction], msgspec.msgpack.encode(((), [(code, msgspec.Raw(fields))]))
+            ).commands
+        else:
+            noun = decode_noun(code, fields)
+    except (DamagedEntry, UnknownEntry):
         return
     assert isinstance(noun, codes.TYPES[code])
 

@@ -95,7 +95,7 @@ def test_a_string_is_not_read_as_a_stream(shard: Shard, noun: Noun) -> None:
     assert shard.ask(noun) == WRONG_TYPE
     shard.publish(b"k", body(b"x"), kind=Kind.XADD)
     assert shard.applied is not None
-    assert str(shard.applied.results[0].runs[0].error) == WRONG_TYPE
+    assert shard.applied.results[0].outcomes[0].text == WRONG_TYPE
 
 
 def test_a_stream_is_no_string(shard: Shard) -> None:

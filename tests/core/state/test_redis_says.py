@@ -247,7 +247,7 @@ def test_an_expired_stream_takes_publishes_as_a_plain_channel(shard: Shard) -> N
     shard.at_ms += 50
     shard.publish(b"s", b"hello")
     assert shard.applied is not None
-    assert shard.applied.events == [("x", "expired", b"s")]
+    assert shard.applied.results[0].events == {0: [("x", "expired", b"s")]}
     assert (shard.ask(XLen(b"s")), shard.ask(Exists((b"s",)))) == (1, 0)
 
 

@@ -7,13 +7,14 @@ import random
 import pytest
 
 from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, touched_by
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys import pending
-from riverbus.core.state.machine import StateMachine, WriteResult
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rehearsal import Rehearsal
 from tests.core.seeds import seeds
 from tests.core.state import traffic
+from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.shard import START_MS, plain
 from tests.core.state.traffic import RULES, some_entry, some_noun, visible
 
@@ -33,8 +34,7 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
     def apply(data: bytes) -> list[object]:
         applied = machine.apply(machine.applied_index + 1, data)
         machine.invariants()
-        results = [result for batch in applied.results for result in batch.results]
-        return [plain(result.reply) for result in results if isinstance(result, WriteResult)]
+        return [plain(result.reply) for result in results_in(applied, tuple)]
 
     for _ in range(120):
         at_ms += dice.choice([0, 1, 40, 200])

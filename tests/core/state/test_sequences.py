@@ -30,12 +30,12 @@ def test_a_run_that_is_sent_again_is_answered_by_the_ids_of_then(shard: Shard) -
     assert shard.do(run(0, 3)) == texts(0, 1, 2, ms=ms)
     assert shard.last is not None
     [result] = shard.last.runs
-    assert (result.run.channel, result.run.payloads(), result.first) == (b"c", [b"0", b"1", b"2"], MessageId(ms, 0))
+    assert (result.channel, result.payloads, result.first) == (b"c", [b"0", b"1", b"2"], MessageId(ms, 0))
     shard.tick(9)
     assert shard.do(run(0, 3)) == texts(0, 1, 2, ms=ms)
     assert shard.last.runs == []
     assert shard.do(run(1, 4)) == texts(1, 2, ms=ms) + texts(0, 1, ms=shard.at_ms)
-    assert [result.run.payloads() for result in shard.last.runs] == [[b"3", b"4"]]
+    assert [result.payloads for result in shard.last.runs] == [[b"3", b"4"]]
     assert shard.do(run(0, 3, b"q")) == texts(2, 3, 4, ms=shard.at_ms)
     assert shard.ask(XLen(b"c")) == 8
 
@@ -110,10 +110,10 @@ def test_each_number_has_one_id_or_is_refused(runs: list[tuple[bytes, int, int]]
         known, model = Sequences(), dict[tuple[bytes, int], MessageId]()
         for time_ms, (name, first, count) in enumerate(runs, 1):
             spans = known.split(name, first, count)
-            assert [span.offset for span in spans] == [
-                sum(span.size for span in spans[:at]) for at in range(len(spans))
+            assert [offset for offset, _, _ in spans] == [
+                sum(size for _, size, _ in spans[:at]) for at in range(len(spans))
             ]
-            assert sum(span.size for span in spans) == count
+            assert sum(size for _, size, _ in spans) == count
             for offset, some, id_ in spans:
                 numbers = range(first + offset, first + offset + some)
                 if isinstance(id_, MessageId):

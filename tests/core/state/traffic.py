@@ -38,11 +38,12 @@ from riverbus.commands import (
     XTrim,
     stored_name,
 )
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import body, plain
 
 NAMES = [b"a", b"b", b"c", stored_name(b"a", 3)]

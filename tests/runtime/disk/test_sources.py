@@ -9,10 +9,11 @@ from pathlib import Path
 
 from riverbus._native import Log
 from riverbus.core.state.backup import BackupReader, states
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from riverbus.runtime.disk.identity import open_identity
 from riverbus.runtime.disk.salvage import opened
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import START_MS
 from tests.native.log.test_contract import elected, settle
 

@@ -7,9 +7,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from riverbus import commands
-from riverbus.commands import Answered, Command, Publish, Trim
+from riverbus.commands import Answered, Command, Publish, Transaction, Trim
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.operations import CODES, ONLY_IN_TRANSACTIONS, decode_noun, encode_noun
+from riverbus.core.state.operations import CODES, ONLY_IN_TRANSACTIONS
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, ErrorReply, Kind, MessageId
 from riverbus.wire.redis.groups import GROUPS
@@ -19,6 +19,7 @@ from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.strings import STRINGS
 from riverbus.wire.redis.table import noun_of
+from tests.core.state.batches import decode_noun, encode_noun
 from tests.wire.redis.slow_reader import encode
 
 BODY = encode_fields([b"f", b"v"])
@@ -156,8 +157,8 @@ def test_each_command_becomes_its_noun(line: str, expected: Command) -> None:
 )
 def test_each_noun_can_be_in_the_log(expected: Command) -> None:
     """But XREAD's `+`, for which EXEC puts in the id that it means."""
-    code, fields = encode_noun(expected)
-    assert decode_noun(code, fields, is_in_transaction=code in ONLY_IN_TRANSACTIONS) == expected
+    logged = Transaction((), (expected,)) if encode_noun(expected)[0] in ONLY_IN_TRANSACTIONS else expected
+    assert decode_noun(*encode_noun(logged)) == logged
 
 
 def test_the_cases_above_cover_the_table() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.commands import FACTS, Command, Order, Transaction
-from riverbus.core.state.entries import WriteOp, decode_batch
+from riverbus.core.state.entries import decode_batch
 
 
 def frees_space(command: Command) -> bool:
@@ -15,4 +15,4 @@ def frees_space(command: Command) -> bool:
 
 def batch_frees_space(batch: bytes) -> bool:
     """Raises DamagedEntry, UnknownEntry."""
-    return all(type(part) is WriteOp and frees_space(part.noun) for part in decode_batch(batch).parts)
+    return all(type(op) in FACTS and frees_space(op) for op in decode_batch(batch).ops)

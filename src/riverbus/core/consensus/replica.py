@@ -21,8 +21,9 @@ from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.ports import Links
+from riverbus.core.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry
-from riverbus.core.state.machine import AppliedEntry, StateMachine
+from riverbus.core.state.machine import StateMachine
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.peer_messages import Proposed, Rejected
 
@@ -54,6 +55,8 @@ class Host(Batches, Protocol):
     def may_apply(self, shard: int) -> bool:
         """Is there room for an entry in this turn? If not, `apply_rest` is called in the next one."""
         ...
+
+    def wants_events(self) -> bool: ...
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         """Above `replica.applied_index` the entry is early: `on_committed` or `on_rewound` follows."""
@@ -334,7 +337,7 @@ class Replica:
             if self.early:
                 host.on_committed(self, index, self.early.popleft().applied)
             else:
-                host.on_applied(self, index, self.machine.apply(index, data))
+                host.on_applied(self, index, self.machine.apply(index, data, self._host.wants_events()))
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
@@ -348,7 +351,7 @@ class Replica:
 
     def apply_early(self, index: int, data: bytes) -> None:
         before = self.machine.running_hash
-        applied = self.machine.apply(index, data)
+        applied = self.machine.apply(index, data, self._host.wants_events())
         self.early.append(_new(Early, (self.term, applied, before)))
         self._host.on_applied(self, index, applied)
 

@@ -14,7 +14,7 @@ appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus.core.counters import FLEETING_UNREAD
@@ -24,7 +24,7 @@ from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.journal.notes import Key
 from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX
-from riverbus.messages import ID_MIN, PUBLISH, XADD, MessageId
+from riverbus.messages import ID_MIN, PUBLISH, SPUBLISH, XADD, MessageId
 
 if TYPE_CHECKING:
     from riverbus._native import Runs
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.delivery.waiting import BlockedReads
     from riverbus.core.ports import ReplyEncoder
-    from riverbus.core.state.entries import Run
 
+_DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # a mask of kinds
 SUBSCRIPTION_COST = 500  # the bytes that a name's only subscription takes, without the name
 PATTERN_COSTS = {b"*": 128, b"[": 512, b"?": 16}  # the further bytes for each of these characters in a pattern
 ASKED_PER_PUBLISH = 256  # a new channel is tried against so many patterns in the time of a publish, some 10 us
@@ -180,41 +180,21 @@ class Fanout:
             count += subscribers.count
         return count
 
-    def receivers_of(self, runs: Runs) -> list[int]:
-        """`receivers` of each."""
-        counts = [0] * len(runs)
-        if self.held_bytes:
-            for at, channel, kind, _ in runs.named_in(None if self._patterns else self._by_name):
-                counts[at] = self.receivers(channel, kind)
-        return counts
-
-    def on_run(self, channel: bytes, run: Run, first: MessageId) -> None:
-        """Messages of one channel were applied; `first` is the id of the first, the others follow it."""
-        self.traffic.tally.add(channel, run.count, run.body_bytes)
-        if self._blocked.waiting:
-            self._blocked.on_run(channel, run.count)
-        if self.held_bytes and run.kind != XADD:
-            self._join([(0, channel, run.kind, run.count)], [first], lambda _: run.payloads())
-
     def on_runs(self, runs: Runs) -> None:
         """A batch has appended these messages. Those that nobody here receives or waits for are skipped natively."""
         self.traffic.tally.add_runs(runs)
         if self._blocked.waiting:
-            for _, channel, _, count in runs.named_in((self._blocked.waiting,)):
+            for channel, count in runs.counts(self._blocked.waiting):
                 self._blocked.on_run(channel, count)
-        if self.held_bytes and (heard := runs.named_in(None if self._patterns else self._by_name)):
-            self._join(heard, runs.firsts(), runs.payloads)
-
-    def _join(
-        self, heard: list[tuple[int, bytes, int, int]], firsts: list[MessageId], payloads: Callable[[int], list[bytes]]
-    ) -> None:
+        if not self.held_bytes:
+            return
         joined = self.runs
-        for at, channel, kind, _ in heard:
+        for channel, kind, first, payloads in runs.select(None if self._patterns else self._by_name, _DELIVERED):
             if joined and (last := joined[-1])[0] == channel and last[1] == kind:
-                last[3].append((firsts[at], payloads(at)))
+                last[3].append((first, payloads))
             elif audience := self._audience(channel, kind):
-                self.first_out = self.first_out or (channel, firsts[at])
-                joined.append((channel, kind, audience, [(firsts[at], payloads(at))]))
+                self.first_out = self.first_out or (channel, first)
+                joined.append((channel, kind, audience, [(first, payloads)]))
         if len(joined) > 1:
             self.runs = [joined.pop()]  # the next batch may continue it
             self._deliver(joined)

@@ -13,8 +13,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus._native import Run
+from riverbus.commands import Command
 from riverbus.core.counters import RELAY_DROPPED
-from riverbus.core.state.entries import BatchBuilder, DamagedEntry, Run, UnknownEntry, decode_batch
+from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, encode_batch
 from riverbus.core.writes import Write, hand_out
 from riverbus.messages import Kind, Repeated, Reply, Several
 from riverbus.peer_messages import Relay
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.ports import Links
 
+_FRAMING_BYTES = 16  # of a message in a batch, at most
 _KINDS = (Kind.PUBLISH, Kind.SPUBLISH)
 
 
@@ -33,7 +36,8 @@ class Relayer:
         self._members = members
         self._fanout = registry.fanout
         self._counters = registry.counters
-        self._gathered = BatchBuilder(0)
+        self._gathered: list[Command] = []
+        self._bytes = 0
         self._messages = 0  # the number of messages in `_gathered`
 
     def publish(self, write: Write) -> None:
@@ -45,23 +49,25 @@ class Relayer:
             receivers = self._fanout.receivers(channel, kind)
             replies.append(Several((b"0-0",) * count) if style == "id" else Repeated(receivers, count))
         hand_out((write,), replies, counts, self._counters)
-        for channel, kind, payloads, _ in write.commands:
-            self._deliver(channel, kind, payloads)
+        for command in write.commands:
+            self._deliver(command)
 
-    def _deliver(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        self._fanout.traffic.tally.add(channel, len(payloads), sum(map(len, payloads)))
+    def _deliver(self, command: Command) -> None:
+        channel, kind, payloads, _ = command
+        self._fanout.traffic.tally.add(channel, len(payloads), size := sum(map(len, payloads)))
         self._fanout.deliver_now(channel, kind, payloads)
         if self._members.peers:
-            self._gathered.add_run(channel, kind, payloads)
+            self._gathered.append(command)
+            self._bytes += len(channel) + size + _FRAMING_BYTES * len(payloads)
             self._messages += len(payloads)
-            if self._gathered.size > limits.RELAY_BYTES_TARGET:
+            if self._bytes > limits.RELAY_BYTES_TARGET:
                 self.flush()
 
     def flush(self) -> None:
         """Sends the gathered messages, at the end of a turn. It is cheap when there are none."""
         if not self._messages:
             return
-        frame, self._gathered = Relay(self._gathered.finish(0)), BatchBuilder(0)
+        frame, self._gathered, self._bytes = Relay(encode_batch(0, 0, self._gathered)), [], 0
         for peer in self._members.peers:
             if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
                 self._links.send(peer, frame)
@@ -79,6 +85,5 @@ class Relayer:
             if not isinstance(run, Run) or run.kind not in _KINDS:
                 raise DamagedEntry("a relay holds messages and nothing else")
         for run in runs:
-            assert isinstance(run, Run)
             self._fanout.traffic.tally.add(run.channel, run.count, run.body_bytes)
             self._fanout.deliver_now(run.channel, run.kind, run.payloads())

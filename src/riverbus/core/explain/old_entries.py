@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from riverbus._native import ENTRY_NORMAL, Log
-from riverbus.commands import PublishOnce, PublishRun, PublishRuns
-from riverbus.core.state.entries import ENTRY, Op, Run, WriteOp, decode_entry
+from riverbus._native import ENTRY_NORMAL, Log, Run
+from riverbus.commands import Publish, PublishOnce, PublishRun, PublishRuns, Transaction, XAdd, keys_of
+from riverbus.core.state.entries import ENTRY, decode_entry
 from riverbus.messages import MessageId
 
 
@@ -40,9 +40,9 @@ def _time_ms(log: Log, shard: int, index: int) -> int:
     return 1 << 64
 
 
-def _publishes(op: Op, channel: bytes) -> bool:
-    if isinstance(op, WriteOp):
-        if isinstance(op.noun, PublishRuns):
-            return channel in op.noun.channels
-        return isinstance(op.noun, PublishOnce | PublishRun) and op.noun.channel == channel
+def _publishes(op: object, channel: bytes) -> bool:
+    if isinstance(op, Transaction):
+        return any(_publishes(each, channel) for each in op.commands)
+    if isinstance(op, Publish | PublishOnce | PublishRun | PublishRuns | XAdd):
+        return channel in keys_of(op)
     return isinstance(op, Run) and op.channel == channel

@@ -18,10 +18,9 @@ from struct import Struct
 
 import msgspec
 
-from riverbus._native import Runs
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
-from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
-from riverbus.core.state.machine import AppliedEntry, WriteResult
+from riverbus.core.journal.pages import ENTRY, SENT, EntryOf, EntryPage, RunOf, SentBatch
+from riverbus.core.results import AppliedEntry
 from riverbus.core.writes import Write
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
@@ -31,7 +30,7 @@ _LATE_MS = 2  # a batch that waited longer says for how long each of its parts d
 _SLOW_MS = 10_000  # no disk takes longer for a flush
 _LEADERS_MAX = 4096
 # Packing numbers is faster than `array.extend`.
-_pack, _pack_entry, _pack_sent, _pack_mark = RUN.pack, *(Struct(f"{count}q").pack for count in (ENTRY, SENT, 3))
+_pack_entry, _pack_sent, _pack_mark = (Struct(f"{count}q").pack for count in (ENTRY, SENT, 3))
 _encode = msgspec.msgpack.Encoder().encode
 
 # Why a batch left its node late: `Route.why` is a place in this list.
@@ -109,17 +108,8 @@ class Journal:
         runs, count = page.runs, page.run_count
         page.entries.frombytes(_pack_entry(moment, -term if is_early else term, applied.time_ms, count))
         for batch in applied.results:
-            first = count
-            if isinstance(batch.results, Runs):
-                runs += batch.results.records()
-                count += len(batch.results)
-            else:  # the batch has commands, or runs that were refused
-                for result in batch.results:
-                    for each in result.runs if isinstance(result, WriteResult) else (result,):
-                        if (id_ := each.first) is not None:
-                            run = each.run
-                            runs += _pack(hash(run.channel), id_[0], id_[1], run.count, run.body_bytes, run.kind)
-                            count += 1
+            runs += batch.appended.records()
+            first, count = count, count + len(batch.appended)
             if batch.origin == origin:
                 self._own_runs[batch.seq] = first, count
         page.run_count = count

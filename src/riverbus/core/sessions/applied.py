@@ -1,4 +1,4 @@
-"""Tells this node what an applied entry did to keys: it wakes blocked readers, and delivers keyspace events.
+"""Tells this node what an applied entry did: it delivers messages and keyspace events, and wakes blocked readers.
 
 Events (notify-keyspace-events) are messages to local subscribers of `__keyspace@<database>__:<key>` and
 `__keyevent@<database>__:<event>`. They are in no log, as in Redis: a client that does not listen, or whose socket is
@@ -18,13 +18,10 @@ from riverbus.commands import (
     CountSubscribers,
     Dismiss,
     DurableSave,
-    FlushAll,
-    FlushDatabase,
     HooksSeen,
     PagesLost,
     QueueHooks,
     SettingsChange,
-    Transaction,
     split_name,
 )
 from riverbus.core.counters import EVENTS_UNREAD
@@ -34,18 +31,12 @@ if TYPE_CHECKING:
     from riverbus.core.access.users import Users
     from riverbus.core.delivery.durable.names import DurableNames
     from riverbus.core.delivery.subscriber import Delivery
+    from riverbus.core.results import AppliedEntry, BatchResult, Event
     from riverbus.core.sessions.settings import NodeSettings
-    from riverbus.core.state.keys.keyspace import Event
-    from riverbus.core.state.machine import WriteResult
-
-
-def _flushes(noun: Command) -> bool:
-    return isinstance(noun, FlushAll | FlushDatabase) or (
-        isinstance(noun, Transaction) and any(map(_flushes, noun.commands))
-    )
 
 
 _OF_PAGES = (Attend, CountSubscribers, Dismiss, HooksSeen, PagesLost, QueueHooks)
+_FOLLOWED = frozenset((*_OF_PAGES, AclDelUser, AclSetUser, DurableSave, SettingsChange))
 
 
 class PagesOfNode(Protocol):
@@ -66,48 +57,52 @@ class Applied:
         self._users = users
         self.pages: PagesOfNode | None = None
 
-    def on_write(self, result: WriteResult) -> None:
-        """A keyspace command was applied, whose reply is told already."""
-        noun = result.op.noun
-        if type(noun) is DurableSave:
-            self._durable.on_saves_applied(noun)
-        elif type(noun) in _OF_PAGES:
-            if self.pages is not None:
-                self.pages.on_write(noun, result.outcome)
-        elif type(noun) is AclSetUser or type(noun) is AclDelUser:
+    @property
+    def wants_events(self) -> bool:
+        """Must the state record every keyspace event?"""
+        return bool(self._settings.event_flags or self._blocked.tracked)
+
+    def on_batch(self, batch: BatchResult) -> None:
+        """Its replies are sent already. Messages, events and presence reach a client in the order of the batch."""
+        runs, events = batch.appended, batch.events
+        if (events and self._settings.event_flags) or not _FOLLOWED.isdisjoint(map(type, batch.ops)):
+            delivered = 0
+            for at, op in enumerate(batch.ops):
+                if at in events or type(op) in _FOLLOWED:
+                    self._fanout.on_runs(runs.between(delivered, delivered := at + 1))
+                    self._follow(op, batch.outcomes[at])
+                    self._notify(events.get(at, ()))
+            runs = runs.between(delivered, len(batch.ops))
+        if runs:
+            self._fanout.on_runs(runs)
+
+    def on_entry(self, applied: AppliedEntry) -> None:
+        """Follows `on_batch` of each batch."""
+        if applied.has_flushed:
+            self._blocked.wake_all()
+        elif applied.changes:
+            self._blocked.on_events(applied.changes)
+        if applied.expired_keys:
+            self._counters.expired_keys += applied.expired_keys
+            self._notify(applied.events)
+
+    def _follow(self, command: Command, outcome: object) -> None:
+        if type(command) is DurableSave:
+            self._durable.on_saves_applied(command)
+        elif type(command) in _OF_PAGES and self.pages is not None:
+            self.pages.on_write(command, outcome)
+        elif type(command) in (AclSetUser, AclDelUser):
             self._users.is_stale = True
-        elif type(noun) is SettingsChange:
-            self._settings.follow(dict(noun.settings))
-        for run in result.runs:
-            assert run.first is not None
-            self._fanout.on_run(run.run.channel, run.run, run.first)
-        blocked = self._blocked
-        if blocked.waiting:
-            if _flushes(noun):
-                blocked.wake_all()  # a flush has no event
-            for _, name, key in result.events:
-                if name == "xadd":
-                    blocked.on_run(key)
-        if result.events:
-            self.on_events(result.events)
+        elif type(command) is SettingsChange:
+            self._settings.follow(dict(command.settings))
 
-    def on_events(self, events: Sequence[Event]) -> None:
-        """Handles events of no command: expired keys, and plain XADDs, which also come as runs (`Fanout.on_run`)."""
-        blocked = self._blocked
-        if blocked.waiting:
-            for _, name, key in events:
-                if name != "xadd":
-                    blocked.on_change(key)
-        self._counters.expired_keys += len([event for event in events if event[0] == "x"])
+    def _notify(self, events: Sequence[Event]) -> None:
         flags = self._settings.event_flags
-        if flags and ("K" in flags or "E" in flags):
-            for kind, name, key in events:
-                if kind in flags:
-                    self._tell(flags, name.encode(), key)
-
-    def _tell(self, flags: frozenset[str], name: bytes, key: bytes) -> None:
-        database, key = split_name(key)
-        if "K" in flags:
-            self._fanout.deliver_now(b"__keyspace@%d__:%b" % (database, key), PUBLISH, [name], EVENTS_UNREAD)
-        if "E" in flags:
-            self._fanout.deliver_now(b"__keyevent@%d__:%b" % (database, name), PUBLISH, [key], EVENTS_UNREAD)
+        for kind, event, stored in events:
+            if kind not in flags:
+                continue
+            (database, key), name = split_name(stored), event.encode()
+            if "K" in flags:
+                self._fanout.deliver_now(b"__keyspace@%d__:%b" % (database, key), PUBLISH, [name], EVENTS_UNREAD)
+            if "E" in flags:
+                self._fanout.deliver_now(b"__keyevent@%d__:%b" % (database, name), PUBLISH, [key], EVENTS_UNREAD)

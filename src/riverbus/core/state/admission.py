@@ -18,9 +18,8 @@ from contextlib import closing
 from riverbus import commands, limits
 from riverbus.commands import Transaction, touched_by
 from riverbus.core.state import execute, replies
-from riverbus.core.state.entries import RunResult
 from riverbus.core.state.keys.key import StreamKey, StringKey
-from riverbus.core.state.keys.keyspace import Event, Keyspace
+from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rehearsal import ANY_RESULT, Rehearsal, digest_of
 from riverbus.core.state.replies import Outcome
@@ -33,15 +32,13 @@ _MAKE_CONSUMERS = (commands.XAutoClaim, commands.XClaim, commands.XGroupCreateCo
 _LIMITED = frozenset((commands.Append, commands.XGroupCreate, *_MAKE_CONSUMERS))
 
 
-def execute_whole(
-    space: Keyspace, noun: Transaction, append_run: execute.Append
-) -> tuple[Outcome, list[RunResult], list[Event]]:
+def execute_whole(space: Keyspace, noun: Transaction) -> Outcome:
     """Like `execute`, but all or nothing."""
     if (refusal := refusal_of(space, noun)) is not None:
-        return refusal, [], []
+        return refusal
     space.is_admitted = True
     try:
-        return execute.execute(space, noun, append_run)
+        return execute.execute(space, noun)
     finally:
         space.is_admitted = False
 

@@ -10,33 +10,29 @@ stops.
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Collection, Iterator, Mapping
 from struct import Struct
-from typing import TypeAlias
 
-import msgspec
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Runs
+from riverbus._native import Cut, apply_batch
 from riverbus.commands import Transaction
 from riverbus.core.access.replicated import AclState
+from riverbus.core.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole, needs_rehearsal, refusal_of
 from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.chunks import newest
 from riverbus.core.state.channels.history import ReadResult, View
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
-from riverbus.core.state.channels.windows import Cut
 from riverbus.core.state.cursors import Cursors
-from riverbus.core.state.entries import Part, RulesOp, Run, RunResult, WriteOp, decode_entry
-from riverbus.core.state.execute import append_all, execute, query, query_in_steps
+from riverbus.core.state.entries import decode_entry
+from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
 from riverbus.core.state.hook_queue import HookQueue
 from riverbus.core.state.keys.key import Key, StreamKey
-from riverbus.core.state.keys.keyspace import Event, Keyspace
+from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.places import PagePlaces
@@ -46,51 +42,24 @@ from riverbus.core.state.roster import Roster
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
-from riverbus.core.state.streams.nodes import entries_of_node
-from riverbus.core.state.streams.stream import append_run, next_id
+from riverbus.core.state.streams.append import open_channel
 from riverbus.core.state.work import copied_bytes, field_counts, group_work, rehearsal_work
 from riverbus.core.steps import Steps
-from riverbus.messages import ID_MIN, XADD, BusError, Message, MessageId, Reply
+from riverbus.messages import XADD, Message, MessageId, Reply
 
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
-class WriteResult(msgspec.Struct, gc=False):
-    """The result of a command: its runs, which subscribers must get, and the keyspace events up to now."""
-
-    op: WriteOp
-    outcome: Outcome
-    runs: list[RunResult]
-    events: list[Event]
-
-    @property
-    def reply(self) -> Reply:
-        """The reply is made on demand: only the node whose client waits for it needs it."""
-        return self.outcome.render() if isinstance(self.outcome, Deferred) else self.outcome
+def _transact(space: Keyspace, noun: Transaction) -> Outcome:
+    return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute)(space, noun)
 
 
-Results: TypeAlias = list[RunResult | WriteResult] | Runs  # `Runs` only if all of them were appended
+def _configure(space: Keyspace, rules: Rules) -> Outcome:
+    space.store.change_rules(rules.with_commands_of(space.store.latest_rules), space.time_ms)
+    return Deferred(lambda: None, ())
 
 
-class BatchResult(msgspec.Struct):
-    """The results of runs and of commands, in the order of the batch."""
-
-    origin: int
-    seq: int
-    results: Results
-
-    @property
-    def runs(self) -> list[RunResult]:
-        return [result for result in self.results if isinstance(result, RunResult)]
-
-
-class AppliedEntry(msgspec.Struct):
-    """`events` are the keyspace events after those of the last command. Plain XADDs and expired keys cause them."""
-
-    time_ms: int
-    results: list[BatchResult]
-    events: list[Event] = []
-    has_new_rules: bool = False  # other channel rules hold from now on
+_APPLIERS = WRITES | {Transaction: _transact, Rules: _configure}
 
 
 class StateMachine:
@@ -105,10 +74,10 @@ class StateMachine:
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, data: bytes) -> AppliedEntry:
+    def apply(self, index: int, data: bytes, wants_events: bool = False) -> AppliedEntry:
         """Raises DamagedEntry or UnknownEntry: then nothing was applied, and the node must stop.
 
-        `data` is empty in the entries that Raft itself makes.
+        `data` is empty in the entries that Raft itself makes. Keyspace events are recorded only on demand.
         """
         assert index > self.applied_index, f"entry {index} after {self.applied_index}"
         if not data:
@@ -117,13 +86,19 @@ class StateMachine:
         entry = decode_entry(data)
         store, keyspace = self._store, self._keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
-        keyspace.index, generation, memory_before = index, store.generation, store.memory_bytes
-        events: list[Event] = []
-        keyspace.events = events
-        outcomes = array("Q")
-        results = []
+        generation, flushes, memory_before = store.generation, store.flushes, store.memory_bytes
+        keyspace.index, keyspace.wants_events = index, wants_events
+        keyspace.events, keyspace.changes, keyspace.expired, keyspace.work = {}, [], 0, 0
+        hashed, results = [self.running_hash, data], []
         for batch in entry.batches:
-            results.append(BatchResult(batch.origin, batch.seq, self._apply_parts(batch.parts, outcomes)))
+            functions = _APPLIERS, open_channel, effect_of
+            outcomes, appended, effects = apply_batch(store, keyspace, batch.ops, time_ms, functions)
+            results.append(BatchResult(batch.origin, batch.seq, batch.ops, outcomes, appended, keyspace.events))
+            hashed.append(effects)
+            keyspace.events = {}
+            keyspace.work += max(len(outcomes), len(appended))
+            if store.ranking.heaps:
+                store.ranking.changed.update(dict(appended.counts()))
         store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
         keyspace.expire_due()
         if keyspace.has_flushed:
@@ -131,85 +106,18 @@ class StateMachine:
         store.make_room(time_ms, memory_before)
         stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
         keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
-        self.running_hash = xxh3_128_digest(b"".join((self.running_hash, data, outcomes, stored, keys)))
+        self.running_hash = xxh3_128_digest(b"".join((*hashed, stored, keys)))
         self.applied_index = index
-        return AppliedEntry(time_ms, results, events, store.generation != generation)
-
-    def _apply_parts(self, parts: list[Part], outcomes: array[int]) -> Results:
-        results: list[RunResult | WriteResult] = []
-        for part in parts:
-            if isinstance(part, WriteOp):
-                results.append(self._execute(part, outcomes))
-            elif isinstance(part, RulesOp):
-                self._store.change_rules(part.rules.with_commands_of(self._store.latest_rules), self.time_ms)
-            else:
-                is_whole = append_all(self._keyspace, part, self._append)
-                outcomes.frombytes(part.effects())
-                if self._store.ranking.heaps:
-                    self._store.ranking.changed.update([name for _, name, _, _ in part.named_in(None)])
-                if is_whole and len(parts) == 1:
-                    return part
-                results += part
-        return results
-
-    def _execute(self, op: WriteOp, outcomes: array[int]) -> WriteResult:
-        before = self._keyspace.events
-        is_whole = type(op.noun) is Transaction and self.level >= ALL_OR_NOTHING
-        outcome, runs, events = (execute_whole if is_whole else execute)(self._keyspace, op.noun, self._append)
-        if events and before:  # plain XADDs in this entry caused the events `before`
-            events = [*before, *events]
-            before.clear()
-        outcomes.extend(effect_of(outcome))
-        for each in runs:
-            outcomes.extend(each.first or ())
-        if self._store.ranking.heaps:
-            self._store.ranking.changed.update([each.run.channel for each in runs])
-        return WriteResult(op, outcome, runs, events)
-
-    def _append(self, run: Run) -> MessageId | BusError:
-        """Appends to any channel: to a new one, a stream, one that a snapshot must copy, or one under old rules."""
-        store, time_ms = self._store, self.time_ms
-        channel = store.get(run.channel)
-        stream = channel.stream if channel is not None else None
-        if stream is not None and (self._keyspace.flushed or 0 <= stream.expire_ms <= time_ms):
-            self._keyspace.take(run.channel)
-        if run.kind == XADD or (channel is not None and channel.is_explicit):
-            return append_run(self._keyspace, run, channel)
-        if channel is None:
-            channel = store.create(run.channel, time_ms)
-        elif channel.epoch != store.epoch:
-            store.preserve(channel)
-        if channel.rule.is_retired:
-            store.renew(channel)
-        first = next_id(channel.last_id, ID_MIN, time_ms, run.count)
-        assert first is not None, "only a stream has ids of the far future"
-        if run.count > channel.rule.count:
-            return self._append_newest(run, channel, *first)
-        end = run.lengths_at + 4 * run.count + run.body_bytes
-        taken = channel.append(first, run.kind, run.count, run.body_bytes, run.data[run.lengths_at : end])
-        store.memory_bytes += taken
-        store.messages += run.count
-        store.bytes += run.body_bytes
-        store.trim(channel, channel.rule, run.count, run.body_bytes)
-        return first
-
-    def _append_newest(self, run: Run, channel: Channel, ms: int, seq: int) -> MessageId:
-        """Appends a run that is larger than its channel's window: only the messages that fit are stored."""
-        store = self._store
-        window = channel.rule
-        store.cut.count += channel.length + run.count - window.count
-        store.discard(channel)
-        keep = window.count
-        body_bytes, packed = newest(run.data, run.lengths_at, run.count, run.body_bytes, keep)
-        channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = ms, seq + run.count - keep - 1
-        channel.added += run.count - keep
-        store.dropped += run.count - keep
-        if keep:
-            store.memory_bytes += channel.append((ms, seq + run.count - keep), run.kind, keep, body_bytes, packed)
-            store.messages += keep
-            store.bytes += body_bytes
-            store.trim(channel, window, keep, body_bytes)
-        return MessageId(ms, seq)
+        return AppliedEntry(
+            time_ms,
+            results,
+            keyspace.events.get(store.operation, []),
+            keyspace.changes,
+            keyspace.expired,
+            keyspace.work,
+            store.flushes != flushes,
+            store.generation != generation,
+        )
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -255,10 +163,6 @@ class StateMachine:
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""
         return self._keyspace.version(name, max(now_ms, self.time_ms))
-
-    def entries_of_node(self, name: bytes, most: int, first_bytes: int) -> int:
-        """See streams/nodes.py."""
-        return entries_of_node(self._store.get(name), most, first_bytes)
 
     def copied_bytes(self, noun: Noun, name: bytes) -> int:
         """See work.py."""

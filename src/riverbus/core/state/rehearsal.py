@@ -7,11 +7,11 @@ may belong to several shards. admission.py rehearses the keys of one shard, with
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from xxhash import xxh3_64_intdigest
 
-from riverbus.commands import FlushAll, FlushDatabase, Pairs, Publish, Transaction
+from riverbus.commands import FlushAll, FlushDatabase, Pairs, Publish, PublishOnce, PublishRun, Transaction
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.execute import execute, query
 from riverbus.core.state.keys.key import StreamKey
@@ -19,12 +19,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.rules import UNLIMITED, Rules
-from riverbus.core.state.streams.stream import append_run, next_id
-from riverbus.messages import ID_MIN, XADD, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.state.entries import Run
-    from riverbus.messages import BusError, MessageId
+from riverbus.messages import Reply
 
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
 
@@ -35,6 +30,7 @@ class Rehearsal:
         # No real state has this epoch. So data that the copies share with the real state is copied before it changes.
         self._store.epoch = -1
         self._store.memory_max = UNLIMITED
+        self._store.applies_rules = False  # a channel's messages matter only if a later command makes it a stream
         self._space = Keyspace(self._store)
         self._space.index = 1
         self._names: set[bytes] = set()
@@ -89,8 +85,10 @@ class Rehearsal:
         """Carries out a write on the copies."""
         if isinstance(command, FlushAll | FlushDatabase) and self._real is not None:
             self._count_flush(self._real, command)
+        if isinstance(command, (Publish, PublishOnce, PublishRun)):
+            self._space.take(command.channel)  # an expired key of that name frees its memory
         noun = Transaction((), (command,)) if isinstance(command, Publish) else command
-        return execute(self._space, noun, self._append)[0]
+        return execute(self._space, noun)
 
     def write(self, command: Any) -> tuple[Reply, int]:
         """Like `outcome`, but returns the reply and its digest."""
@@ -111,18 +109,6 @@ class Rehearsal:
                 if key.name not in self._names:
                     channel = real.store.get(key.name) if isinstance(key, StreamKey) else None
                     self._store.explicit_bytes -= key.memory + (0 if channel is None else channel.memory())
-
-    def _append(self, run: Run) -> MessageId | BusError:
-        """A plain channel is not trimmed here: its messages matter only if a later command makes it a stream."""
-        space, store = self._space, self._store
-        if isinstance(space.take(run.channel), StreamKey) or run.kind == XADD:
-            return append_run(space, run, store.get(run.channel))
-        channel = store.get(run.channel) or store.create(run.channel, space.time_ms)
-        first = next_id(channel.last_id, ID_MIN, space.time_ms, run.count)
-        assert first is not None, "only a stream has ids of the far future"
-        end = run.lengths_at + 4 * run.count + run.body_bytes
-        channel.append(first, run.kind, run.count, run.body_bytes, run.data[run.lengths_at : end])
-        return first
 
 
 def digest_of(outcome: Outcome) -> int:

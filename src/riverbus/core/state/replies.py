@@ -7,19 +7,21 @@ covers.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import final
 from zlib import crc32
 
 import msgspec
 
+from riverbus import limits
 from riverbus.commands import plain_name
+from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
-from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply
+from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Message, Reply, reply_bytes
 
 WRONG_TYPE = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
-SHARD_IS_FULL = "command not allowed when used memory > 'limits.retained'."  # an OutOfMemory says this
-OUT_OF_MEMORY = ErrorReply(f"OOM {SHARD_IS_FULL}")
+OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
 NO_SUCH_KEY = ErrorReply("ERR no such key")
 SAME_OBJECT = ErrorReply("ERR source and destination objects are the same")
 BUSY_GROUP = ErrorReply("BUSYGROUP Consumer Group name already exists")
@@ -54,7 +56,8 @@ FORGOTTEN = ErrorReply(
 ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its fields
 
 
-class Deferred(NamedTuple):
+@final
+class Deferred(msgspec.Struct, gc=False):
     """`render` makes the reply, and is called once at most. Nothing that it refers to may change."""
 
     render: Callable[[], Reply]
@@ -70,11 +73,14 @@ def _unencodable(value: object) -> object:
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=_unencodable).encode
+_EFFECT_OF_OK = (crc32(_encode(OK)),)
 _OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'shard_bytes_max'.")  # the original text
 
 
 def effect_of(outcome: Outcome) -> tuple[int, ...]:
     """The numbers that the running hash covers. They never change, because nodes of two releases compare the hash."""
+    if outcome is OK:
+        return _EFFECT_OF_OK
     if isinstance(outcome, Deferred):
         return outcome.effect
     if outcome is OUT_OF_MEMORY:
@@ -83,6 +89,24 @@ def effect_of(outcome: Outcome) -> tuple[int, ...]:
         return (crc32(_encode(outcome)),)
     except UnicodeEncodeError:  # an error's text may have a name that is no UTF-8
         return (crc32(ascii(outcome).encode()),)
+
+
+def together(outcomes: Sequence[Outcome]) -> Deferred:
+    """An array of the replies."""
+    effect = [number for outcome in outcomes if type(outcome) is Deferred for number in outcome.effect]
+    return Deferred(partial(_render, outcomes), (len(outcomes), *effect))
+
+
+def _render(outcomes: Sequence[Outcome]) -> Reply:
+    found: list[Reply] = []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    for outcome in outcomes:
+        if type(outcome) is Deferred:
+            found.append(outcome.render() if room >= 0 else REPLY_TOO_LARGE)
+            room -= reply_bytes(found[-1])
+        else:
+            found.append(outcome)
+    return found
 
 
 def text(name: bytes) -> str:

@@ -98,7 +98,6 @@ class Restore:
                 if self._has_keys:
                     raise DamagedSnapshot(f"stream {channel.name!r} has no key")
                 self._keyspace.new_stream_key(channel, channel.dropped_id)
-        self._keyspace.events.clear()
         return self._machine
 
     def _take(self, payload: memoryview) -> None:

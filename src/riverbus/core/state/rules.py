@@ -1,6 +1,6 @@
 """The rules for channels, and the limit of a shard's memory. The first rule whose pattern matches a name holds for it.
 
-Rules are replicated, so that all replicas drop the same messages. The configured ones arrive as an `entries.RulesOp`.
+Rules are replicated, so that all replicas drop the same messages. The configured ones are an operation of a batch.
 Those of BUS.RULE, the commanded ones, come before them. They are changed in shard 0, and the other shards follow their
 `version`. As bytes, rules are canonical JSON, since the running hash covers them.
 

@@ -7,11 +7,12 @@ import pytest
 from riverbus.commands import ClientSetName, DurableCursor, DurableSave, DurableTarget, Subscribe, Unsubscribe
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.limits import DURABLE_LEAVE_S
 from tests.core.delivery.durable.test_connection import NAME, come_back, messages, received
 from tests.core.fakes import FakeClient, FakeNode, publish
 from tests.core.shapes import several_shards
+from tests.core.state.batches import BatchBuilder
 
 
 @pytest.fixture

@@ -9,13 +9,14 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
+from riverbus._native import Run
 from riverbus.core.state.channels.channel import Channel, check_invariants
 from riverbus.core.state.channels.chunks import summarize
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.channels.windows import Window
-from riverbus.core.state.entries import Run
 from riverbus.core.state.rules import ChannelRule
 from riverbus.messages import SEQ_MAX, MessageId
+from tests.core.state.batches import packed
 
 # Nodes of two releases compare the memory that they count, so these never change.
 CHUNK_BYTES, CHUNK_FEW, CHUNK_FEW_BYTES, LARGE_LENGTH, CHUNK_LARGE_BYTES = 2048, 4, 16_384, 32_768, 8192
@@ -27,8 +28,8 @@ def empty_channel() -> Channel:
 
 
 def append(channel: Channel, ms: int, payloads: list[bytes], kind: int = 0) -> int:
-    run = Run.of(b"c", kind, payloads)
-    return channel.append((ms, 0), kind, run.count, run.body_bytes, run.lengths + run.body)
+    run = Run(b"c", kind, payloads)
+    return channel.append((ms, 0), kind, run.count, run.body_bytes, packed(payloads))
 
 
 def sealed(channel: Channel) -> list[bytes]:
@@ -130,9 +131,9 @@ FIRSTS = st.sets(st.tuples(PARTS, st.sampled_from([1, 4, SEQ_MAX - 2])), max_siz
 def test_a_read_finds_all_retained_messages_from_its_id_on(
     firsts: set[tuple[int, int]], count: int, size: int, dropped: int, ms: int, seq: int
 ) -> None:
-    channel, run = empty_channel(), Run.of(b"c", 0, [bytes(size)] * count)
+    channel, run = empty_channel(), Run(b"c", 0, [bytes(size)] * count)
     for first in sorted(firsts):
-        channel.append(first, 0, count, run.body_bytes, run.data)
+        channel.append(first, 0, count, run.body_bytes, packed(run.payloads()))
     channel.drop_messages(dropped, [])
     retained = [(first[0], first[1] + at) for first in sorted(firsts) for at in range(count)][dropped:]
     found = [(each.ms, each.seq + at) for each in pieces_from(channel, ms, seq) for at in range(each.skip, each.count)]

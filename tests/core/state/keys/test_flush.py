@@ -20,7 +20,6 @@ from riverbus.commands import (
     XLen,
     XRange,
 )
-from riverbus.core.state.entries import BatchBuilder
 from riverbus.core.state.keys import keyspace
 from riverbus.core.state.levels import AT_HOME, LEVEL
 from riverbus.core.state.machine import StateMachine
@@ -31,6 +30,7 @@ from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core import heavy
 from tests.core.meters import lines_and_bytes
 from tests.core.seeds import seeds
+from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import START_MS, Shard, body, entry
 
 SLICE_BYTES = 1 << 20

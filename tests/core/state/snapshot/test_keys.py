@@ -16,7 +16,7 @@ from riverbus.commands import (
     XGroupCreate,
     XReadGroup,
 )
-from riverbus.core.state.entries import BatchBuilder, encode_entry
+from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys import pending
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
@@ -25,6 +25,7 @@ from riverbus.core.state.snapshot import records
 from riverbus.core.state.snapshot.writer import END, FRAME, HEAD, MAGIC_WITHOUT_KEYS, RECORD, RECORD_END, RECORD_HEAD
 from riverbus.messages import ID_MAX, ID_MIN
 from tests.core.seeds import seeds
+from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.shard import START_MS, body, plain
 from tests.core.state.traffic import RULES, some_entry, visible
 
@@ -85,11 +86,10 @@ def test_two_replicas_that_apply_the_same_agree_in_every_reply() -> None:
     for index in range(1, 200):
         at_ms += dice.choice([0, 1, 40, 200])
         data = some_entry(dice, machines[0], at_ms)
-        first, second = (machine.apply(index, data) for machine in machines)
+        first, second = (machine.apply(index, data, wants_events=True) for machine in machines)
         assert first.events == second.events
-        for one, other in zip(first.results[0].results, second.results[0].results, strict=True):
-            assert plain(getattr(one, "reply", None)) == plain(getattr(other, "reply", None))
-            assert getattr(one, "events", None) == getattr(other, "events", None)
+        for one, other in zip(results_in(first), results_in(second), strict=True):
+            assert (plain(one.reply), one.events) == (plain(other.reply), other.events)
         assert machines[0].running_hash == machines[1].running_hash
     assert visible(machines[0]) == visible(machines[1])
 

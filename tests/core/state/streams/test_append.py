@@ -1,10 +1,9 @@
-"""The native loops that append to streams give the replies, events and state that single commands give in Python."""
+"""Appends to streams, and their trims."""
 
 from __future__ import annotations
 
 import struct
 from random import Random
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -27,14 +26,11 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.commands.fields import DamagedFields, decode_fields
-from riverbus.core.state.entries import BatchBuilder
-from riverbus.core.state.machine import WriteResult
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rules import Rules
-from riverbus.core.state.work import grown_by
-from riverbus.limits import COPIED_BYTES_OF_WRITE
 from riverbus.messages import PUBLISH, SEQ_MAX, XADD, MessageId
 from tests.core.seeds import seeds
+from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.shard import Shard, body
 
 NAMES = [b"a", b"b", b"", b"long" * 50]
@@ -86,12 +82,10 @@ def life_of(seed: int, is_bundled: bool) -> list[object]:
     for index in range(80):
         shard.at_ms += dice.choice([0, 0, 1, 20])
         applied, events = shard.apply(some_batch(dice, shard.at_ms, is_bundled)), []
-        for result in applied.results[0].results:
-            if isinstance(result, WriteResult):
-                seen += result.reply if isinstance(result.reply, list) else [result.reply]
-                events += result.events
-            else:
-                seen.append(result.first or str(result.error))
+        for result in results_in(applied):
+            seen += result.reply if isinstance(result.reply, list) else [result.reply]
+            events += result.events
+        seen += applied.results[0].appended.select()
         seen += [*events, *applied.events, machine.memory_bytes, *(machine.version(name, 0) for name in NAMES)]
         if index % 5 == 0 and not machine.is_flushing:
             while writer is not None and (framed := writer.next_slice(10**5)) is not None:
@@ -102,10 +96,8 @@ def life_of(seed: int, is_bundled: bool) -> list[object]:
 
 
 @pytest.mark.parametrize("seed", seeds(40))
-def test_single_commands_in_python_come_to_the_same(seed: int) -> None:
-    with patch("riverbus.core.state.execute.append_runs", lambda *_: (0,) * 6):
-        expected = life_of(seed, is_bundled=False)
-    assert life_of(seed, is_bundled=True) == expected
+def test_the_bundles_of_old_logs_do_what_single_commands_do(seed: int) -> None:
+    assert life_of(seed, is_bundled=True) == life_of(seed, is_bundled=False)
 
 
 @given(st.integers(1, 30), st.integers(0, 9), st.integers(0, 30), st.integers(0, 20), st.integers(1, 8))
@@ -131,11 +123,6 @@ def test_so_do_those_of_numbered_runs(channels: int, runs: int) -> None:
     for _ in range(2):
         shard.do(PublishRuns((b"s",) * channels, b"producer", 0, ([b"x"],) * runs))
         assert shard.machine.length(b"s") == min(channels, runs)
-
-
-def test_large_entries_count_as_growth_as_they_do_alone() -> None:
-    large = body(bytes(COPIED_BYTES_OF_WRITE))
-    assert grown_by(XAddCapped((b"a", b"b"), (body(b"x"), large), (1, 1), 9, 0)) == [(b"b", len(large))]
 
 
 @given(st.lists(st.integers(0, 2) | st.just(2**32 - 1), max_size=4), st.binary(max_size=4))

@@ -10,13 +10,14 @@ from unittest.mock import patch
 
 from xxhash import xxh3_64
 
-from riverbus.core.state.entries import BatchBuilder, encode_entry
-from riverbus.core.state.machine import StateMachine, WriteResult
+from riverbus.core.state.entries import encode_entry
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import Rules
 from riverbus.core.state.streams import deliveries
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH, SEQ_MAX, XADD
 from riverbus.wire.redis.encoders import Resp2Encoder
 from riverbus.wire.redis.protocol import RedisProtocol
+from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.shard import body
 
 
@@ -54,8 +55,7 @@ def digest_of_life(seed: int) -> int:
             payloads = [bytes(size) for size in dice.choices([0, 1, 100], k=dice.choice([1, 1, 1, 3, 150]))]
             builder.add_run(b"s", kind, list(map(body, payloads)) if kind == XADD else payloads)
             builder.add_write(*protocol.receive_data(encode(some_command(dice, machine, at_ms).split())))
-            result = machine.apply(index, encode_entry(at_ms, [builder.finish(1)])).results[0].results[1]
-            assert isinstance(result, WriteResult)
+            result = results_in(machine.apply(index, encode_entry(at_ms, [builder.finish(1)])))[1]
             digest.update(machine.running_hash + encode(result.reply))
             if index % 20 == 0:
                 while writer is not None and (framed := writer.next_slice(10**5)) is not None:

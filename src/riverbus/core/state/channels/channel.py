@@ -13,21 +13,11 @@ The class is native (native/src/channel.rs, decision 32), and _native.pyi lists 
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from riverbus._native import CHANNEL_COST, Channel, Head
 from riverbus.core.state.channels.chunks import summarize, walk
 from riverbus.messages import MessageId
 
-__all__ = ["CHANNEL_COST", "Channel", "ChannelKey", "Head", "check_invariants", "last_id_without_key"]
-
-
-class ChannelKey(Protocol):
-    """The key of a stream, as far as its channel needs it: the whole is `StreamKey` in keys/key.py."""
-
-    expire_ms: int
-    floor: MessageId
-    flushes: int  # how many times FLUSHALL had run when the key was made: see `Store.is_hidden`
+__all__ = ["CHANNEL_COST", "Channel", "Head", "check_invariants", "last_id_without_key"]
 
 
 def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:

@@ -17,7 +17,6 @@ from struct import Struct
 import msgspec
 
 from riverbus._native import split
-from riverbus.core.state.entries import LENGTH
 
 PIECE = Struct("<QQBII")
 PIECE_BYTES = PIECE.size
@@ -86,13 +85,4 @@ def walk(chunk: bytes, offset: int, skip: int, end: int) -> Iterator[Piece]:
         skip = 0
 
 
-def newest(data: bytes, lengths_at: int, count: int, body_bytes: int, keep: int) -> tuple[int, bytes]:
-    """The last `keep` messages of `u32 lengths[count], bodies` at `lengths_at`: (bytes of their bodies, packed)."""
-    body_at = lengths_at + 4 * count
-    skipped = sum(memoryview(data)[lengths_at : body_at - 4 * keep].cast("I"))
-    bodies = data[body_at + skipped : body_at + body_bytes]
-    return len(bodies), data[body_at - 4 * keep : body_at] + bodies
-
-
-assert LENGTH.size == 4
-assert PIECE_BYTES + LENGTH.size > TRAILER.size, "readers tell the end of the pieces by that"
+assert TRAILER.size < PIECE_BYTES + 4, "readers tell the end of the pieces by that"

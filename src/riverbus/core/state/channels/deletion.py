@@ -24,12 +24,15 @@ from riverbus.core.state.channels.chunks import (
     walk,
 )
 from riverbus.core.state.channels.history import NOTHING, first_id_of
+from riverbus.core.state.channels.store import Store
 
 Id = tuple[int, int]
 
 
-def delete_messages(channel: Channel, ids: Sequence[Id], garbage: list[bytes | None]) -> tuple[list[Id], int]:
-    """Deletes messages; `ids` must rise. Returns the ids that existed, and the freed memory, which may be negative."""
+def delete_messages(store: Store, channel: Channel, ids: Sequence[Id]) -> list[Id]:
+    """Returns the ids that existed, in order."""
+    store.preserve(channel)
+    ids, garbage, size = sorted(set(ids)), store.garbage, channel.retained_bytes
     found: list[Id] = []
     freed = 0
     at = 0
@@ -50,7 +53,8 @@ def delete_messages(channel: Channel, ids: Sequence[Id], garbage: list[bytes | N
         found += here
         freed += freed_here
         at = stop
-    return found, freed
+    store.count_out(channel, len(found), size - channel.retained_bytes, freed)
+    return found
 
 
 def _chunk_of(channel: Channel, id_: Id) -> tuple[int, Id | None]:

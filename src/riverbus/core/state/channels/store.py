@@ -17,13 +17,13 @@ from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
-from riverbus._native import CHUNK_COST
+from riverbus._native import CHUNK_COST, ChannelStore
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
-from riverbus.core.state.channels.windows import Cut, Window
+from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.state.rules import MEMORY, QUORUM, UNLIMITED, Rules
 from riverbus.limits import MESSAGE_BYTES_MAX, RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
@@ -37,8 +37,6 @@ RANKED_FROM = 0.75  # the ranking is built while the memory fills up from this p
 MIGRATE_STEPS = 256
 CHUNKS_PER_STEP = 64  # the sweep drops so many chunks of one channel at a time
 CHUNKS_PER_ENTRY = 1024  # the sweep, or a change of rules, drops so many in one entry; the next entry continues
-SHRINK_MESSAGES = 65_536  # after a rule got smaller, an append may drop so many more than it adds; the same in bytes:
-SHRINK_BYTES = 64 * 1024 * 1024
 FREED_PER_ENTRY = 256  # dropped chunks that one entry gives back to the allocator, at least
 
 
@@ -55,7 +53,7 @@ class Snapshot(Protocol):
         """Frees a bounded part of a snapshot that was given up. True once nothing is left."""
 
 
-class Store:
+class Store(ChannelStore):
     """Counters are exact after each entry. `memory_bytes` is what `memory_max` bounds."""
 
     def __init__(self, rules: Rules) -> None:
@@ -64,20 +62,12 @@ class Store:
         self._evict_steps = EVICT_STEPS  # of the entry that is being applied
         self.level = 1  # of the shard's log
         self.channels = 0
-        self.messages = 0
-        self.bytes = 0
-        self.memory_bytes = 0
-        self.explicit_bytes = 0  # the part of memory_bytes that keys and streams hold, which are never dropped
-        self.dropped = 0  # messages that were ever dropped
-        self.cut = Cut()
         self.share = 0  # the shard's part of the node's memory, set by leaders; 0: the rules give the part
         self.memory_max = 0
         self.tombstones = Tombstones(PARTITIONS)
         self.floor = ID_MIN
         self.tears = Tears()
-        self.garbage: list[bytes | None] = []  # dropped, but not freed yet
         self.due_ms = UNLIMITED  # before this time nothing is too old
-        self.epoch = 0  # number of the latest snapshot
         self.snapshot: Snapshot | None = None
         self.aborted: list[Snapshot] = []
         self.generation = 0
@@ -160,9 +150,6 @@ class Store:
 
     # --- the channels -------------------------------------------------------------------------------------------------
 
-    def get(self, name: bytes) -> Channel | None:
-        return self.partitions[crc32(name) % PARTITIONS].get(name)
-
     def create(self, name: bytes, time_ms: int) -> Channel:
         packed = self.tombstones.pop(name)
         last = self.floor if packed is None else unpack(packed)
@@ -175,6 +162,14 @@ class Store:
         self.enqueue(channel, window)
         if self.ranking.heaps:
             self.ranking.changed.add(name)
+        return channel
+
+    def open(self, name: bytes, time_ms: int) -> Channel:
+        """The channel of a name that is no stream, ready to be changed, and under the present rules."""
+        channel = self.get(name) or self.create(name, time_ms)
+        self.preserve(channel)
+        if channel.rule.is_retired and self.applies_rules:
+            self.renew(channel)
         return channel
 
     def enqueue(self, channel: Channel, window: Window) -> None:
@@ -194,20 +189,6 @@ class Store:
             most = min(most, max(TOMBSTONES_MIN, self.rules.shard_bytes_max // RETAINED_BYTES_PER_TOMBSTONE))
         for _ in range(min(2, len(self.tombstones) - most)):  # two for one, if the bound has become lower
             self.floor = max(self.floor, unpack(self.tombstones.pop_oldest()))
-
-    def admits(self, memory: int) -> bool:
-        """May keys and streams hold so much more? If not, the write is refused."""
-        return self.explicit_bytes + memory <= self.memory_max or self.cut.refuse()
-
-    def charge(self, memory: int) -> None:
-        """Counts that the keyspace holds so much more memory, or less."""
-        self.memory_bytes += memory
-        self.explicit_bytes += memory
-
-    def discard(self, channel: Channel) -> None:
-        """Drops all messages of a channel that stays."""
-        length, size = channel.length, channel.retained_bytes
-        self.count_out(length, size, channel.drop_all(self.garbage))
 
     def adopt(self, channel: Channel) -> None:
         """Takes a channel from a snapshot. Its chunks follow."""
@@ -251,47 +232,6 @@ class Store:
             channel.epoch = self.epoch
 
     # --- making room --------------------------------------------------------------------------------------------------
-
-    def count_out(self, messages: int, size: int, memory: int) -> None:
-        """Counts messages that were dropped from channels that are not streams."""
-        self.messages -= messages
-        self.dropped += messages
-        self.bytes -= size
-        self.memory_bytes -= memory
-
-    def count_growth(
-        self, messages: int, size: int, memory: int, explicit: int, cut_by_count: int, cut_by_bytes: int
-    ) -> None:
-        """Counts what `append_runs` or `append_capped` has done."""
-        self.messages += messages
-        self.bytes += size
-        self.memory_bytes += memory
-        self.explicit_bytes += explicit
-        self.dropped += cut_by_count + cut_by_bytes
-        self.cut.count += cut_by_count
-        self.cut.bytes += cut_by_bytes
-
-    def trim(self, channel: Channel, window: Window, added: int, added_bytes: int) -> None:
-        """Drops what exceeds the window's count or bytes."""
-        length, size = channel.length, channel.retained_bytes
-        freed = 0
-        if length > window.count:
-            freed += channel.drop_messages(min(length - window.count, added + SHRINK_MESSAGES), self.garbage)
-            self.cut.count += length - channel.length
-        if channel.retained_bytes > window.bytes:
-            before = channel.length
-            freed += channel.drop_bytes(
-                min(channel.retained_bytes - window.bytes, added_bytes + SHRINK_BYTES), self.garbage
-            )
-            self.cut.bytes += before - channel.length
-        self.count_out(length - channel.length, size - channel.retained_bytes, freed)
-
-    def expire(self, channel: Channel, cut_ms: int, chunks_max: int = UNLIMITED) -> None:
-        """Drops exactly the messages of cut_ms and before."""
-        length, size = channel.length, channel.retained_bytes
-        freed = channel.drop_older(cut_ms, self.garbage, chunks_max)
-        self.cut.age += length - channel.length
-        self.count_out(length - channel.length, size - channel.retained_bytes, freed)
 
     def expire_due(self, time_ms: int) -> None:
         """Frees a bounded part of what is too old, or what new rules exclude."""
@@ -348,7 +288,7 @@ class Store:
             channel = self._pop(retired)
             if channel is not None:
                 window = self.renew(channel) if channel.rule.is_retired else channel.rule
-                self.trim(channel, window, 0, 0)
+                self.trim(channel, 0, 0)
                 is_over = channel.length > window.count or channel.retained_bytes > window.bytes
                 self.push(channel, retired if is_over else window)
 
@@ -380,11 +320,6 @@ class Store:
         else:
             self.push(channel, window)
 
-    def _drop_chunk(self, channel: Channel) -> None:
-        length, size = channel.length, channel.retained_bytes
-        freed = channel.drop_chunk(self.garbage)
-        self.count_out(length - channel.length, size - channel.retained_bytes, freed)
-
     def _evict_largest(self, steps: int, memory_before: int) -> None:
         """Drops the oldest chunks of the largest channels while the shard holds too much. Streams are spared.
 
@@ -404,7 +339,7 @@ class Store:
                     channel.home.remove(channel)
                     self.forget(channel)
                     break
-                self._drop_chunk(channel)
+                self.drop_chunk(channel)
         cut.memory += self.dropped - before
 
     def _evict_oldest(self, steps: int) -> None:
@@ -424,7 +359,7 @@ class Store:
                 if not channel.has_chunks:
                     self.forget(channel)
                     continue
-                self._drop_chunk(channel)
+                self.drop_chunk(channel)
             self.push(channel, window)
         cut.memory += self.dropped - before
 

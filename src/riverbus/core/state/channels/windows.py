@@ -1,10 +1,11 @@
-"""A channel rule in force with the channels under it, and counts of what was dropped."""
+"""A channel rule in force with the channels under it."""
 
 from __future__ import annotations
 
 from heapq import heappop
 from typing import TYPE_CHECKING
 
+from riverbus._native import Retention
 from riverbus.core.glob import Glob
 from riverbus.core.state.rules import NONE, ChannelRule
 
@@ -14,37 +15,10 @@ if TYPE_CHECKING:
 _SCAN_PLACES = 32  # each removal clears so many places of the heap, so removed channels stay a small part of it
 
 
-class Cut:
-    """Counts what was dropped, by the reason, and what was refused. Not part of the replicated state."""
-
-    __slots__ = ("age", "bytes", "count", "memory", "memory_ms", "refused")
-
-    def __init__(self) -> None:
-        self.count = self.age = self.bytes = self.memory = 0
-        self.memory_ms = 0  # time of the newest message that was dropped for lack of memory
-        self.refused = 0  # writes to keys and streams, for which not even history could make room
-
-    def refuse(self) -> bool:
-        """Returns False: there is no room."""
-        self.refused += 1
-        return False
-
-
-class Window:
+class Window(Retention):
     """A rule in force. `heap` has its channels, see store.py."""
 
-    __slots__ = (
-        "_scan_at",
-        "age_ms",
-        "bytes",
-        "count",
-        "cut_ms",
-        "generation",
-        "heap",
-        "is_retired",
-        "pattern",
-        "rule",
-    )
+    __slots__ = ("_scan_at", "age_ms", "cut_ms", "generation", "heap", "pattern", "rule")
 
     def __init__(self, rule: ChannelRule, generation: int) -> None:
         self.rule = rule
@@ -54,7 +28,6 @@ class Window:
         self.bytes = rule.bytes
         self.generation = generation
         self.heap: list[Channel] = []
-        self.is_retired = False
         self.cut_ms = -1  # messages up to here were too old when the rule was retired, and stay so
         self._scan_at = 0
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from itertools import pairwise
-from typing import Literal, NamedTuple
+from typing import Literal
 
 import msgspec
 
@@ -52,12 +52,8 @@ class RunProducer(msgspec.Struct, gc=False):
         return RunProducer(epoch, self.firsts[self.head :], self.stretches[self.head :], 0, self.below)
 
 
-class Span(NamedTuple):
-    """A part of a run. `id` is that of its first message; None if the part is new."""
-
-    offset: int
-    size: int
-    id: MessageId | Literal["forgotten"] | None
+# A part of a run: its offset, its size, and the id of its first message, or None if the part is new.
+Span = tuple[int, int, MessageId | Literal["forgotten"] | None]
 
 
 class Sequences:
@@ -77,8 +73,8 @@ class Sequences:
     def split(self, name: bytes, first: int, count: int) -> list[Span]:
         """Splits a run into parts, each of which is known, forgotten, or new."""
         producer = self.producers.get(name)
-        if producer is None:
-            return [Span(0, count, None)]
+        if producer is None or producer.below <= first >= (last := producer.stretches[-1]).first + last.count:
+            return [(0, count, None)]
         spans: list[Span] = []
         firsts, stretches = producer.firsts, producer.stretches
         at = first
@@ -96,7 +92,7 @@ class Sequences:
                 at = until
             if at < end:
                 known = min(stop, end) - at
-                spans.append(Span(at - first, known, MessageId(stretch.ms, stretch.seq + at - stretch.first)))
+                spans.append((at - first, known, MessageId(stretch.ms, stretch.seq + at - stretch.first)))
                 at += known
         if at < end:
             spans += _unknown(at - first, end - at, at, producer.below)
@@ -115,11 +111,10 @@ class Sequences:
         elif producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
         self._add(name, producer, first, count, id_, time_ms)
-        for _ in range(FORGET_STEPS):
+        kept = max(1, self.count - FORGET_STEPS)
+        while self.count > kept:
             is_full = self.count > PUBLISH_STRETCHES_MAX or len(self.producers) > PUBLISH_PRODUCERS_MAX
             if not is_full and self._made[0][2] > time_ms - window_ms:
-                break
-            if self.count == 1:
                 break
             self._forget(epoch)
 
@@ -133,7 +128,7 @@ class Sequences:
                 return
         stretch = Stretch(first, count, *id_, time_ms, self._next_number)
         self._next_number += 1
-        place = bisect_right(firsts, first, producer.head)
+        place = len(firsts) if firsts and firsts[-1] < first else bisect_right(firsts, first, producer.head)
         firsts.insert(place, first)
         stretches.insert(place, stretch)
         self._made.append((name, first, time_ms))
@@ -150,7 +145,9 @@ class Sequences:
             return
         if producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
-        place = bisect_right(producer.firsts, first, producer.head) - 1
+        place = producer.head
+        if producer.firsts[place] != first:
+            place = bisect_right(producer.firsts, first, place) - 1
         stretch = producer.stretches[place]
         producer.below = max(producer.below, stretch.first + stretch.count)
         if place > producer.head:
@@ -205,5 +202,5 @@ class Sequences:
 
 def _unknown(offset: int, count: int, first: int, below: int) -> list[Span]:
     forgotten = min(max(below - first, 0), count)
-    spans = [Span(offset, forgotten, "forgotten")] if forgotten else []
-    return spans + ([Span(offset + forgotten, count - forgotten, None)] if count > forgotten else [])
+    spans: list[Span] = [(offset, forgotten, "forgotten")] if forgotten else []
+    return spans + ([(offset + forgotten, count - forgotten, None)] if count > forgotten else [])

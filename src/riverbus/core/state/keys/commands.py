@@ -5,6 +5,7 @@ Writes happen at the time of their entry, `space.time_ms`. Reads are given the t
 
 from __future__ import annotations
 
+import re
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -35,19 +36,19 @@ from riverbus.commands import (
     split_name,
     stored_name,
 )
+from riverbus.commands.bounds import I64_MAX
 from riverbus.core.glob import Glob
 from riverbus.core.state import replies
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import PARTITIONS, Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit, move
 from riverbus.core.state.levels import AT_HOME
-from riverbus.core.state.operations import I64_MAX
 from riverbus.core.steps import Steps
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
-from riverbus.messages import OK, ErrorReply, Reply, Status
+from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
-_INTEGER_BYTES_MAX = 20
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _KEYS_PER_STEP = 8192  # KEYS looks at so many keys in 2 ms
 
 
@@ -124,16 +125,17 @@ def object_(space: Keyspace, noun: Object, now_ms: int) -> Reply:
         return 0  # reads are not replicated, so the time of the last read is not known
     if noun.subcommand == "freq":
         return replies.NO_FREQUENCY
-    return b"stream" if isinstance(key, StreamKey) else encoding_of(key)
+    if isinstance(key, StreamKey):
+        return b"stream"
+    return b"int" if integer_of(key) is not None else b"embstr" if key.size <= _EMBEDDED_BYTES_MAX else b"raw"
 
 
-def encoding_of(key: StringKey) -> bytes:
-    value = key.part(0, _EMBEDDED_BYTES_MAX + 1)
-    digits = value[1:] if value[:1] == b"-" else value
-    is_number = len(value) <= _INTEGER_BYTES_MAX and digits.isdigit() and (digits[:1] != b"0" or value == b"0")
-    if is_number and -I64_MAX - 1 <= int(value) <= I64_MAX:
-        return b"int"
-    return b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw"
+def integer_of(key: StringKey) -> int | None:
+    """None unless the string is a signed 64-bit integer in canonical form."""
+    if key.appended or not _INTEGER.fullmatch(key.first):
+        return None
+    number = int(key.first)
+    return number if -I64_MAX - 1 <= number <= I64_MAX else None
 
 
 def ttl(space: Keyspace, noun: Ttl, now_ms: int) -> Reply:
@@ -179,6 +181,7 @@ def _delete(space: Keyspace, key: Key) -> None:
 
 
 def del_(space: Keyspace, noun: Del) -> Reply:
+    space.work += len(noun.keys)
     count = 0
     for name in noun.keys:
         key = space.take(name)
@@ -207,6 +210,7 @@ def flush_database(space: Keyspace, noun: FlushDatabase) -> Reply:
         looked_at += 1 + len(partition)
         for key in sorted(space.of(noun.database, partition.values()), key=attrgetter("name")):
             space.remove(key)
+            space.changes.append(("g", "del", key.name))
         number += 1
     if noun.is_whole:
         return OK
@@ -268,12 +272,13 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     move(store, source, target)
     make_implicit(store, source, space.time_ms)
     space.adopt(renamed)
+    space.changes.append(("g", "rename_to", new_name))
 
 
 def _absolute(space: Keyspace, ms: int, is_absolute: bool) -> int | None:
     """The time of expiry; None if it exceeds 64 bits."""
     at_ms = ms if is_absolute else space.time_ms + ms
-    return at_ms if -I64_MAX - 1 <= at_ms <= I64_MAX else None
+    return at_ms if at_ms <= I64_MAX else None
 
 
 def expire(space: Keyspace, noun: Expire) -> Reply:
@@ -281,7 +286,7 @@ def expire(space: Keyspace, noun: Expire) -> Reply:
     if at_ms is None:
         return replies.invalid_expire(noun.command)
     key = space.take(noun.key)
-    if key is None or not _may_expire(key, at_ms, noun.condition):
+    if key is None or (noun.condition and not _may_expire(key, at_ms, noun.condition)):
         return 0
     _expire_at(space, key, at_ms)
     return 1
@@ -304,14 +309,17 @@ def _expire_at(space: Keyspace, key: Key, at_ms: int) -> None:
     if at_ms <= space.time_ms:
         _delete(space, key)
     else:
+        space.changed(key)
         space.set_expiry(key, at_ms)
-        space.event("g", "expire", key.name)
+        if space.wants_events:
+            space.event("g", "expire", key.name)
 
 
 def persist(space: Keyspace, noun: Persist) -> Reply:
     key = space.take(noun.key)
     if key is None or key.expire_ms == NO_EXPIRY:
         return 0
+    space.changed(key)
     space.set_expiry(key, NO_EXPIRY)
     space.event("g", "persist", key.name)
     return 1
@@ -321,45 +329,36 @@ def persist(space: Keyspace, noun: Persist) -> Reply:
 
 
 def set_(space: Keyspace, noun: SetString) -> Reply:
-    reply = _set(space, noun)
-    if noun.command == "setnx" and not isinstance(reply, ErrorReply):
-        return int(reply is not None)
-    return reply
-
-
-def _set(space: Keyspace, noun: SetString) -> Reply:
+    name, value, ms, is_absolute, keep_ttl, nx, xx, wants_old, command = noun
     expire_ms = NO_EXPIRY
-    if noun.expire_ms is not None:
-        at_ms = _absolute(space, noun.expire_ms, noun.is_absolute)
-        if at_ms is None or noun.expire_ms <= 0:
-            return replies.invalid_expire(noun.command)
-        expire_ms = at_ms
-    key = space.take(noun.key)
-    if noun.get and isinstance(key, StreamKey):
-        return replies.WRONG_TYPE
-    before = key.value if noun.get and isinstance(key, StringKey) else None
-    if (noun.nx and key is not None) or (noun.xx and key is None):
-        return before if noun.get else None
-    if not space.is_shrunk_by(key, noun.value) and not space.admits(KEY_COST + len(noun.key) + len(noun.value)):
+    if ms is not None:
+        expire_ms = ms if is_absolute else space.time_ms + ms
+        if ms <= 0 or expire_ms > I64_MAX:
+            return replies.invalid_expire(command)
+    key, old = space.take(name), None
+    if wants_old and key is not None:
+        if isinstance(key, StreamKey):
+            return replies.WRONG_TYPE
+        old = key.value
+    if xx if key is None else nx:
+        return 0 if command == "setnx" else old
+    if not space.admits(KEY_COST + len(name) + len(value), key, value):
         return replies.OUT_OF_MEMORY
-    if isinstance(key, StreamKey):
-        kept_ms = key.expire_ms
-        space.remove(key)
-        key = space.new_string(noun.key, noun.value)
-        if noun.keep_ttl:
-            expire_ms = kept_ms
-    elif key is None:
-        key = space.new_string(noun.key, noun.value)
+    if keep_ttl and key is not None:
+        expire_ms = key.expire_ms
+    if type(key) is StringKey:
+        space.replace_value(key, value)
     else:
-        space.replace_value(key, noun.value)
-        if noun.keep_ttl:
-            expire_ms = key.expire_ms
+        if key is not None:
+            space.remove(key)
+        key = space.new_string(name, value)
     if expire_ms != key.expire_ms:
         space.set_expiry(key, expire_ms)
-    space.event("$", "set", noun.key)
-    if noun.expire_ms is not None:
-        space.event("g", "expire", noun.key)
-    return before if noun.get else OK
+    if space.wants_events:
+        space.event("$", "set", name)
+        if ms is not None:
+            space.event("g", "expire", name)
+    return 1 if command == "setnx" else old if wants_old else OK
 
 
 def getdel(space: Keyspace, noun: GetDel) -> Reply:
@@ -385,7 +384,6 @@ def getex(space: Keyspace, noun: GetEx) -> Reply:
         return replies.WRONG_TYPE
     if at_ms is not None:
         _expire_at(space, key, at_ms)
-    elif noun.persist and key.expire_ms != NO_EXPIRY:
-        space.set_expiry(key, NO_EXPIRY)
-        space.event("g", "persist", key.name)
+    elif noun.persist:
+        persist(space, Persist(noun.key))
     return key.value

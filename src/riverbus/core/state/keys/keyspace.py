@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator
 from zlib import crc32
 
 from riverbus.commands import (
+    OTHERS,
     AclDelUser,
     AclSetUser,
     Attend,
@@ -39,6 +40,7 @@ from riverbus.commands import (
     split_name,
 )
 from riverbus.core.access.replicated import AclState
+from riverbus.core.results import Event
 from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
@@ -64,11 +66,9 @@ FLUSH_STREAM_STEPS = 5  # a stream counts as so many keys
 # block of memory, and to free a block costs a hundred times as much as to free a key.
 GARBAGE_MIN, GARBAGE_MAX = 32, 2048
 
-Event = tuple[str, str, bytes]  # (class, event, key), as `notify-keyspace-events` has them
-
 
 class Keyspace:
-    """`time_ms`, `index` and `events` belong to the entry that is applied now. `bytes` is memory that the keys take."""
+    """`time_ms` and `index` belong to the entry that is applied now. `bytes` is memory that the keys take."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -90,7 +90,11 @@ class Keyspace:
         self._other_bytes = 0
         self.index = 0
         self.time_ms = 0
-        self.events: list[Event] = []
+        self.wants_events = False
+        self.events: dict[int, list[Event]] = {}  # of the present batch, by the index of the operation
+        self.changes: list[Event] = []  # these three are for the present `AppliedEntry`
+        self.expired = 0
+        self.work = 0
         self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
@@ -173,15 +177,22 @@ class Keyspace:
 
     def changed(self, key: Key) -> None:
         """Like `touch`, for a change that WATCH must notice."""
-        self.touch(key)
+        if key.epoch != self.store.epoch:
+            self.touch(key)
         key.version = self.index
 
     def event(self, kind: str, event: str, name: bytes) -> None:
-        self.events.append((kind, event, name))
+        """Frequent commands that concern no blocked reader skip this call unless `wants_events`."""
+        if (self.wants_events or kind == "t") and event != "xadd":
+            self.changes.append((kind, event, name))
+        if self.wants_events:
+            self.events.setdefault(self.store.operation, []).append((kind, event, name))
 
-    def admits(self, memory: int) -> bool:
-        """May a write take so much more memory?"""
-        return self.is_admitted or self.store.admits(memory)
+    def admits(self, memory: int, key: Key | None = None, value: bytes = b"") -> bool:
+        """May a write take so much more memory? It may if it only shortens `key` to `value`."""
+        store = self.store
+        fits = self.is_admitted or store.explicit_bytes + memory <= store.memory_max
+        return fits or self.is_shrunk_by(key, value) or store.cut.refuse()
 
     def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
         """Does the new value only free memory? Then a full shard takes it, too."""
@@ -215,14 +226,16 @@ class Keyspace:
 
     def _add(self, key: Key) -> None:
         self._enter(key)
-        self.event("n", "new", key.name)
+        if self.wants_events:
+            self.event("n", "new", key.name)
 
     def _enter(self, key: Key) -> None:
         partition = self.partitions[crc32(key.name) % PARTITIONS]
         assert key.name not in partition
         partition[key.name] = key
         self.count += 1
-        self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
+        if key.name.startswith(OTHERS):
+            self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
         self.charge(key.memory)
 
     def adopt(self, key: Key) -> None:
@@ -246,7 +259,10 @@ class Keyspace:
         del self.partitions[number][key.name]
         self.forgotten[number] = self.index
         self.count -= 1
-        self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
+        if isinstance(key, StreamKey):
+            self.changes.append(("g", "del", key.name))
+        if self.others:
+            self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         self.charge(-key.memory)
         if key.expire_ms != NO_EXPIRY:
             self._expiries.leave(self.find)
@@ -292,24 +308,30 @@ class Keyspace:
 
     def replace_value(self, key: StringKey, value: bytes) -> None:
         self.changed(key)
-        self.charge(len(value) - key.size)
+        if growth := len(value) - (key.size if key.appended else len(key.first)):
+            self.charge(growth)
         key.first, key.appended = value, ()
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 
     def set_expiry(self, key: Key, expire_ms: int) -> None:
-        """Sets when a key expires. With `NO_EXPIRY` it never does."""
-        self.changed(key)
-        self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
+        """Sets when a key expires. With `NO_EXPIRY` it never does. The key is new, or `changed` was called."""
+        if NO_EXPIRY < key.expire_ms <= expire_ms:
+            key.expire_ms = expire_ms  # its place in the heap may be too early
+            return
+        if self.others:
+            self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
         self._expiries.change(key, expire_ms, self.find)
 
     def _expire(self, key: Key) -> None:
         self.remove(key)
+        self.expired += 1
         self.event("x", "expired", key.name)
 
     def expire_due(self) -> None:
         """Frees keys that have expired, within bounds."""
-        if not (self._expiries.heap or self._expiries.old):
+        heap = self._expiries.heap
+        if not self._expiries.old and (not heap or heap[0][0] > self.time_ms):
             return  # nearly all entries end here
         for _ in range(EXPIRE_STEPS):
             key = self._expiries.pop_due(self.time_ms, self.find)
@@ -346,6 +368,7 @@ class Keyspace:
 
     def change_settings(self, noun: SettingsChange) -> Reply:
         self.settings = {**self.settings, **dict(noun.settings)}
+        self.wants_events = True  # for the rest of this entry: they may have been turned on
         return OK
 
     def open_cursors(self, noun: DurableOpen) -> Reply:

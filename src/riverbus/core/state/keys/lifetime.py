@@ -29,10 +29,8 @@ def make_explicit(store: Store, channel: Channel, time_ms: int) -> MessageId:
 def make_implicit(store: Store, channel: Channel, time_ms: int) -> None:
     """Makes a stream an ordinary channel, without messages: its key is deleted."""
     store.preserve(channel)
+    store.discard(channel)
     store.explicit_bytes -= channel.memory()
-    store.messages -= channel.length
-    store.bytes -= channel.retained_bytes
-    store.memory_bytes -= channel.drop_all(store.garbage)
     last = last_id_without_key(channel, time_ms)
     channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = last
     channel.added = 0

@@ -7,11 +7,11 @@ from decimal import Context, Decimal
 from itertools import repeat
 
 from riverbus.commands import Append, Increase, IncreaseFloat, MGet, MSet, Pairs, SetString
+from riverbus.commands.bounds import I64_MAX
 from riverbus.core.state import replies
-from riverbus.core.state.keys.commands import encoding_of, set_
+from riverbus.core.state.keys.commands import integer_of, set_
 from riverbus.core.state.keys.key import KEY_COST, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import I64_MAX
 from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import OK, ErrorReply, Reply
 
@@ -34,6 +34,7 @@ def mset(space: Keyspace, noun: MSet) -> Reply:
     only_frees = all(map(space.is_shrunk_by, map(space.see, noun.keys, repeat(space.time_ms)), noun.values))
     if not (only_frees and len(set(noun.keys)) == len(noun.keys)) and not space.admits(memory):
         return replies.OUT_OF_MEMORY
+    space.work += len(noun.keys)
     for name, value in zip(noun.keys, noun.values, strict=False):
         set_(space, SetString(name, value))
     return 1 if noun.command == "msetnx" else OK
@@ -42,7 +43,7 @@ def mset(space: Keyspace, noun: MSet) -> Reply:
 def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
     """Sets a string, and leaves its expiry."""
     memory = len(value) + (KEY_COST + len(name) if key is None else -key.size)
-    if not space.is_shrunk_by(key, value) and not space.admits(memory):
+    if not space.admits(memory, key, value):
         return replies.OUT_OF_MEMORY
     if key is None:
         space.new_string(name, value)
@@ -56,9 +57,9 @@ def increase(space: Keyspace, noun: Increase) -> Reply:
     key = space.take(noun.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    if key is not None and encoding_of(key) != b"int":
+    if (value := 0 if key is None else integer_of(key)) is None:
         return replies.NOT_AN_INTEGER
-    value = (0 if key is None else int(key.value)) + noun.by
+    value += noun.by
     if not -I64_MAX - 1 <= value <= I64_MAX:
         return replies.OVERFLOW
     return _change(space, noun.key, key, b"%d" % value, "incrby") or value

@@ -1,92 +1,135 @@
-"""XADD with its options, as Redis 7.2 has them; IDMP and IDMPAUTO as Redis 8.6."""
+"""What is decided before the store appends: for a run to any channel, and for XADD with its options.
+
+The options are those of Redis 7.2; IDMP and IDMPAUTO are those of Redis 8.6.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from xxhash import xxh3_128_digest
 
-from riverbus._native import append_capped
+from riverbus._native import Channel, Run
 from riverbus.commands import Trim, XAdd, XAddCapped
 from riverbus.core.state import replies
+from riverbus.core.state.channels.deletion import Id
 from riverbus.core.state.channels.history import visible_length
-from riverbus.core.state.entries import LENGTH
+from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.streams.stream import COST_MAX, Found, create, find, next_id, put
+from riverbus.core.state.levels import STREAM_ORIGINS
+from riverbus.core.state.streams.stream import COST_MAX, create
 from riverbus.core.state.streams.trimming import trim
-from riverbus.messages import ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
+
+
+def append(space: Keyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -> MessageId | ErrorReply:
+    """Returns the id of the first message."""
+    return space.store.append(Run(name, kind, payloads), space.time_ms, open_channel, space)
+
+
+def open_channel(
+    space: Keyspace, name: bytes, channel: Channel | None, kind: int, count: int, body_bytes: int
+) -> MessageId | ErrorReply:
+    """Prepares a channel for a run, or refuses the run. Returns an id that the run's ids must be above."""
+    key = None if channel is None else channel.stream
+    if key is not None and (space.flushed or NO_EXPIRY < key.expire_ms <= space.time_ms):
+        key = key if space.take(name) is key else None
+    if key is None and kind != XADD:
+        space.store.open(name, space.time_ms)
+        return ID_MIN
+    converted = channel.memory() if key is None and channel is not None else 0
+    if not space.admits(COST_MAX + len(name) + 4 * count + body_bytes + converted):
+        return replies.OUT_OF_MEMORY
+    if key is None or channel is None:
+        created = create(space, name) if space.take(name) is None else replies.WRONG_TYPE
+        if isinstance(created, ErrorReply):
+            return created
+        key, channel = created
+    if not _open_stream(space, key, channel, kind, count, key.floor):
+        return replies.EXHAUSTED
+    return key.floor
+
+
+def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, count: int, floor: Id) -> bool:
+    """Prepares a stream for messages with ids above `floor`. False if there are not so many ids left."""
+    store = space.store
+    if not store.is_ready(channel, key.epoch, floor, count):
+        if max(channel.last_id, floor) > (SEQ_MAX, SEQ_MAX - count):
+            return False
+        store.preserve(channel)
+        space.touch(key)
+        if not channel.length:
+            key.node_base = channel.added
+            if key.is_channel is None and store.level >= STREAM_ORIGINS:
+                key.is_channel = kind != XADD
+            if floor >= key.floor > channel.dropped_id:
+                channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
+    key.version = space.index
+    if space.wants_events and kind == XADD:
+        for _ in range(count):
+            space.event("t", "xadd", key.name)
+    return True
 
 
 def xadd(space: Keyspace, noun: XAdd) -> Reply:
-    if noun.id == ID_MIN and not noun.is_seq_auto:
+    name, body, given, is_seq_auto, no_mkstream, how, producer, iid = noun
+    if given is not None and given == ID_MIN and not is_seq_auto:
         return replies.ID_ZERO
-    found = find(space, noun.key)
-    if isinstance(found, ErrorReply):
-        return found
-    if found is None and noun.no_mkstream:
-        return None
-    iid = noun.idempotent_id
-    if noun.producer is not None and iid is None:
-        iid = xxh3_128_digest(noun.body)
-    if found is not None and noun.producer is not None and iid is not None:
-        first = found.key.producers.find(noun.producer, iid, space.time_ms)
-        if first is not None:
-            space.touch(found.key)
-            found.key.producers.duplicates += 1
+    store = space.store
+    channel = store.get(name)
+    key = None if channel is None else channel.stream
+    if key is None or space.flushed or NO_EXPIRY < key.expire_ms <= space.time_ms:
+        if isinstance(found := space.take(name), StringKey):
+            return replies.WRONG_TYPE
+        if (key := found) is None and no_mkstream:
+            return None
+    if producer is not None:
+        iid = xxh3_128_digest(body) if iid is None else iid
+        if key is not None and (first := key.producers.find(producer, iid, space.time_ms)) is not None:
+            space.touch(key)
+            key.producers.duplicates += 1
             return first.to_bytes()
-    if not space.admits(COST_MAX + len(noun.key) + 4 + len(noun.body)):
+    if not space.admits(COST_MAX + len(name) + 4 + len(body)):
         return replies.OUT_OF_MEMORY
-    id_ = _id_of(noun, *_bounds(space, noun.key, found), space.time_ms)
-    if isinstance(id_, ErrorReply):
-        return id_
-    if found is None:
-        created = create(space, noun.key)
-        if isinstance(created, ErrorReply):
+    floor = None
+    if given is not None and isinstance(floor := _id_before(given, is_seq_auto, _top(space, channel)), ErrorReply):
+        return floor
+    if key is None or channel is None:
+        if isinstance(created := create(space, name), ErrorReply):
             return created
-        found = created
-    put(space, found, id_, XADD, 1, len(noun.body), LENGTH.pack(len(noun.body)) + noun.body)
-    if noun.producer is not None and iid is not None:
-        producers = found.key.producers
-        before = producers.memory
-        producers.add(noun.producer, iid, id_, space.time_ms, space.store.epoch)
-        space.charge_stream(found.key, producers.memory - before)
-    space.event("t", "xadd", noun.key)
-    if noun.trim is not None and trim(space, found, noun.trim):
-        space.event("t", "xtrim", noun.key)
-    return id_.to_bytes()
+        key, channel = created
+    if not _open_stream(space, key, channel, XADD, 1, floor := floor or key.floor):
+        return replies.EXHAUSTED
+    reply = store.append_entry(channel, body, space.time_ms if given is None else 0, floor)
+    if producer is not None and iid is not None:
+        before = key.producers.memory
+        key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch)
+        space.charge_stream(key, key.producers.memory - before)
+    if how is not None and trim(space, key, channel, how) and space.wants_events:
+        space.event("t", "xtrim", name)
+    return reply
 
 
 def xadd_capped(space: Keyspace, noun: XAddCapped) -> Reply:
-    """A native loop does for the usual entries what `xadd` does for any."""
-    keys, bodies, nodes, maxlen, limit = noun
-    count, ids = min(len(keys), len(bodies), len(nodes)), list[Reply]()
-    while len(ids) < count:
-        space.store.count_growth(*append_capped(space, noun, ids))
-        if (at := len(ids)) < count:
-            how = Trim(maxlen, None, True, limit, node_entries=nodes[at])
-            ids.append(xadd(space, XAdd(keys[at], bodies[at], trim=how)))
-    return ids
+    return [
+        xadd(space, XAdd(name, body, trim=Trim(noun.maxlen, None, True, noun.limit, node_entries=node)))
+        for name, body, node in zip(noun.keys, noun.bodies, noun.nodes, strict=False)
+    ]
 
 
-def _bounds(space: Keyspace, name: bytes, found: Found | None) -> tuple[MessageId, MessageId]:
-    """The last id and the floor of the stream, or of the one that `create` would make."""
-    if found is not None:
-        return found.channel.last_id, found.key.floor
-    store = space.store
-    channel = store.get(name)
-    last = store.last_id(name, space.time_ms)
-    is_new = channel is None or not visible_length(channel, store.cut_ms(channel, space.time_ms))
-    return ID_MIN if is_new else last, last
+def _top(space: Keyspace, channel: Channel | None) -> Id:
+    """The last id of the stream, or of the one that `create` would make."""
+    if channel is None:
+        return ID_MIN
+    is_kept = channel.is_explicit or visible_length(channel, space.store.cut_ms(channel, space.time_ms))
+    return (channel.last_ms, channel.last_seq) if is_kept else ID_MIN
 
 
-def _id_of(noun: XAdd, last: MessageId, floor: MessageId, time_ms: int) -> MessageId | ErrorReply:
-    if last == (SEQ_MAX, SEQ_MAX):
-        return replies.EXHAUSTED
-    if noun.id is None:
-        return next_id(last, floor, time_ms, 1) or replies.EXHAUSTED
-    if not noun.is_seq_auto:
-        return noun.id if noun.id > last else replies.ID_TOO_SMALL
-    ms = noun.id.ms
-    if ms > last.ms:
-        return MessageId(ms, 0)
-    if ms == last.ms and last.seq < SEQ_MAX:
-        return MessageId(ms, last.seq + 1)
-    return replies.ID_TOO_SMALL
+def _id_before(given: MessageId, is_seq_auto: bool, top: Id) -> Id | ErrorReply:
+    """The id just before the one that a client has chosen."""
+    ms, seq = given
+    if is_seq_auto:
+        seq = top[1] + 1 if ms == top[0] else 0
+    if (ms, seq) <= top or seq > SEQ_MAX:
+        return replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
+    return (ms, seq - 1) if seq else (ms - 1, SEQ_MAX)

@@ -84,7 +84,7 @@ def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
             found = _read_history(space, place, consumer, after, _Budget(limit))
             answers.append((place.key.name, found))
             effect.append(len(found))
-    return _new(Deferred, (partial(_render, answers), (len(answers), *effect))) if answers else NULL_ARRAY
+    return Deferred(partial(_render, answers), (len(answers), *effect)) if answers else NULL_ARRAY
 
 
 def _render(answers: Sequence[tuple[bytes, Excerpt | list[Reply]]]) -> Reply:

@@ -23,7 +23,7 @@ from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.groups import Place, find_group, touched
 from riverbus.core.state.streams.stream import Found
-from riverbus.core.state.streams.trimming import acknowledge, count_below, delete, drop, is_referenced, unreferenced
+from riverbus.core.state.streams.trimming import acknowledge, delete, drop, is_referenced, unreferenced
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
 from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
 
@@ -60,7 +60,7 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
     store, cut, length = space.store, space.store.cut, channel.length
     window = store.window_for(key.name) if channel.rule.is_retired else channel.rule
     cut_ms = store.tears.cut_ms(space.time_ms, window.age_ms)
-    behind = count_below(channel, channel.dropped_id.next()) if _has_left_behind(channel) else 0
+    behind = channel.count_below(channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:
         oldest = _summary_of(_next_chunk(channel)) if behind else _summary_of_oldest(channel)
         last = MessageId(oldest.last_ms, oldest.last_seq)

@@ -45,10 +45,7 @@ def _erase(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
 
 def _erase_messages(store: Store, channel: Channel, ids: tuple[MessageId, ...]) -> int:
     """Erases messages of a channel that is not a stream. Its oldest chunk may then end earlier than the heap says."""
-    store.preserve(channel)
-    size = channel.retained_bytes
-    gone, freed = delete_messages(channel, sorted(set(ids)), store.garbage)
-    store.count_out(len(gone), size - channel.retained_bytes, freed)
+    gone = delete_messages(store, channel, ids)
     window = channel.home
     if window is not None and channel.key() < channel.queued:
         heap = window.heap

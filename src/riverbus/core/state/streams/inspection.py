@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from riverbus.commands import Pairs, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
+from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
@@ -22,7 +22,6 @@ from riverbus.core.state.keys.pending import NOBODY
 from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.steps import Steps
 from riverbus.limits import OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, ErrorReply, Message, MessageId, Reply
@@ -286,7 +285,7 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     first = next(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, False), None)
     length = history.visible_length(channel, _cut_ms(space, channel))
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
-    nodes = -(-length // entries_of_node(channel)) if space.level >= AT_HOME else 1
+    nodes = -(-length // channel.node_entries(Trim().node_entries)) if space.level >= AT_HOME else 1
     reply: Map = {
         b"length": length,
         b"radix-tree-keys": nodes,

@@ -1,7 +1,6 @@
-"""Streams: how commands find, make and append to one, as Redis 7.2 does; XSETID and XCFGSET.
+"""Streams: how commands find and make one, as Redis 7.2 does; XSETID and XCFGSET.
 
 A stream consists of a key (`StreamKey`: groups, expiry and the like) and the channel of the same name (the messages).
-Runs come in through `append_run`: those of PUBLISH to a stream, and plain XADDs. An XADD with options is in append.py.
 What would exceed the shard's memory is refused, as only commands take messages out of a stream (trimming.py).
 """
 
@@ -15,29 +14,13 @@ from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
 from riverbus.core.state.channels.chunks import PIECE_BYTES, TRAILER
 from riverbus.core.state.channels.history import read_range_down
-from riverbus.core.state.entries import Run
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import STREAM_ORIGINS
-from riverbus.messages import (
-    ID_MIN,
-    OK,
-    SEQ_MAX,
-    XADD,
-    BusError,
-    ErrorReply,
-    MessageId,
-    OutOfMemory,
-    Reply,
-    WrongType,
-)
+from riverbus.messages import ID_MIN, OK, ErrorReply, Reply
 
 # Memory that a run may take beyond its own bytes:
 COST_MAX = CHANNEL_COST + CHUNK_COST + PIECE_BYTES + TRAILER.size + KEY_COST + STREAM_COST
-_EXHAUSTED = "The stream has exhausted the last possible ID, unable to add more items"
-
-
-_new = tuple.__new__  # makes a MessageId in half the time
 
 
 class Found(NamedTuple):
@@ -56,7 +39,7 @@ def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
         return replies.WRONG_TYPE
     channel = space.store.get(name)
     assert channel is not None
-    return Found(key, channel)
+    return tuple.__new__(Found, (key, channel))
 
 
 def create(space: Keyspace, name: bytes, is_for_group: bool = False) -> Found | ErrorReply:
@@ -74,85 +57,6 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False) -> Found | 
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
     return Found(key, channel)
-
-
-# --- appending --------------------------------------------------------------------------------------------------------
-
-
-def next_id(last: MessageId, floor: MessageId, time_ms: int, count: int) -> MessageId | None:
-    """The first of `count` consecutive ids above `last` and `floor`; None if there are no ids left."""
-    ms, seq = max(last, floor)
-    if time_ms > ms:
-        return MessageId(time_ms, 0)
-    if seq <= SEQ_MAX - count:
-        return MessageId(ms, seq + 1)
-    return MessageId(ms + 1, 0) if ms < SEQ_MAX else None
-
-
-def put(
-    space: Keyspace, found: Found, first: tuple[int, int], kind: int, count: int, body_bytes: int, packed: bytes
-) -> None:
-    """Appends messages, `first` being the first id. The caller has checked the ids and the memory.
-
-    `packed` has their lengths, then their bodies. This and `append_run` are hot paths: small helpers are written out.
-    """
-    key, channel = found
-    store = space.store
-    epoch = store.epoch
-    if channel.epoch != epoch:
-        store.preserve(channel)
-    if key.epoch != epoch:
-        space.touch(key)
-    key.version = space.index
-    if not channel.length:
-        key.node_base = channel.added
-        if key.is_channel is None and store.level >= STREAM_ORIGINS:
-            key.is_channel = kind != XADD
-        if key.floor > channel.dropped_id and first > key.floor:
-            channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
-    taken = channel.append(first, kind, count, body_bytes, packed)
-    store.memory_bytes += taken
-    store.explicit_bytes += taken
-    store.messages += count
-    store.bytes += body_bytes
-
-
-def append_run(space: Keyspace, run: Run, channel: Channel | None) -> MessageId | BusError:
-    """Appends a run to a stream, or a run of XADDs to a name that is no stream yet."""
-    size = COST_MAX + len(run.channel) + 4 * run.count + run.body_bytes
-    if channel is not None and not channel.is_explicit:
-        size += channel.memory()
-    if not space.admits(size):
-        return OutOfMemory(replies.SHARD_IS_FULL)
-    if channel is not None and isinstance(key := channel.stream, StreamKey):
-        found = Found(key, channel)
-    else:
-        if space.take(run.channel) is not None:
-            return WrongType("Operation against a key holding the wrong kind of value")
-        created = create(space, run.channel)
-        assert not isinstance(created, ErrorReply), "it was admitted"
-        found = created
-        channel = found.channel
-    time_ms = space.time_ms
-    first: MessageId | None
-    if time_ms > channel.last_ms and time_ms > found.key.floor[0]:
-        first = _new(MessageId, (time_ms, 0))
-    else:
-        first = next_id(channel.last_id, found.key.floor, time_ms, run.count)
-        if first is None:
-            return BusError(_EXHAUSTED)
-    start = run.lengths_at
-    packed = run.data[start : start + 4 * run.count + run.body_bytes]
-    put(space, found, first, run.kind, run.count, run.body_bytes, packed)
-    if run.kind == XADD:
-        if run.count == 1:
-            space.events.append(("t", "xadd", run.channel))
-        else:
-            space.events += [("t", "xadd", run.channel)] * run.count
-    return first
-
-
-# --- the rest ---------------------------------------------------------------------------------------------------------
 
 
 def xsetid(space: Keyspace, noun: XSetId) -> Reply:

@@ -1,6 +1,6 @@
 """Takes entries out of a stream, as Redis does: XTRIM, XDEL, XDELEX, and the trimming of XADD.
 
-`~` trims whole nodes (nodes.py), which are counted in the order in which entries were added. After deletions from
+`~` trims whole nodes (native/src/channel/trim.rs), counted in the order of their entries. After deletions from
 the middle, the nodes of Redis hold fewer entries than these, so Redis may trim a little more. As in Redis 8.2, groups
 are ignored (KEEPREF), or forget the entries that go (DELREF), or keep the entries that they still need (ACKED).
 """
@@ -13,96 +13,40 @@ from itertools import islice
 from riverbus.commands import Trim, XDel, XDelEx, XTrim
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.chunks import summarize
 from riverbus.core.state.channels.deletion import delete_messages
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import PENDING_COST
 from riverbus.core.state.levels import DERIVED_NODES
-from riverbus.core.state.streams.nodes import entries_of_node
 from riverbus.core.state.streams.stream import Found, find
 from riverbus.messages import ID_MIN, MessageId, Reply
 
-TRIM_NODES = 100  # nodes that one XTRIM ~ without LIMIT may trim, as in Redis
-_TRIM_LIMIT_MAX = 1_000_000
 
-
-def trim(space: Keyspace, found: Found, how: Trim) -> int:
+def trim(space: Keyspace, key: StreamKey, channel: Channel, how: Trim) -> int:
     """Returns how many entries it removed."""
-    channel = found.channel
-    count = _count_to_trim(channel, how, found.key.node_base, space.level)
+    count = channel.count_to_trim(how, key.node_base, space.store.level >= DERIVED_NODES)
     if not count:
         return 0
-    if how.references == "keepref" or not found.key.groups:
+    if how.references == "keepref" or not key.groups:
         drop(space, channel, count)
         return count
     ids = [message.id for message in history.read_range(channel, -1, ID_MIN, channel.last_id, count)]
     if how.references == "acked":
-        return len(delete(space, found, unreferenced(found.key, ids)))
+        return len(delete(space, Found(key, channel), unreferenced(key, ids)))
     drop(space, channel, count)
-    forget_references(space, found.key, ids)
+    forget_references(space, key, ids)
     return count
 
 
 def drop(space: Keyspace, channel: Channel, count: int) -> None:
-    store = space.store
-    store.preserve(channel)
-    length, size, dropped = channel.length, channel.retained_bytes, channel.dropped_id
-    freed = channel.drop_messages(count, store.garbage)
-    channel.dropped_ms, channel.dropped_seq = max(dropped, channel.dropped_id)  # BUS.ACK may have left some behind
-    _given_back(space, length - channel.length, size - channel.retained_bytes, freed)
-
-
-def _given_back(space: Keyspace, messages: int, size: int, memory: int) -> None:
-    store = space.store
-    store.messages -= messages
-    store.bytes -= size
-    store.memory_bytes -= memory
-    store.explicit_bytes -= memory
-
-
-def _count_to_trim(channel: Channel, how: Trim, node_base: int, level: int) -> int:
-    if how.maxlen is not None:
-        excess = channel.length - how.maxlen
-    else:
-        assert how.minid is not None
-        excess = count_below(channel, how.minid)
-    if excess <= 0:
-        return 0
-    if not how.is_approximate:
-        return excess
-    limit = how.limit
-    if limit is None:
-        limit = min(TRIM_NODES * how.node_entries, _TRIM_LIMIT_MAX) or _TRIM_LIMIT_MAX
-    node = entries_of_node(channel, how.node_entries) if level >= DERIVED_NODES else how.node_entries
-    return channel.in_whole_nodes(excess, limit, node_base, node)
-
-
-def count_below(channel: Channel, id_: MessageId) -> int:
-    count = 0
-    start = ID_MIN
-    for number, chunk in enumerate((channel.chunks or ())[channel.base :]):  # whole chunks are counted by their summary
-        assert chunk is not None
-        whole = summarize(chunk)
-        if (whole.last_ms, whole.last_seq) >= id_:
-            break
-        count += whole.count - (channel.head.count if channel.head is not None and not number else 0)
-        start = MessageId(whole.last_ms, whole.last_seq).next()
-    for piece in history.pieces_from(channel, *start):
-        if (piece.ms, piece.seq + piece.skip) >= id_:
-            break
-        upto = piece.count if piece.ms < id_.ms else min(piece.count, id_.seq - piece.seq)
-        count += upto - piece.skip
-    return count
+    space.store.preserve(channel)
+    space.store.drop_messages(channel, count)
 
 
 def delete(space: Keyspace, found: Found, ids: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     """Deletes messages. Returns the ids that existed."""
     key, channel = found
-    space.store.preserve(channel)
-    size = channel.retained_bytes
-    gone, freed = delete_messages(channel, sorted(set(ids)), space.store.garbage)
-    _given_back(space, len(gone), size - channel.retained_bytes, freed)
+    gone = delete_messages(space.store, channel, ids)
     if gone:
         space.changed(key)
         key.max_deleted = max(key.max_deleted, MessageId(*gone[-1]))
@@ -151,7 +95,7 @@ def xtrim(space: Keyspace, noun: XTrim) -> Reply:
     found = find(space, noun.key)
     if not isinstance(found, Found):
         return found or 0
-    count = trim(space, found, noun.trim)
+    count = trim(space, *found, noun.trim)
     if count:
         space.changed(found.key)
         space.event("t", "xtrim", noun.key)

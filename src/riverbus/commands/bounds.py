@@ -1,0 +1,33 @@
+"""The types of the fields of replicated commands. msgspec checks their bounds wherever it decodes a log entry."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from msgspec import Meta
+
+from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, STORED_PREFIX_BYTES
+
+I64_MAX = 2**63 - 1
+STORED_NAME_BYTES_MAX = CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES
+NOT_EMPTY = Meta(min_length=1)
+
+Count = Annotated[int, Meta(ge=0, le=I64_MAX)]
+I64 = Annotated[int, Meta(le=I64_MAX)]  # msgpack has nothing below -2**63
+U64 = Annotated[int, Meta(ge=0)]
+Name = Annotated[bytes, Meta(max_length=STORED_NAME_BYTES_MAX)]
+Pattern = Annotated[bytes, Meta(max_length=PATTERN_BYTES_MAX)]
+Value = Annotated[bytes, Meta(max_length=MESSAGE_BYTES_MAX)]
+Payloads = Annotated[list[Value], NOT_EMPTY]
+Word = Annotated[str, Meta(max_length=64)]
+
+if TYPE_CHECKING:  # parsers build these from a client's text
+    Condition = Durability = NackMode = ObjectFact = References = ReplyStyle = Space = str
+else:
+    Condition = Literal["", "nx", "xx", "gt", "lt", "xxgt", "xxlt"]
+    Durability = Literal["quorum", "memory", "none"]
+    NackMode = Literal["silent", "fail", "fatal"]
+    ObjectFact = Literal["encoding", "refcount", "idletime", "freq"]
+    References = Literal["keepref", "delref", "acked"]
+    ReplyStyle = Literal["receivers", "id"]
+    Space = Literal["channel", "pattern", "shard"]

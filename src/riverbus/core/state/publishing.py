@@ -1,0 +1,79 @@
+"""Publishes that are commands, and not runs: those with an idempotency key or numbers, and those of a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import accumulate, repeat
+
+from riverbus.commands import Publish, PublishOnce, PublishRun, PublishRuns, Receivers
+from riverbus.core.state import replies
+from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.replies import Deferred, together
+from riverbus.core.state.streams.append import append
+from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
+
+
+def publish(space: Keyspace, noun: Publish) -> list[Reply]:
+    """Returns a reply for each payload."""
+    channel, kind, payloads, style = noun
+    first = append(space, channel, kind, payloads)
+    if style == "id" or type(first) is ErrorReply:
+        return _ids([(len(payloads), first)])
+    return [tuple.__new__(Receivers, (channel, kind))] * len(payloads)
+
+
+def publish_once(space: Keyspace, noun: PublishOnce) -> Reply:
+    digest = PublishKeys.digest(noun.channel, noun.idempotency_key)
+    window_ms = space.store.window_for(noun.channel).rule.window_ms
+    if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
+        return known.to_bytes()
+    first = append(space, noun.channel, noun.kind, (noun.payload,))
+    if isinstance(first, ErrorReply):
+        return ErrorReply(first.text)  # a copy: here the running hash covers the present text (see `effect_of`)
+    space.remember_publish(digest, first)
+    return first.to_bytes()
+
+
+def publish_run(space: Keyspace, noun: PublishRun) -> Deferred:
+    channel, producer, sequence, payloads = noun
+    parts: list[tuple[int, MessageId | ErrorReply]] = []
+    effect: list[int] = []
+    for offset, count, known in space.sequences.split(producer, sequence, len(payloads)):
+        if known is None:
+            first = append(space, channel, PUBLISH, payloads[offset : offset + count])
+            if type(first) is MessageId:
+                space.remember_run(producer, sequence + offset, count, first)
+        else:
+            first = known if isinstance(known, MessageId) else replies.FORGOTTEN
+        parts.append((count, first))
+        effect += (count, first.ms, first.seq) if type(first) is MessageId else (count, 0)
+    return Deferred(partial(_ids, parts), tuple(effect))
+
+
+def publish_runs(space: Keyspace, noun: PublishRuns) -> Deferred:
+    runs = noun.runs[: len(noun.channels)]
+    *numbers, end = accumulate(map(len, runs), initial=noun.sequence)
+    count = end - noun.sequence
+    singles = map(PublishRun, noun.channels, repeat(noun.producer), numbers, map(tuple, runs))
+    if space.sequences.split(noun.producer, noun.sequence, count) != [(0, count, None)]:
+        return together([publish_run(space, each) for each in singles])
+    # If all numbers are new, all runs are appended before their numbers take memory.
+    parts = [(len(each.payloads), append(space, each.channel, PUBLISH, each.payloads)) for each in singles]
+    for number, (count, first) in zip(numbers, parts, strict=True):
+        if isinstance(first, MessageId):
+            space.remember_run(noun.producer, number, count, first)
+    return together([_ids([part]) for part in parts])
+
+
+def _ids(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
+    """Each part is a count, and the first of so many ids or their refusal."""
+    ids: list[Reply] = []
+    for count, first in parts:
+        if isinstance(first, MessageId):
+            ms, seq = first
+            ids += [b"%d-%d" % (ms, at) for at in range(seq, seq + count)] if count > 1 else [b"%d-%d" % first]
+        else:
+            ids += [first] * count
+    return ids
