@@ -267,14 +267,14 @@ pub fn apply_batch<'py>(
     operations: &Bound<'py, PyList>,
     time_ms: u64,
     functions: (Any<'py>, Any<'py>, Any<'py>),
-) -> PyResult<(Bound<'py, PyList>, Py<Runs>, Bound<'py, PyBytes>)> {
+) -> PyResult<(Bound<'py, PyList>, Runs, Bound<'py, PyBytes>)> {
     let (py, (writes, open, effect_of)) = (store.py(), functions);
-    let (outcomes, appended) = (PyList::empty(py), store.borrow().appended.clone_ref(py));
+    let outcomes = PyList::empty(py);
     let mut effects = Effects { bytes: Vec::with_capacity(16 * operations.len()), effect_of };
-    appended.borrow_mut(py).0 = Vec::with_capacity(operations.len());
+    store.borrow_mut().appended = Vec::with_capacity(operations.len());
+    store.borrow_mut().operation = 0;
     let mut hashed = 0;
-    for (index, operation) in operations.iter().enumerate() {
-        store.borrow_mut().operation = index;
+    for operation in operations {
         if let Ok(run) = operation.cast_exact::<Run>() {
             let refusal = ChannelStore::open_and_append(store, run.get(), time_ms, &open, space)?.err();
             if refusal.is_some() {
@@ -286,13 +286,14 @@ pub fn apply_batch<'py>(
             effects.add_outcome(&outcome)?;
             outcomes.append(outcome)?;
         }
-        let runs = &appended.borrow(py).0;
-        for each in runs[hashed..].iter().filter(|each| each.is_hashed) {
+        let mut store = store.borrow_mut();
+        for each in store.appended[hashed..].iter().filter(|each| each.is_hashed) {
             effects.add(each.first.0);
             effects.add(each.first.1);
         }
-        hashed = runs.len();
+        hashed = store.appended.len();
+        store.operation += 1;
     }
-    store.borrow_mut().appended = Py::new(py, Runs::default())?;
+    let appended = Runs(std::mem::take(&mut store.borrow_mut().appended));
     Ok((outcomes, appended, PyBytes::new(py, &effects.bytes)))
 }

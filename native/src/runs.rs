@@ -94,8 +94,7 @@ pub struct Appended {
     pub is_hashed: bool,
 }
 
-#[pyclass(module = "riverbus._native")]
-#[derive(Default)]
+#[pyclass(frozen, module = "riverbus._native")]
 pub struct Runs(pub Vec<Appended>);
 
 #[pymethods]

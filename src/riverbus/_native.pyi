@@ -408,7 +408,6 @@ class ChannelStore:
     partitions: list[dict[bytes, Channel]]  # by the name's CRC-32
     garbage: list[bytes | None]  # dropped, but not freed yet
     cut: Cut
-    appended: Runs  # by the present batch
     operation: int  # the index of the one that is being applied
     applies_rules: bool  # False: an append drops nothing
     epoch: int  # number of the latest snapshot

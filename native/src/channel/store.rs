@@ -10,7 +10,7 @@ use crate::channel::chunks::Piece;
 use crate::channel::{Channel, Garbage};
 use crate::nouns::{id_text, message_id, Id};
 use crate::payloads::damaged;
-use crate::runs::{Appended, Run, Runs, KIND_XADD};
+use crate::runs::{Appended, Run, KIND_XADD};
 
 /// After a rule got smaller, an append may drop so much more than it adds.
 const SHRINK_MESSAGES: u64 = 65_536;
@@ -52,19 +52,30 @@ impl Cut {
     }
 }
 
-#[pyclass(subclass, get_all, set_all, module = "riverbus._native")]
+#[pyclass(subclass, module = "riverbus._native")]
 pub struct ChannelStore {
+    #[pyo3(get, set)]
     partitions: Py<PyList>,
+    #[pyo3(get, set)]
     garbage: Py<PyList>,
+    #[pyo3(get, set)]
     cut: Py<Cut>,
-    pub appended: Py<Runs>,
+    pub appended: Vec<Appended>,
+    #[pyo3(get, set)]
     pub operation: usize,
+    #[pyo3(get, set)]
     applies_rules: bool,
+    #[pyo3(get, set)]
     epoch: i64,
+    #[pyo3(get, set)]
     messages: i64,
+    #[pyo3(get, set)]
     bytes: i64,
+    #[pyo3(get, set)]
     memory_bytes: i64,
+    #[pyo3(get, set)]
     explicit_bytes: i64,
+    #[pyo3(get, set)]
     dropped: u64,
 }
 
@@ -77,7 +88,7 @@ impl ChannelStore {
             partitions: PyList::empty(py).unbind(),
             garbage: PyList::empty(py).unbind(),
             cut: Py::new(py, Cut::default())?,
-            appended: Py::new(py, Runs::default())?,
+            appended: Vec::new(),
             operation: 0,
             applies_rules: true,
             epoch: 0,
@@ -125,7 +136,7 @@ impl ChannelStore {
         let py = body.py();
         let run = Run::of_one(channel.name.clone_ref(py), KIND_XADD, body)?;
         let first = self.push(py, channel, &run, time_ms, floor)?;
-        self.record(py, run, first, false);
+        self.record(run, first, false);
         Ok(id_text(py, first))
     }
 
@@ -181,18 +192,19 @@ impl ChannelStore {
         space: &Bound<'py, PyAny>,
     ) -> PyResult<Result<Id, Bound<'py, PyAny>>> {
         let (py, name) = (store.py(), run.channel.bind(store.py()));
-        let (mut channel, mut floor) = (store.borrow().get(name)?, (0, 0));
-        if run.kind == KIND_XADD || !channel.as_ref().is_some_and(|it| store.borrow().is_open(py, &it.borrow())) {
-            let answer = open.call1((space, name, &channel, run.kind, run.count, run.body_bytes))?;
+        let mut this = store.borrow_mut();
+        let (mut channel, mut floor) = (this.get(name)?.map(|it| it.borrow_mut()), (0, 0));
+        if run.kind == KIND_XADD || !channel.as_ref().is_some_and(|it| this.is_open(py, it)) {
+            drop(this);
+            let known = channel.into_pyobject(py)?;
+            let answer = open.call1((space, name, &known, run.kind, run.count, run.body_bytes))?;
             let Ok(id) = answer.extract() else { return Ok(Err(answer)) };
-            floor = id;
-            if channel.is_none() {
-                channel = store.borrow().get(name)?;
-            }
+            (this, floor) = (store.borrow_mut(), id);
+            channel = known.cast_into().map(Some).or_else(|_| this.get(name))?.map(|it| it.borrow_mut());
         }
-        let (mut store, channel) = (store.borrow_mut(), channel.ok_or_else(|| PyLookupError::new_err("no channel"))?);
-        let first = store.push(py, &mut channel.borrow_mut(), run, time_ms, floor)?;
-        store.record(py, run.clone_ref(py), first, true);
+        let mut channel = channel.ok_or_else(|| PyLookupError::new_err("the channel was not opened"))?;
+        let first = this.push(py, &mut channel, run, time_ms, floor)?;
+        this.record(run.clone_ref(py), first, true);
         Ok(Ok(first))
     }
 
@@ -237,8 +249,8 @@ impl ChannelStore {
         Ok(first)
     }
 
-    fn record(&self, py: Python<'_>, run: Run, first: Id, is_hashed: bool) {
-        self.appended.borrow_mut(py).0.push(Appended { run, first, operation: self.operation, is_hashed });
+    fn record(&mut self, run: Run, first: Id, is_hashed: bool) {
+        self.appended.push(Appended { run, first, operation: self.operation, is_hashed });
     }
 
     /// Counts what `drop` takes from the channel. Returns the number of messages.

@@ -22,7 +22,13 @@ Payloads = Annotated[list[Value], NOT_EMPTY]
 Word = Annotated[str, Meta(max_length=64)]
 
 if TYPE_CHECKING:  # parsers build these from a client's text
-    Condition = Durability = NackMode = ObjectFact = References = ReplyStyle = Space = str
+    Condition = str
+    Durability = str
+    NackMode = str
+    ObjectFact = str
+    References = str
+    ReplyStyle = str
+    Space = str
 else:
     Condition = Literal["", "nx", "xx", "gt", "lt", "xxgt", "xxlt"]
     Durability = Literal["quorum", "memory", "none"]

@@ -92,8 +92,8 @@ def xadd(space: Keyspace, noun: XAdd) -> Reply:
     if not space.admits(COST_MAX + len(name) + 4 + len(body)):
         return replies.OUT_OF_MEMORY
     floor = None
-    if given is not None and isinstance(floor := _id_before(given, is_seq_auto, _top(space, channel)), ErrorReply):
-        return floor
+    if given is not None and (floor := _id_before(given, is_seq_auto, top := _top(space, channel))) is None:
+        return replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
     if key is None or channel is None:
         if isinstance(created := create(space, name), ErrorReply):
             return created
@@ -125,11 +125,11 @@ def _top(space: Keyspace, channel: Channel | None) -> Id:
     return (channel.last_ms, channel.last_seq) if is_kept else ID_MIN
 
 
-def _id_before(given: MessageId, is_seq_auto: bool, top: Id) -> Id | ErrorReply:
-    """The id just before the one that a client has chosen."""
+def _id_before(given: MessageId, is_seq_auto: bool, top: Id) -> Id | None:
+    """The id just before the one that a client has chosen. None unless that is above `top`."""
     ms, seq = given
     if is_seq_auto:
         seq = top[1] + 1 if ms == top[0] else 0
     if (ms, seq) <= top or seq > SEQ_MAX:
-        return replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
+        return None
     return (ms, seq - 1) if seq else (ms - 1, SEQ_MAX)
