@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from riverbus.sim.campaign import Outcome, Totals, replay_command, run_seed, run_seeds, shrink
+from riverbus.sim.campaign import Outcome, figures_of, replay_command, run_seed, run_seeds, shrink
 from riverbus.sim.checkers import Violation
 from riverbus.sim.node import SimNode
 from riverbus.sim.world import Options
@@ -65,15 +65,12 @@ def test_what_a_world_raises_is_reported_with_what_checkers_found_before(monkeyp
 
 def test_figures_add_up_over_seeds_whatever_the_number_of_processes() -> None:
     all_options = [Options(seed, chaos_s=2.0) for seed in (1, 2, 3)]
-    totals = []
-    for jobs in (1, 2):
-        total = Totals()
-        for outcome in run_seeds(all_options, jobs):
-            total.add(outcome)
-        totals.append(total)
-    assert totals[0] == totals[1]
-    assert totals[0].seeds == len(totals[0].traces) == 3
-    assert totals[0].acked > 0
+    alone, together = (list(run_seeds(all_options, jobs)) for jobs in (1, 2))
+    assert alone == together
+    figures = figures_of(alone)
+    assert figures["seeds"] == 3
+    assert figures["acked"] == sum(outcome.report.acked for outcome in alone) > 0
+    assert figures["trace"] == figures_of(together)["trace"] != figures_of(alone[:2])["trace"]
 
 
 def test_the_command_prints_one_object_with_the_figures_and_the_trace() -> None:

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-import xxhash
 
 from riverbus.cli import output
 from riverbus.cli.options import as_minutes, as_seconds
 from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
-    from riverbus.sim.campaign import Outcome, Totals
+    from riverbus.sim.campaign import Outcome
 
 _PROBLEMS_SHOWN = 10
 
@@ -60,30 +60,34 @@ def sim(
     json: Annotated[bool, typer.Option("--json", help="Print the figures as one JSON object.")] = False,
 ) -> None:
     """Run whole clusters in virtual time, inject faults, and check that the clusters keep their promises."""
-    from riverbus.sim.campaign import Totals, run_seeds
+    from riverbus.sim.campaign import figures_of, run_seeds
     from riverbus.sim.world import Options
 
     if story is not None:
         _tell_story(story)
         return
     only = None if only_faults is None else _numbers(only_faults)
-    totals = Totals()
-    began = time.monotonic()
     all_options = [Options(number, nodes, chaos, faults, only, rate) for number in range(seed, seed + seeds)]
-    for outcome in run_seeds(all_options, jobs or os.cpu_count() or 1):
-        totals.add(outcome)
-        totals.wall_s = time.monotonic() - began
-        if outcome.is_failed:
-            _tell(outcome, shrink_s if only is None else 0.0)
-        if minutes and totals.wall_s >= minutes * 60:
-            break
+    outcomes = run_seeds(all_options, jobs or os.cpu_count() or 1)
+    figures = {"first_seed": seed, **figures_of(_watched(outcomes, minutes, shrink_s if only is None else 0.0))}
     if json:
-        output.print_json(_figures(totals, seed))
+        output.print_json(figures)
     else:
-        for name, value in _figures(totals, seed).items():
+        for name, value in figures.items():
             output.write_line(f"{name:20} {value}".encode())
-    if totals.failed:
+    if figures["failed"]:
         raise typer.Exit(output.FAILED)
+
+
+def _watched(outcomes: Iterator[Outcome], minutes: float, shrink_s: float) -> Iterator[Outcome]:
+    """Reports each failure as it comes, and ends after `minutes`."""
+    until = time.monotonic() + minutes * 60
+    for outcome in outcomes:
+        yield outcome
+        if outcome.is_failed:
+            _tell(outcome, shrink_s)
+        if minutes and time.monotonic() >= until:
+            break
 
 
 def _numbers(text: str) -> tuple[int, ...]:
@@ -117,35 +121,3 @@ def _tell(outcome: Outcome, shrink_s: float) -> None:
     if len(outcome.problems) > _PROBLEMS_SHOWN:
         say(f"  ... and {len(outcome.problems) - _PROBLEMS_SHOWN} more")
     say(f"replay: {replay_command(outcome.options)}")
-
-
-def _figures(totals: Totals, seed: int) -> dict[str, object]:
-    """`trace` is the seed's own, or the digest of all seeds' traces in order."""
-    traces = totals.traces
-    return {
-        "first_seed": seed,
-        "seeds": totals.seeds,
-        "failed": totals.failed,
-        "cluster_hours": round(totals.cluster_hours, 4),
-        "faults": totals.faults,
-        "operations": totals.operations,
-        "published": totals.published,
-        "acked": totals.acked,
-        "refused": totals.refused,
-        "reads": totals.reads,
-        "delivered": totals.delivered,
-        "gaps": totals.gaps,
-        "elections": totals.elections,
-        "snapshots_installed": totals.snapshots_installed,
-        "nodes_lost": totals.nodes_lost,
-        "handed_out": totals.handed_out,
-        "group_acked": totals.group_acked,
-        "published_per_s": round(totals.per_simulated_s(totals.published), 1),
-        "acked_per_s": round(totals.per_simulated_s(totals.acked), 1),
-        "longest_wait_s": round(totals.longest_wait_s, 3),
-        "wall_s": round(totals.wall_s, 2),
-        "speed": round(totals.speed, 1),
-        "speed_cpu": round(totals.speed_cpu, 1),
-        "faults_per_s": round(totals.faults_per_s, 1),
-        "trace": traces[0] if len(traces) == 1 else xxhash.xxh3_128_hexdigest("".join(traces).encode()),
-    }

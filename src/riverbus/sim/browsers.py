@@ -18,7 +18,7 @@ from riverbus.core.edge.signatures import sign
 from riverbus.edge_messages import App, Webhook
 from riverbus.limits import HOOK_ANSWER_S, PAGE_ACTIVITY_S
 from riverbus.sim.clients import SimSocket
-from riverbus.sim.edge_checkers import PresenceChecker
+from riverbus.sim.edge_checkers import Attendee, PresenceChecker
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 from riverbus.wire.pusher.websocket import WebSocket
@@ -127,7 +127,8 @@ class Pages:
     def __init__(self, clock: Clock, random: Random, network: Network, nodes: Sequence[SimNode], count: int) -> None:
         self.clock = clock
         self.nodes = nodes
-        self.checker = PresenceChecker(clock, network, nodes)
+        self._browsers: list[Browser] = []
+        self.checker = PresenceChecker(clock, network, nodes, self._browsers)
         self.is_stopped = False
         self._random = random
         self._count = count
@@ -138,7 +139,7 @@ class Pages:
             self.keep_configured()
         for number in range(self._count):
             random = Random(self._random.getrandbits(64))
-            self.checker.browsers.append(Browser(self, f"page {number}", f"user-{number % _USERS}", random))
+            self._browsers.append(Browser(self, f"page {number}", f"user-{number % _USERS}", random))
 
     def keep_configured(self) -> None:
         """Nodes that have started know the apps, and post their hooks."""
@@ -157,7 +158,7 @@ class Pages:
 
     def stop(self) -> None:
         self.is_stopped = True
-        for browser in self.checker.browsers:
+        for browser in self._browsers:
             browser.stop()
 
 
@@ -290,20 +291,13 @@ class PusherJs:
     def on_lost(self) -> None: ...
 
 
-class Browser(PusherJs):
+class Browser(PusherJs, Attendee):
     """A page of one user in the presence channel. Other pages may be the same user's."""
 
     def __init__(self, pages: Pages, name: str, user: str, random: Random) -> None:
         super().__init__(pages, name, random)
         self.user = user
-        self.members: set[str] | None = None  # as the page shows them; None while it is not subscribed
-        self.subscribed_at = 0, 0  # the node at which it is subscribed, and the life of that node
-        self.left_at = -1e9  # the page was last subscribed then, as far as it knows
         self.checker = pages.checker
-
-    @property
-    def is_subscribed(self) -> bool:
-        return self.members is not None
 
     def choose(self, socket: PageSocket) -> None:
         what = self.random.choice(("reload", "reload", "vanish", "away", "doze", "unsubscribe"))

@@ -11,15 +11,16 @@ import gc
 import multiprocessing
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+
+import xxhash
 
 from riverbus.sim.world import Options, Report, World
 
 SHRINK_RUNS_MAX = 120
 _SUMMED = (
-    "simulated_s",
-    "faults",
     "operations",
     "published",
     "acked",
@@ -51,64 +52,44 @@ class Outcome:
         return bool(self.problems)
 
 
-@dataclass
-class Totals:
-    """The figures of a campaign. `trace` is that of the last seed, or of all of them in a chain."""
+def figures_of(outcomes: Iterable[Outcome]) -> dict[str, object]:
+    """Adds up a campaign while it runs. `trace` is the seed's own, or the digest of all seeds' traces in order.
 
-    seeds: int = 0
-    failed: int = 0
-    simulated_s: float = 0.0
-    wall_s: float = 0.0
-    cpu_s: float = field(default=0.0, compare=False)
-    faults: int = 0
-    operations: int = 0
-    published: int = 0
-    acked: int = 0
-    refused: int = 0
-    reads: int = 0
-    delivered: int = 0
-    gaps: int = 0
-    elections: int = 0
-    snapshots_installed: int = 0
-    nodes_lost: int = 0
-    handed_out: int = 0
-    group_acked: int = 0
-    longest_wait_s: float = 0.0
-    traces: list[str] = field(default_factory=list)
+    `speed` is in simulated seconds a second, over all processes. `speed_cpu` counts processor time instead, so other
+    work on the machine changes it little.
+    """
+    began = time.monotonic()
+    sums: dict[str, float] = defaultdict(int)
+    longest_wait_s, traces = 0.0, []
+    for outcome in outcomes:
+        sums["seeds"] += 1
+        sums["failed"] += outcome.is_failed
+        sums["faults"] += len(outcome.fault_log)
+        sums["cpu_s"] += outcome.cpu_s
+        sums["wall_s"] = time.monotonic() - began
+        if (report := outcome.report) is not None:
+            for name in ("simulated_s", *_SUMMED):
+                sums[name] += getattr(report, name)
+            longest_wait_s = max(longest_wait_s, report.longest_wait_s)
+            traces.append(report.trace)
 
-    def add(self, outcome: Outcome) -> None:
-        self.seeds += 1
-        self.cpu_s += outcome.cpu_s
-        self.failed += outcome.is_failed
-        report = outcome.report
-        if report is None:
-            self.faults += len(outcome.fault_log)
-            return
-        for name in _SUMMED:
-            setattr(self, name, getattr(self, name) + getattr(report, name))
-        self.longest_wait_s = max(self.longest_wait_s, report.longest_wait_s)
-        self.traces.append(report.trace)
+    def rate(amount: str, seconds: str) -> float:
+        return round(sums[amount] / max(sums[seconds], 1e-9), 1)
 
-    @property
-    def cluster_hours(self) -> float:
-        return self.simulated_s / 3600
-
-    def per_simulated_s(self, count: int) -> float:
-        return count / max(self.simulated_s, 1e-9)
-
-    @property
-    def speed(self) -> float:
-        """Simulated seconds in one second of real time, over all processes."""
-        return self.simulated_s / max(self.wall_s, 1e-9)
-
-    @property
-    def speed_cpu(self) -> float:
-        """Simulated seconds in one second of processor time. Other work on the machine changes it little."""
-        return self.simulated_s / max(self.cpu_s, 1e-9)
-
-    @property
-    def faults_per_s(self) -> float:
-        return self.faults / max(self.wall_s, 1e-9)
+    return {
+        "seeds": sums["seeds"],
+        "failed": sums["failed"],
+        "cluster_hours": round(sums["simulated_s"] / 3600, 4),
+        **{name: sums[name] for name in ("faults", *_SUMMED)},
+        "published_per_s": rate("published", "simulated_s"),
+        "acked_per_s": rate("acked", "simulated_s"),
+        "longest_wait_s": round(longest_wait_s, 3),
+        "wall_s": round(sums["wall_s"], 2),
+        "speed": rate("simulated_s", "wall_s"),
+        "speed_cpu": rate("simulated_s", "cpu_s"),
+        "faults_per_s": rate("faults", "wall_s"),
+        "trace": traces[0] if len(traces) == 1 else xxhash.xxh3_128_hexdigest("".join(traces).encode()),
+    }
 
 
 def run_seed(options: Options) -> Outcome:

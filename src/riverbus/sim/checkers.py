@@ -11,7 +11,7 @@ a plain Redis subscriber) gets the id under which another event saw the value. A
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -143,11 +143,15 @@ def check(events: Iterable[Event]) -> list[Violation]:
         history.order = sorted(history.values)
         history.skips = list(_skips(history))
         for rule, checker in CHECKERS.items():
-            texts = list(checker(history))
-            found += [Violation(rule, history.name, text) for text in texts[:REPORTED_MAX]]
-            if len(texts) > REPORTED_MAX:
-                found.append(Violation(rule, history.name, f"... and {len(texts) - REPORTED_MAX} more"))
+            found += violations_of(rule, history.name, checker(history))
     return found
+
+
+def violations_of(rule: str, channel: str, found: Iterable[str]) -> list[Violation]:
+    texts = list(found)
+    if len(texts) > REPORTED_MAX:
+        texts[REPORTED_MAX:] = [f"... and {len(texts) - REPORTED_MAX} more"]
+    return [Violation(rule, channel, text) for text in texts]
 
 
 # --- publishes against reads ------------------------------------------------------------------------------------------
@@ -391,10 +395,7 @@ def _skips(history: ChannelHistory) -> Iterator[Skip]:
 
 def _repeated(reader: str, events: list[Event], effects: dict[Hashable, set[object]]) -> Iterator[str]:
     """One read has a value twice, and no ids are known that would tell the two apart."""
-    counts: dict[Hashable, int] = defaultdict(int)
-    for event in events:
-        if event.id is None:
-            counts[event.value] += 1
+    counts = Counter(event.value for event in events if event.id is None)
     for value, count in counts.items():
         if count > max(1, len(effects[value])):
             yield f"{reader} read {value!r} {count} times"

@@ -33,7 +33,7 @@ RESP2, RESP3 = Resp2Encoder(), Resp3Encoder()
 
 def command(*args: bytes) -> bytes:
     """One command as RESP."""
-    return b"*%d\r\n%b" % (len(args), b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args]))
+    return hiredis.pack_command(args)
 
 
 class SimSocket:
@@ -179,10 +179,8 @@ class SimSocket:
 
     def _after_delay(self, way: int, action: Callable[[], None]) -> None:
         at = self._clock.now + (_DELAY_LOW_S + _DELAY_SPREAD_S * self._random.random())
-        if (last := self._arrival[way]) > at:
-            at = last
-        self._arrival[way] = at
-        self._clock.at(at, action)
+        self._arrival[way] = max(at, self._arrival[way])
+        self._clock.at(self._arrival[way], action)
 
 
 class SimConnection(SimSocket):

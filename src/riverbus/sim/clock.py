@@ -48,18 +48,12 @@ class Clock:
         heap, note, pop = self._heap, self._times.append, heapq.heappop
         if len(self._times) >= _TIMES_PER_UPDATE:
             self.digest()
-        if is_done is None:
-            while heap and heap[0][0] <= time:
-                self.now, _, action = pop(heap)
-                note(self.now)
-                action()
-        else:
-            while heap and heap[0][0] <= time:
-                if is_done():
-                    return True
-                self.now, _, action = pop(heap)
-                note(self.now)
-                action()
+        while heap and heap[0][0] <= time:
+            if is_done is not None and is_done():
+                return True
+            self.now, _, action = pop(heap)
+            note(self.now)
+            action()
         self.now = max(self.now, time)
         return is_done is not None and is_done()
 

@@ -21,7 +21,6 @@ from riverbus.sim.checkers import Violation
 
 if TYPE_CHECKING:
     from riverbus.core.state.attendance import MemberChange
-    from riverbus.sim.browsers import Browser
     from riverbus.sim.clock import Clock
     from riverbus.sim.network import Network
     from riverbus.sim.node import SimNode
@@ -30,6 +29,21 @@ _LOOK_S = 0.5
 _UNREACHED_S = DEPARTED_S - 2 * _LOOK_S
 _RIPPLE_S = 5.0  # what a leader wrote about an unreached node comes into force so long after it is back
 _TOLERANCE_S = 0.2
+
+
+class Attendee:
+    """What the checker knows of a browser in the presence channel."""
+
+    name: str
+    user: str
+    has_left: bool
+    members: set[str] | None = None  # as the browser shows them; None while it is not subscribed
+    subscribed_at = 0, 0  # the node at which it is subscribed, and the life of that node
+    left_at = -1e9  # when it was last subscribed, as far as it knows
+
+    @property
+    def is_subscribed(self) -> bool:
+        return self.members is not None
 
 
 class _Line:
@@ -100,15 +114,14 @@ class HookChecker:
 
 
 class PresenceChecker:
-    def __init__(self, clock: Clock, network: Network, nodes: Sequence[SimNode]) -> None:
-        """`nodes` are all there are, also those that come later."""
+    def __init__(self, clock: Clock, network: Network, nodes: Sequence[SimNode], browsers: Sequence[Attendee]) -> None:
+        """`nodes` and `browsers` are all there are, also those that come later."""
         self._clock = clock
         self._network = network
         self._nodes = nodes
-        self.browsers: list[Browser] = []
+        self.browsers = browsers
         self.violations: list[Violation] = []
         self.hooks = HookChecker(clock, self.violations)
-        self.told = 0
         self._linked_at: dict[tuple[int, int, int], float] = {}  # by node, life, and other node
         self._unreached_until: dict[tuple[int, int], float] = {}  # by node and life
 
@@ -126,19 +139,18 @@ class PresenceChecker:
 
     # --- a page is told -----------------------------------------------------------------------------------------------
 
-    def on_list(self, browser: Browser, members: list[str]) -> None:
+    def on_list(self, browser: Attendee, members: list[str]) -> None:
         if browser.user not in members or len(set(members)) < len(members):
             self._say("E1", f"{browser.name} of {browser.user} got the list {members}")
         browser.members = set(members)
 
-    def on_added(self, browser: Browser, member: str) -> None:
+    def on_added(self, browser: Attendee, member: str) -> None:
         self._on_change(browser, member, has_come=True)
 
-    def on_removed(self, browser: Browser, member: str) -> None:
+    def on_removed(self, browser: Attendee, member: str) -> None:
         self._on_change(browser, member, has_come=False)
 
-    def _on_change(self, browser: Browser, member: str, has_come: bool) -> None:
-        self.told += 1
+    def _on_change(self, browser: Attendee, member: str, has_come: bool) -> None:
         members = browser.members
         if members is None:  # it has unsubscribed, and the node does not know yet
             return
@@ -147,11 +159,11 @@ class PresenceChecker:
             self._say("E1", f"{browser.name} of {browser.user}, who sees {sorted(members)}, is told that {what}")
         members.symmetric_difference_update([member])
 
-    def on_left(self, browser: Browser) -> None:
+    def on_left(self, browser: Attendee) -> None:
         """The page has unsubscribed."""
         browser.members, browser.left_at = None, -1e9
 
-    def on_lost(self, browser: Browser) -> None:
+    def on_lost(self, browser: Attendee) -> None:
         """The page's connection is gone."""
         if browser.members is not None:
             browser.members, browser.left_at = None, self._clock.now

@@ -18,12 +18,11 @@ import msgspec
 from riverbus.edge_messages import Event
 from riverbus.limits import PAGE_AWAY_MS
 from riverbus.messages import MessageId
+from riverbus.sim.browsers import PusherJs
 from riverbus.sim.checkers import Violation
 
 if TYPE_CHECKING:
-    from riverbus.sim.browsers import PusherJs
     from riverbus.sim.clock import Clock
-    from riverbus.sim.listeners import EventPage
     from riverbus.sim.observer import Observer
 
 _SOCKETS = 4  # a node remembers eight, also of connections that ended before their pages knew them
@@ -66,44 +65,51 @@ class Heard:
         self.newest = -1  # the newest place in any connection
 
 
+class Receiver(PusherJs):
+    """What the checker knows of a browser that listens to events."""
+
+    heard: dict[str, Heard]  # by channel
+    sockets: list[str]  # the ids of its connections, as far as a node can know them
+    all_sockets: set[str]
+    seen_at = 0.0  # when it was last connected, as far as it knows
+
+
 class EventChecker:
     def __init__(self, clock: Clock, observer: Observer, on_gap: Callable[[str, MessageId], None]) -> None:
         """`on_gap` checks that a gap names nothing that the channel still has."""
-        self.pages: list[EventPage] = []
+        self.pages: list[Receiver] = []
         self.violations: list[Violation] = []
-        self.heard = 0
         self._clock = clock
         self._observer = observer
         self._on_gap = on_gap
         self._logs: dict[bytes, _Log] = {}
 
-    def _log(self, page: EventPage, channel: str) -> _Log:
+    def _log(self, page: Receiver, channel: str) -> _Log:
         name = page.app.prefix + channel.encode()
         if (log := self._logs.get(name)) is None:
             log = self._logs[name] = _Log()
             self._observer.watched[name] = log.raw
         return log
 
-    def watch(self, page: EventPage) -> None:
+    def watch(self, page: Receiver) -> None:
         for channel in page.heard:
             self._log(page, channel)
         self.pages.append(page)
 
-    def on_greeted(self, page: EventPage) -> None:
+    def on_greeted(self, page: Receiver) -> None:
         """Its connection is open. One that was away for too long is not remembered."""
         if page.kind == "plain" or (page.kind == "name" and self._clock.now - page.seen_at > _REMEMBERED_S):
             page.sockets.clear()
             for heard in page.heard.values():
                 heard.due = None
 
-    def on_subscribed(self, page: EventPage, channel: str) -> None:
+    def on_subscribed(self, page: Receiver, channel: str) -> None:
         heard = page.heard[channel]
         heard.last = -1
         if heard.due is None:  # an event that nobody has applied yet comes later than this answer
             heard.due = len(self._log(page, channel).events())
 
-    def on_event(self, page: EventPage, channel: str, text: str) -> None:
-        self.heard += 1
+    def on_event(self, page: Receiver, channel: str, text: str) -> None:
         log, heard = self._log(page, channel), page.heard[channel]
         if not text.startswith(f"{page.app.id} {channel} "):
             self._say("E7", page, channel, f"got {text!r}")
@@ -121,11 +127,11 @@ class EventChecker:
             self._say("E5", page, channel, f"got {text!r} without {missing[:3]}")
         heard.last, heard.newest, heard.due = at, max(at, heard.newest), max(due, at + 1)
 
-    def _missing(self, page: EventPage, channel: str, start: int, end: int) -> list[str]:
+    def _missing(self, page: Receiver, channel: str, start: int, end: int) -> list[str]:
         events = self._log(page, channel).events()[start:end]
         return [event.text for event in events if event.socket is None or event.socket not in page.all_sockets]
 
-    def on_gap(self, page: EventPage, channel: str, until: MessageId) -> None:
+    def on_gap(self, page: Receiver, channel: str, until: MessageId) -> None:
         self._on_gap(page.app.prefix.decode() + channel, until)
         heard, events = page.heard[channel], self._log(page, channel).events()
         behind = sum(event.id <= until for event in events)

@@ -7,13 +7,14 @@ be repeated with some of its faults only (`Options.only_faults`), and those stay
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.sim.backups import Saved, save
-from riverbus.sim.network import Way
+from riverbus.sim.network import Way, ways_between
 from riverbus.sim.swarm import Weather
 
 if TYPE_CHECKING:
@@ -113,6 +114,11 @@ class Faults:
         if not node.is_alive and (node.lost_because is None or node.lost_because == "wiped"):
             node.start()
 
+    def _power_loss(self, random: Random, node: SimNode, low: float, high: float) -> float:
+        if node.is_alive:
+            node.crash()
+        return self._later(random, low, high, partial(self._start, node))
+
     def _cut(self, random: Random, ways: list[Way]) -> float:
         self._world.network.cut(ways)
         return self._later(random, 0.2, 10.0, lambda: self._world.network.mend(ways))
@@ -121,9 +127,7 @@ class Faults:
 
     def _crash(self, random: Random) -> str:
         node = self._pick(random)
-        if node.is_alive:
-            node.crash()
-        lasts = self._later(random, 0.05, 8.0, lambda: self._start(node))
+        lasts = self._power_loss(random, node, 0.05, 8.0)
         return f"power loss of node {node.id} for {lasts:.2f} s"
 
     def _stop(self, random: Random) -> str:
@@ -208,34 +212,29 @@ class Faults:
         self._whole_from = world.clock.now + 12.0
         for node in world.nodes:
             node.disk.is_stuck = True
-        rest = [node for node in world.nodes if node not in cut_off]
-        ways = [way for one in cut_off for other in rest for way in ((one.id, other.id), (other.id, one.id))]
+        ways = ways_between(_ids(cut_off), _ids(node for node in world.nodes if node not in cut_off))
         world.network.cut(ways)
 
         def strike() -> None:
             if not self._until:
                 return  # peace has come meanwhile, and has healed all
             world.network.mend(ways)
-            if apart := [way for one in unheard for each in victims for way in ((one.id, each.id), (each.id, one.id))]:
+            if apart := ways_between(_ids(unheard), _ids(victims)):
                 world.network.cut(apart)
                 self._later(random, 1.0, 6.0, lambda: world.network.mend(apart))
             if len(victims) > len(world.nodes) // 2:
                 world.memory_losses.append(world.clock.now)
             for node in victims:
-                if node.is_alive:
-                    node.crash()
-                self._later(random, 0.01, 0.6, lambda node=node: self._start(node))  # type: ignore[misc]
+                self._power_loss(random, node, 0.01, 0.6)
             for node in world.nodes:
                 node.disk.heal()
 
         self._later(random, 0.2, 0.8, strike)
-        return f"no disk works, nodes {[node.id for node in cut_off]} cut off, power loss of {[v.id for v in victims]}"
+        return f"no disk works, nodes {_ids(cut_off)} cut off, power loss of {_ids(victims)}"
 
     def _crash_all(self, random: Random) -> str:
         for node in self._world.nodes:
-            if node.is_alive:
-                node.crash()
-            self._later(random, 0.05, 3.0, lambda node=node: self._start(node))  # type: ignore[misc]
+            self._power_loss(random, node, 0.05, 3.0)
         return "power loss of all nodes"
 
     def _pause(self, random: Random) -> str:
@@ -249,7 +248,7 @@ class Faults:
     def _isolate(self, random: Random) -> str:
         node = self._pick(random)
         others = [other for other in self._world.nodes if other is not node]
-        lasts = self._cut(random, [way for other in others for way in ((node.id, other.id), (other.id, node.id))])
+        lasts = self._cut(random, ways_between([node.id], _ids(others)))
         return f"node {node.id} cut off for {lasts:.2f} s"
 
     def _one_way(self, random: Random) -> str:
@@ -258,16 +257,16 @@ class Faults:
         return f"nothing passes from node {way[0]} to node {way[1]} for {lasts:.2f} s"
 
     def _halves(self, random: Random) -> str:
-        nodes = [node.id for node in self._world.nodes]
+        nodes = _ids(self._world.nodes)
         random.shuffle(nodes)
         size = random.randint(0, len(nodes))
         left, right = nodes[:size], nodes[size:]
-        lasts = self._cut(random, [way for one in left for other in right for way in ((one, other), (other, one))])
+        lasts = self._cut(random, ways_between(left, right))
         return f"partition {left} | {right} for {lasts:.2f} s"
 
     def _ring(self, random: Random) -> str:
         """Each node hears only its two neighbours. With few nodes, or by chance, it hears only the one before it."""
-        nodes = [node.id for node in self._world.nodes]
+        nodes = _ids(self._world.nodes)
         random.shuffle(nodes)
         count = len(nodes)
         is_one_way = count <= 3 or random.random() < 0.3
@@ -374,8 +373,7 @@ class Faults:
             return "no bit rot: no node can be spared"
         where = node.disk.rot(random)
         if node.is_alive and random.random() < 0.7:  # damage is found by reading: at the start
-            node.crash()
-            self._later(random, 0.1, 3.0, lambda: self._start(node))
+            self._power_loss(random, node, 0.1, 3.0)
         return f"{where} of node {node.id} damaged"
 
     def _wipe(self, random: Random) -> str:
@@ -387,3 +385,7 @@ class Faults:
         node.wipe()
         lasts = self._later(random, 0.1, 3.0, lambda: self._start(node))
         return f"directory of node {node.id} wiped, started again in {lasts:.2f} s"
+
+
+def _ids(nodes: Iterable[SimNode]) -> list[int]:
+    return [node.id for node in nodes]

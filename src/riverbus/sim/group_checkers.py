@@ -18,7 +18,7 @@ from itertools import accumulate
 from typing import Literal, NamedTuple
 
 from riverbus.messages import MessageId
-from riverbus.sim.checkers import REPORTED_MAX, Event, Result, Violation
+from riverbus.sim.checkers import Event, Result, Violation, violations_of
 
 GroupOperation = Literal[
     "new",  # XREADGROUP >
@@ -105,10 +105,7 @@ def check_groups(
     found: list[Violation] = []
     for group in groups.values():
         for checker in GROUP_CHECKERS:
-            texts = list(checker(group))
-            found += [Violation("C11", group.name, text) for text in texts[:REPORTED_MAX]]
-            if len(texts) > REPORTED_MAX:
-                found.append(Violation("C11", group.name, f"... and {len(texts) - REPORTED_MAX} more"))
+            found += violations_of("C11", group.name, checker(group))
     return found
 
 

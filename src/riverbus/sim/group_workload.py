@@ -150,10 +150,7 @@ class Member(Asking):
         if self.is_stopped:
             return
         self._dead_until = self.world.clock.now + self.random.uniform(*_DEATH_S) * self.random.choice((0.0, 1.0))
-        if self.connection is not None:
-            if self.random.random() < 0.5:
-                self.connection.vanish()
-            self.leave()
+        self.leave(vanishing=0.5)
         self.world.clock.after(self.random.uniform(3.0, 20.0), self._die)
 
     def on_connected(self) -> None:

@@ -6,6 +6,7 @@ A page is plain pusher-js, or resumes with resume.js, or by a name in its addres
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +16,7 @@ from riverbus.core.state.levels import AT_HOME
 from riverbus.edge_messages import USER_CHANNEL
 from riverbus.messages import MessageId
 from riverbus.sim.browsers import APP, OTHER_APP, Pages, PageSocket, PusherJs
-from riverbus.sim.event_checkers import EventChecker, Heard
+from riverbus.sim.event_checkers import EventChecker, Heard, Receiver
 
 if TYPE_CHECKING:
     from riverbus.sim.observer import Observer
@@ -27,18 +28,15 @@ _KINDS = ("resume.js", "name", "plain")
 _PACE_S = 0.25  # the time between two events of an app
 
 
-class EventPage(PusherJs):
-    """`sockets` are the ids of its connections, as far as a node can know them."""
-
+class EventPage(Receiver):
     def __init__(self, listeners: Listeners, number: int, random: Random) -> None:
         self.kind = _KINDS[number % 3] if listeners.has_names else _KINDS[number % 2 * 2]
         path = f"page-{number}" if self.kind == "name" else ""
         super().__init__(listeners.pages, f"listener {number}", random, _APPS[number % 2], path)
         self.checker = listeners.checker
         self.heard = {channel: Heard() for channel in CHANNELS}
-        self.sockets: list[str] = []
-        self.all_sockets: set[str] = set()
-        self.seen_at = 0.0  # when it was last connected, as far as it knows
+        self.sockets = []
+        self.all_sockets = set()
         self._is_greeted = False
         self._last: dict[str, str] = {}  # by channel: the id of its newest event, for resume.js
         self._said = 0
@@ -74,7 +72,7 @@ class EventPage(PusherJs):
                 self.sockets.append(data["socket_id"])
                 self.all_sockets.add(data["socket_id"])
                 for name in CHANNELS:
-                    self.clock.after(self.random.uniform(0.0, 0.1), self._join(socket, name))
+                    self.clock.after(self.random.uniform(0.0, 0.1), partial(self._join, socket, name))
             case "pusher_internal:subscription_succeeded":
                 self.checker.on_subscribed(self, channel)
             case "pusher:gap":
@@ -86,12 +84,9 @@ class EventPage(PusherJs):
             case "pusher:subscription_error":
                 raise AssertionError(f"a page was refused: {data}")
 
-    def _join(self, socket: PageSocket, channel: str) -> Callable[[], None]:
-        def join() -> None:
-            more: dict[str, Any] = {"since": self._last.get(channel, "now"), "was": self.sockets[:-1][-8:]}
-            self.subscribe(socket, channel, **(more if self.kind == "resume.js" else {}))
-
-        return join
+    def _join(self, socket: PageSocket, channel: str) -> None:
+        more: dict[str, Any] = {"since": self._last.get(channel, "now"), "was": self.sockets[:-1][-8:]}
+        self.subscribe(socket, channel, **(more if self.kind == "resume.js" else {}))
 
 
 class Stranger(PusherJs):

@@ -10,8 +10,10 @@ wire/peers, as in the real world. Only directories that know each other get a li
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING, cast
@@ -34,6 +36,11 @@ _PIECE_S = 0.05
 _TRICKLE_BEHIND_S = 2.0  # no link holds back more: peers stop sending, and C15 would wait for ever
 
 Way = tuple[int, int]  # from, to
+
+
+def ways_between(some: Iterable[int], others: Sequence[int]) -> list[Way]:
+    """There and back."""
+    return [way for one in some for other in others for way in ((one, other), (other, one))]
 
 
 class _Pair:
@@ -63,17 +70,15 @@ class Network:
         self.weather = self._usual = weather
         self._random = random
         self._nodes: dict[int, SimNode] = {}
-        self._cut: dict[Way, int] = {}  # how many faults cut it
+        self._cut: Counter[Way] = Counter()  # how many faults cut it
         self._clog_s: dict[Way, float] = {}
         self._pairs: dict[Way, _Pair] = {}  # by the lower id and the higher
         self._links: dict[Way, _Pair] = {}  # the same, by either way
-        self._trickling: dict[Way, int] = {}  # how many faults make it so
+        self._trickling: Counter[Way] = Counter()  # how many faults make it so
         self._streams: dict[Way, tuple[int, FrameDecoder]] = {}  # with the life of the connection that it reads
         self._held: dict[Way, list[tuple[int, bytes, bool]]] = {}
         self._last_arrival: dict[Way, float] = {}
         self.is_dropped: Callable[[Way, PeerMessage], bool] | None = None  # a scenario drops messages by this
-        self.sent = 0
-        self.lost = 0
 
     def add(self, node: SimNode) -> None:
         for other in self._nodes.values():
@@ -84,16 +89,10 @@ class Network:
     # --- faults -----------------------------------------------------------------------------------------------------
 
     def cut(self, ways: list[Way]) -> None:
-        for way in ways:
-            self._cut[way] = self._cut.get(way, 0) + 1
+        self._cut += Counter(ways)
 
     def mend(self, ways: list[Way]) -> None:
-        for way in ways:
-            count = self._cut.get(way, 0) - 1
-            if count > 0:
-                self._cut[way] = count
-            else:
-                self._cut.pop(way, None)
+        self._cut -= Counter(ways)
 
     def clog(self, way: Way, delay_s: float) -> None:
         self._clog_s[way] = delay_s
@@ -102,20 +101,17 @@ class Network:
         self._clog_s.pop(way, None)
 
     def trickle(self, way: Way) -> None:
-        self._trickling[way] = self._trickling.get(way, 0) + 1
+        self._trickling[way] += 1
 
     def flow(self, way: Way) -> None:
         """End one fault that cut messages into pieces."""
-        if self._trickling.get(way, 0) > 1:
-            self._trickling[way] -= 1
-        else:
-            self._trickling.pop(way, None)
+        self._trickling -= Counter([way])
 
     def reset(self, way: Way) -> None:
         """The connection ends at once for both nodes."""
         pair = self._links.get(way)
         if pair is not None and pair.is_up:
-            self._set_down(pair, pair.first, pair.second)
+            self._set_down(pair)
 
     def worsen(self, weather: Weather) -> None:
         self.weather = weather
@@ -146,7 +142,6 @@ class Network:
         pair = self._links.get(way)
         if pair is None or not pair.is_up or not pair.is_whole:
             return
-        self.sent += len(messages)
         if (is_dropped := self.is_dropped) is not None:
             messages = [message for message in messages if not is_dropped(way, message)]
         weather = self.weather
@@ -155,10 +150,7 @@ class Network:
         if messages:
             low, high = weather.delay_s
             arrival = self.clock.now + (low + (high - low) * self._random.random())
-            if self._clog_s:
-                arrival += self._clog_s.get(way, 0.0)
-            if (last := self._last_arrival.get(way)) is not None and last > arrival:
-                arrival = last
+            arrival = max(arrival + self._clog_s.get(way, 0.0), self._last_arrival.get(way, 0.0))
             parts: list[bytes] = []
             for message in messages:
                 encode_into(parts, message)
@@ -174,8 +166,7 @@ class Network:
         random, life = self._random, pair.life
         cuts = sorted(random.randint(0, len(data)) for _ in range(random.randint(1, _PIECES_MAX - 1)))
         for start, stop in pairwise((0, *cuts, len(data))):
-            piece = data[start:stop]
-            self.clock.at(arrival, lambda piece=piece: self._arrive(way, pair, life, piece, True))  # type: ignore[misc]
+            self.clock.at(arrival, partial(self._arrive, way, pair, life, data[start:stop], True))
             self._last_arrival[way] = arrival
             pause = random.uniform(0.0, _PIECE_S)
             if arrival - self.clock.now < _TRICKLE_BEHIND_S:
@@ -190,15 +181,13 @@ class Network:
                 in_order.append(message)
                 continue
             if random.random() < weather.loss:
-                self.lost += 1
                 continue
             for _ in range(1 + (random.random() < weather.duplication)):
                 if random.random() >= weather.reorder:
                     in_order.append(message)
                     continue
                 delay = random.uniform(*weather.delay_s) + random.uniform(0.0, _REORDERED_BY_S)
-                frame = encode(message)
-                self.clock.after(delay, lambda frame=frame: self._arrive(way, pair, life, frame, False))  # type: ignore[misc]
+                self.clock.after(delay, partial(self._arrive, way, pair, life, encode(message), False))
         return in_order
 
     def _arrive(self, way: Way, pair: _Pair, life: int, data: bytes, is_stream: bool) -> None:
@@ -238,7 +227,7 @@ class Network:
         for (a, b), pair in list(self._pairs.items()):  # a newcomer may be added meanwhile
             first, second = pair.first, pair.second
             if pair.is_up and not pair.is_whole:
-                self._set_down(pair, first, second)  # a process was restarted since
+                self._set_down(pair)  # a process was restarted since
             if first.is_running and second.is_running and (a, b) not in self._cut and (b, a) not in self._cut:
                 pair.silent_since = None
                 if self._held:
@@ -251,7 +240,7 @@ class Network:
                     pair.silent_since = self.clock.now
                 is_dead = not first.is_alive or not second.is_alive  # the peer's kernel says so at once
                 if is_dead or self.clock.now - pair.silent_since >= KEEPALIVE_S:
-                    self._set_down(pair, first, second)
+                    self._set_down(pair)
         self._maybe_found()
         self.clock.after(WATCH_S, self.watch)
 
@@ -291,11 +280,11 @@ class Network:
             founder.disk.identity.found([other.disk.identity for other in others])
             founder.maybe_open()
 
-    def _set_down(self, pair: _Pair, first: SimNode, second: SimNode) -> None:
+    def _set_down(self, pair: _Pair) -> None:
         pair.is_up = False
         pair.silent_since = None
-        first.on_peer_down(second.id)
-        second.on_peer_down(first.id)
+        pair.first.on_peer_down(pair.second.id)
+        pair.second.on_peer_down(pair.first.id)
 
 
 class SimLinks:
@@ -307,10 +296,7 @@ class SimLinks:
         self.gathered: dict[int, list[PeerMessage]] = {}
 
     def send(self, peer: int, message: PeerMessage) -> None:
-        if (gathered := self.gathered.get(peer)) is None:
-            self.gathered[peer] = [message]
-        else:
-            gathered.append(message)
+        self.gathered.setdefault(peer, []).append(message)
 
     def is_up(self, peer: int) -> bool:
         return self._network.is_up(self._node, peer)

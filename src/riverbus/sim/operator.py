@@ -48,7 +48,6 @@ class Operator:
         self._unanswered: dict[object, float] = {}  # changes that may come into force until then
         self._confirmed: dict[int, Roster] = {}  # by version
         self.conflicts: list[str] = []  # M7: of two changes that began with the same roster, one may have an effect
-        self.changes = 0
         clock.after(random.uniform(*_PACE_S), self._act)
         clock.after(_LOOK_S, self._look)
 
@@ -120,7 +119,6 @@ class Operator:
         for node in self._nodes:
             node.wall_offset_ms = 0  # else those with wrong clocks might become the majority
         if (serving := self._serving()) is not None:
-            self.changes += 1
             self._ask(serving, careful, changed)
 
     def _ask(self, member: SimNode, edit: Edit, changed: Changed) -> None:

@@ -60,9 +60,15 @@ class Reconnecting:
         self.connection = connection
         self.on_connected()
 
-    def leave(self) -> None:
-        """Hang up and go to another node."""
+    def send(self, data: bytes) -> None:
+        assert self.connection is not None
+        self.connection.send(data)
+
+    def leave(self, vanishing: float = 0.0) -> None:
+        """Hang up and go to another node. With the probability `vanishing`, the connection is not closed."""
         if self.connection is not None:
+            if vanishing and self.random.random() < vanishing:
+                self.connection.vanish()
             self.connection.hang_up()
             self._leave()
 

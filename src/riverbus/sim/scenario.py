@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 
@@ -22,7 +22,8 @@ from riverbus._native import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Raft
 from riverbus.peer_messages import PeerMessage, RaftMessage
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.clock import EPOCH_MS
-from riverbus.sim.network import Way
+from riverbus.sim.disk import Disk
+from riverbus.sim.network import Way, ways_between
 from riverbus.sim.node import SimNode
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, World
@@ -88,28 +89,6 @@ class Story:
         self._world: World | None = None
         self._actors: dict[str, _Actor] = {}
         self._random = Random(0)
-        self._verbs: dict[str, Callable[[list[str]], list[str]]] = {
-            "cluster": self._cluster,
-            "crash": self._crash,
-            "start": self._start,
-            "stop": self._stop,
-            "wipe": self._wipe,
-            "pause": self._pause,
-            "resume": self._resume,
-            "flip": self._flip,
-            "clock": self._clock,
-            "configure": self._configure,
-            "disk": self._disk,
-            "cut": self._cut,
-            "one-way": self._one_way,
-            "isolate": self._isolate,
-            "heal": self._heal,
-            "loss": self._loss,
-            "drop": self._drop,
-            "wait": self._wait,
-            "leaders": self._leaders,
-            "nodes": self._nodes,
-        }
 
     @property
     def world(self) -> World:
@@ -121,12 +100,56 @@ class Story:
         spoken = re.fullmatch(r"(\w+)([:<]) (.+)", text)
         if spoken:
             return self._say(self._actor(spoken[1]), spoken[3], waits=spoken[2] == ":")
-        words = text.split()
-        if (verb := self._verbs.get(words[0])) is not None:
-            return verb(words[1:])
-        if words[0].endswith("?"):
-            return self._show(self._actor(words[0][:-1]))
-        return self._act(words)
+        match words := text.split():
+            case ["cluster", *settings]:
+                return self._cluster(settings)
+            case ["start", *nodes]:
+                return self._start(nodes)
+            case ["stop", *nodes]:
+                return self._stop(nodes)
+            case ["flip", node, *seed]:
+                return [f"damaged: {self._node(node).disk.rot(Random(int(seed[0]) if seed else 1))}"]
+            case ["leaders", *_]:
+                return self._leaders()
+            case ["nodes", *_]:
+                return self._nodes()
+            case [name, *_] if name.endswith("?"):
+                return self._show(self._actor(name[:-1]))
+            case ["crash", *nodes]:
+                for node in nodes:
+                    self._node(node).crash()
+            case ["wipe", node, *_]:
+                self._node(node).wipe()
+            case ["pause", node, *_]:
+                self._node(node).pause()
+            case ["resume", node, *_]:
+                self._node(node).resume()
+            case ["clock", node, seconds, *_]:
+                self._node(node).wall_offset_ms += int(float(seconds) * 1000)
+            case ["configure", node, window, *_]:
+                self._node(node).configure(Window(count=int(window.removeprefix("window="))).rules())
+            case ["disk", node, state, *_]:
+                self._set_disk(self._node(node).disk, state)
+            case ["cut", one, other, *_]:
+                self.world.network.cut(ways_between([int(one)], [int(other)]))
+            case ["one-way", source, target, *_]:
+                self.world.network.cut([(int(source), int(target))])
+            case ["isolate", node, *_]:
+                others = [each.id for each in self.world.nodes if each.id != int(node)]
+                self.world.network.cut(ways_between([int(node)], others))
+            case ["heal", *_]:
+                self.world.network.heal()
+            case ["loss", share, *_]:
+                self.world.network.worsen(Weather(loss=float(share)))
+            case ["drop", what, *_]:
+                self.world.network.is_dropped = _is_snapshot if what == "snapshots" else None
+            case ["wait", seconds, *_]:
+                self._pass(float(seconds))
+            case [_, _, *_]:
+                return self._act(words)
+            case _:
+                raise ScenarioError(f"what does {text!r} mean?")
+        return []
 
     def end(self) -> None:
         """Whatever the story was about, nothing may be broken."""
@@ -156,18 +179,13 @@ class Story:
         self._world = World(Options(int(wanted.get("seed", 1)), changes=changes))
         self.world.begin()
         self._pass(2.0)
-        return self._leaders([])
+        return self._leaders()
 
     def _pass(self, seconds: float, is_done: Callable[[], bool] | None = None) -> bool:
         return self.world.clock.run_until(self.world.clock.now + seconds, is_done)
 
     def _node(self, word: str) -> SimNode:
         return self.world.nodes[int(word) - 1]
-
-    def _crash(self, words: list[str]) -> list[str]:
-        for word in words:
-            self._node(word).crash()
-        return []
 
     def _start(self, words: list[str]) -> list[str]:
         for word in words:
@@ -189,34 +207,9 @@ class Story:
         node.stop()
         self.world.clock.after(0.1, node.finish_stop)
 
-    def _wipe(self, words: list[str]) -> list[str]:
-        self._node(words[0]).wipe()
-        return []
-
-    def _pause(self, words: list[str]) -> list[str]:
-        self._node(words[0]).pause()
-        return []
-
-    def _resume(self, words: list[str]) -> list[str]:
-        self._node(words[0]).resume()
-        return []
-
-    def _flip(self, words: list[str]) -> list[str]:
-        return [f"damaged: {self._node(words[0]).disk.rot(Random(int(words[1]) if len(words) > 1 else 1))}"]
-
-    def _clock(self, words: list[str]) -> list[str]:
-        self._node(words[0]).wall_offset_ms += int(float(words[1]) * 1000)
-        return []
-
-    def _configure(self, words: list[str]) -> list[str]:
-        count = int(words[1].removeprefix("window="))
-        self._node(words[0]).configure(Window(count=count).rules())
-        return []
-
-    def _disk(self, words: list[str]) -> list[str]:
-        disk = self._node(words[0]).disk
+    def _set_disk(self, disk: Disk, state: str) -> None:
         disk.heal()
-        match words[1]:
+        match state:
             case "full":
                 disk.is_full = True
             case "stuck":
@@ -230,45 +223,10 @@ class Story:
             case other:
                 raise ScenarioError(f"a disk cannot be {other!r}")
         self._pass(0.2)  # a tick: the node looks at its disk
-        return []
-
-    def _cut(self, words: list[str]) -> list[str]:
-        one, other = int(words[0]), int(words[1])
-        self.world.network.cut([(one, other), (other, one)])
-        return []
-
-    def _one_way(self, words: list[str]) -> list[str]:
-        self.world.network.cut([(int(words[0]), int(words[1]))])
-        return []
-
-    def _isolate(self, words: list[str]) -> list[str]:
-        for node in self.world.nodes:
-            if node.id != int(words[0]):
-                self._cut([words[0], str(node.id)])
-        return []
-
-    def _heal(self, words: list[str]) -> list[str]:
-        self.world.network.heal()
-        return []
-
-    def _loss(self, words: list[str]) -> list[str]:
-        self.world.network.worsen(replace(Weather(), loss=float(words[0])))
-        return []
-
-    def _drop(self, words: list[str]) -> list[str]:
-        def is_snapshot(_: Way, message: PeerMessage) -> bool:
-            return type(message) is RaftMessage and Raft.peek(message.data)[0] == _MSG_SNAPSHOT
-
-        self.world.network.is_dropped = is_snapshot if words[0] == "snapshots" else None
-        return []
-
-    def _wait(self, words: list[str]) -> list[str]:
-        self._pass(float(words[0]))
-        return []
 
     # --- what is seen -----------------------------------------------------------------------------------------------
 
-    def _leaders(self, words: list[str]) -> list[str]:
+    def _leaders(self) -> list[str]:
         world = self.world
         self._pass(LEADERS_S, lambda: world.is_led(world.nodes))
         lines = []
@@ -282,7 +240,7 @@ class Story:
                 )
         return lines
 
-    def _nodes(self, words: list[str]) -> list[str]:
+    def _nodes(self) -> list[str]:
         lines = []
         for node in self.world.nodes:
             if node.engine is None:
@@ -373,6 +331,10 @@ class Story:
             if tuple(map(int, id_)) > tuple(map(int, actor.last.split("-"))):
                 actor.last = "-".join(id_)
         return _ID.sub(lambda match: f"{(int(match[1]) - EPOCH_MS) / 1000:.3f}-{match[2]}", _plain(reply))
+
+
+def _is_snapshot(_: Way, message: PeerMessage) -> bool:
+    return type(message) is RaftMessage and Raft.peek(message.data)[0] == _MSG_SNAPSHOT
 
 
 def _expanded(word: str) -> str:

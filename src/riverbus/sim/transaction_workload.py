@@ -32,7 +32,7 @@ class Rival(Reconnecting):
 
     def publish(self, channel: bytes) -> None:
         if self.connection is not None:
-            self.connection.send(command(b"PUBLISH", channel, b"rival"))
+            self.send(command(b"PUBLISH", channel, b"rival"))
 
 
 class Transactor(Reconnecting):
@@ -59,10 +59,9 @@ class Transactor(Reconnecting):
 
     def _ask(self, then: Callable[[object], None] | None, *commands: tuple[bytes, ...]) -> None:
         """`then` gets the reply of the last command."""
-        assert self.connection is not None
         self._awaited += [None] * (len(commands) - 1) + [then]
         self._asked_at = self.world.clock.now
-        self.connection.send(b"".join(command(*words) for words in commands))
+        self.send(b"".join(command(*words) for words in commands))
 
     def _act(self) -> None:
         if self.is_stopped:

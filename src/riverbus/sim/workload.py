@@ -84,7 +84,7 @@ class Publisher(Client):
             if self.connection is not None and not self._waiting:
                 self._count += 1
                 channel = self._stream or self.random.choice(self._channels)
-                self.connection.send(self._command(channel, f"{self.name}:{self._count}"))
+                self.send(self._command(channel, f"{self.name}:{self._count}"))
             self.world.clock.after(0.5, lambda: self.urge(since))
 
     def _publish(self) -> None:
@@ -101,13 +101,13 @@ class Publisher(Client):
             else:
                 burst = self.random.randint(1, self._burst)
                 channel = self._stream or self.random.choice(self._channels)
-                goes_round = self._stream is None and burst % 4 == 0  # such publishes may travel as a bundle
+                goes_round = self._stream is None and burst % 4 == 0
                 for _ in range(burst):
                     self._count += 1
                     if goes_round:
                         channel = self._channels[self._count % len(self._channels)]
                     data += self._command(channel, f"{self.name}:{self._count}")
-            self.connection.send(data)
+            self.send(data)
         # The rate is that of messages, whatever the bursts.
         self.world.clock.after(self.random.expovariate(self._rate / burst), self._publish)
 
@@ -116,7 +116,7 @@ class Publisher(Client):
         self.world.published += 1
         payload = value.encode().ljust(self._size, b".")
         if self._stream is not None:
-            cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()  # it takes another way to the log
+            cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()
             return command(b"XADD", channel.encode(), *cap, b"*", b"message", payload)
         if self._has_numbers:
             producer, number = value.encode().rsplit(b":", 1)
@@ -140,7 +140,7 @@ class Publisher(Client):
             return  # the final reads may be under way
         again = [self._again.popleft() for _ in range(min(len(self._again), self._in_flight))]
         if again and self.connection is not None:
-            self.connection.send(b"".join(self._command(*each) for each in again))
+            self.send(b"".join(self._command(*each) for each in again))
 
     def on_reply(self, reply: object) -> None:
         invoked, channel, value = self._waiting.popleft()
@@ -185,16 +185,65 @@ class Publisher(Client):
         self.world.record(_new(Event, event))
 
 
-class Follower(Client):
+class Listener(Client):
+    """Plain SUBSCRIBE, as any Redis client uses it: no ids, nothing from before, nothing missing while it is there."""
+
+    def __init__(self, world: World, name: str, channel: str) -> None:
+        self.channel = channel
+        self.last_value: str | None = None
+        super().__init__(world, name)
+
+    def wander(self, pause_s: tuple[float, float], vanishing: float) -> None:
+        """Go to another node now and then, without need."""
+
+        def move() -> None:
+            if not self.is_stopped:
+                self.leave(vanishing)
+                self.wander(pause_s, vanishing)
+
+        self.world.clock.after(self.random.uniform(*pause_s), move)
+
+    def on_connected(self) -> None:
+        self.send(command(b"SUBSCRIBE", self.channel.encode()))
+
+    def on_reply(self, reply: object) -> None:
+        assert isinstance(reply, list), f"a subscriber got {reply!r}"
+        if not reply[0].endswith(b"message"):
+            return
+        *_, channel, payload = reply
+        if channel == GAP_CHANNEL:
+            _, after, until = payload.rsplit(b" ", 2)
+            self._on_gap(parse_id(after), parse_id(until))
+        else:
+            self._on_message(payload, None)
+
+    def _on_message(self, payload: bytes, id_: MessageId | None) -> None:
+        self.world.delivered += 1
+        self.last_value = value_of(payload)
+        self._record("deliver", self.last_value, id_, None)
+
+    def _on_gap(self, after: MessageId, until: MessageId) -> None:
+        self.world.on_gap(self.channel, until)
+        self._record("gap", None, until, after)
+
+    def _session(self) -> str:
+        return f"{self.name}/{self.connections}"
+
+    def _record(self, operation: Operation, value: str | None, id_: MessageId | None, after: MessageId | None) -> None:
+        now = self.world.clock.now
+        event = (now, now, self._session(), operation, self.channel, value, "ok", id_, self.node_id, after, None, False)
+        self.world.record(_new(Event, event))
+
+
+class Follower(Listener):
     """Follows a channel from its start. Only the channel's window may cause a gap, whatever happens to the nodes."""
 
     def __init__(self, world: World, name: str, channel: str, is_lazy: bool) -> None:
-        self.channel = channel
         self.last = world.seen.get(channel, ID_MIN)
-        super().__init__(world, name)
+        super().__init__(world, name, channel)
         if is_lazy:
             world.clock.after(self.random.uniform(1.0, 5.0), self._doze)
-        world.clock.after(self.random.uniform(5.0, 40.0), self._wander)
+        self.wander((5.0, 40.0), vanishing=0.5)
 
     def _doze(self) -> None:
         if self.is_stopped:
@@ -205,18 +254,8 @@ class Follower(Client):
             self.world.clock.after(self.random.uniform(0.5, 6.0), connection.read_again)
         self.world.clock.after(self.random.uniform(7.0, 12.0), self._doze)
 
-    def _wander(self) -> None:
-        """Go to another node without need, with or without closing the connection."""
-        if self.is_stopped:
-            return
-        if self.connection is not None and self.random.random() < 0.5:
-            self.connection.vanish()
-        self.leave()
-        self.world.clock.after(self.random.uniform(5.0, 40.0), self._wander)
-
     def on_connected(self) -> None:
-        assert self.connection is not None
-        self.connection.send(
+        self.send(
             command(b"HELLO", b"3") + command(b"BUS.SUBSCRIBE", self.channel.encode(), b"SINCE", self.last.to_bytes())
         )
         self._record("subscribe", None, self.last, None)
@@ -229,50 +268,12 @@ class Follower(Client):
         if reply[0] == b"bus.message":
             _, _, id_, payload = reply
             self.last = parse_id(id_)
-            self.world.delivered += 1
-            self._record("deliver", value_of(payload), self.last, None)
+            self._on_message(payload, self.last)
         elif reply[0] == b"bus.gap":
             _, _, after, until = reply
             self.last = max(self.last, parse_id(until))
-            self.world.on_gap(self.channel, parse_id(until))
-            self._record("gap", None, parse_id(until), parse_id(after))
+            self._on_gap(parse_id(after), parse_id(until))
         # else the confirmation, and HELLO's reply
-
-    def _record(self, operation: Operation, value: str | None, id_: MessageId, after: MessageId | None) -> None:
-        now = self.world.clock.now
-        session = f"{self.name}/{self.connections}"
-        node = self.node_id
-        event = (now, now, session, operation, self.channel, value, "ok", id_, node, after, None, False)
-        self.world.record(_new(Event, event))
-
-
-class Listener(Client):
-    """Plain SUBSCRIBE, as any Redis client uses it: no ids, nothing from before, nothing missing while it is there."""
-
-    def __init__(self, world: World, name: str, channel: str) -> None:
-        self.channel = channel
-        super().__init__(world, name)
-
-    def on_connected(self) -> None:
-        assert self.connection is not None
-        self.connection.send(command(b"SUBSCRIBE", self.channel.encode()))
-
-    def on_reply(self, reply: object) -> None:
-        assert isinstance(reply, list), f"a subscriber got {reply!r}"
-        now = self.world.clock.now
-        session = f"{self.name}/{self.connections}"
-        if reply[0] != b"message":
-            return
-        if reply[1] == GAP_CHANNEL:
-            _, after, until = reply[2].rsplit(b" ", 2)
-            event = Event(
-                now, now, session, "gap", self.channel, None, "ok", parse_id(until), self.node_id, parse_id(after)
-            )
-            self.world.on_gap(self.channel, parse_id(until))
-        else:
-            self.world.delivered += 1
-            event = Event(now, now, session, "deliver", self.channel, value_of(reply[2]), "ok", None, self.node_id)
-        self.world.record(event)
 
 
 class Reader(Client):
@@ -295,13 +296,12 @@ class Reader(Client):
             self.read(self.random.choice(self._channels), self.random.random() < 0.1, None)
 
     def read(self, channel: str, is_whole: bool, on_done: Callable[[bool], None] | None) -> None:
-        assert self.connection is not None
         self._on_done = on_done
         self._reading = (channel, self.world.clock.now, is_whole)
         if is_whole:
-            self.connection.send(command(b"XRANGE", channel.encode(), b"-", b"+"))
+            self.send(command(b"XRANGE", channel.encode(), b"-", b"+"))
         else:
-            self.connection.send(command(b"XREVRANGE", channel.encode(), b"+", b"-", b"COUNT", b"%d" % _TAIL_COUNT))
+            self.send(command(b"XREVRANGE", channel.encode(), b"+", b"-", b"COUNT", b"%d" % _TAIL_COUNT))
 
     def on_reply(self, reply: object) -> None:
         assert self._reading is not None
