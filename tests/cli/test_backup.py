@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from riverbus.core.state.backup import BackupReader, states
-from riverbus.runtime.disk.new_file import new_file
+from riverbus.runtime.disk.files import new_file
 from riverbus.runtime.disk.restore import row_of
 from tests.kit.processes import DEADLINE_S, PROGRAM, environment, node, riverbus
 from tests.runtime.disk.backups import small_backup

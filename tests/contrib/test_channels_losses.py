@@ -142,7 +142,7 @@ async def test_a_consumer_that_went_away_leaves_its_groups_and_its_memory(monkey
         assert await is_silent(one, channel)
         process = await one._here()
         assert channel in process._queues
-        monkeypatch.setattr(channels_process, "_monotonic_s", lambda: time.monotonic() + 61)
+        monkeypatch.setattr(channels_process, "monotonic", lambda: time.monotonic() + 61)
         await one.new_channel()
         await until(lambda: channel not in process._queues and not process._groups)
 

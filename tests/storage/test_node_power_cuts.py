@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from riverbus.runtime.disk.identity import make_directory
+from riverbus.runtime.disk.files import make_directory
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from tests.runtime.disk.snapshot_files import put, slices
 from tests.storage.disk_model import Op, Tree

@@ -23,7 +23,7 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.options import TlsFiles, secret_in, tls_options, with_options
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
-from riverbus.runtime.config.units import Address, parse_address, parse_duration
+from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
 
 if TYPE_CHECKING:
     import httpx
@@ -53,10 +53,8 @@ def node_numbers(words: Sequence[str]) -> list[int]:
 
 def patience_of(wait: str) -> float:
     """Reads --wait as seconds. Ends the command if the option is wrong."""
-    try:
+    with output.usage_errors("--wait: "):
         return parse_duration(wait) / 1000
-    except ValueError as error:
-        output.fail(f"--wait: {error}", code=output.USAGE)
 
 
 def end_with(left: str, look: str) -> None:
@@ -113,10 +111,8 @@ class Cluster:
         self.tls: ssl.SSLContext | None = None
         if admin is None:
             return
-        try:
-            self.places = [parse_address(part) for part in admin.split(",") if part.strip()]
-        except ValueError as error:
-            output.fail(f"--admin: {error}", code=output.USAGE)
+        with output.usage_errors("--admin: "):
+            self.places = parse_addresses(admin)
         if not self.places:
             output.fail("--admin: names no node", code=output.USAGE)
         tls_files, token, token_file = credentials

@@ -12,14 +12,13 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
-from rich.table import Table
 
 from riverbus import system
 from riverbus.cli import output
@@ -47,7 +46,7 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 def save(cluster: Cluster, file: File, json: Json = False) -> None:
     """Take a backup of the whole cluster from one node, while it runs. Keep the file secret: it holds all messages."""
     from riverbus.core.state.backup import BackupReader
-    from riverbus.runtime.disk.new_file import new_file
+    from riverbus.runtime.disk.files import new_file
 
     if file == "-" and sys.stdout.isatty():
         output.fail("a backup is no text: send standard output to a file or a program", code=output.USAGE)
@@ -187,8 +186,8 @@ def salvage(
     If more than half of the nodes can still be started, start them instead: then nothing is lost.
     """
     from riverbus._native import LogError
+    from riverbus.runtime.disk.files import new_file
     from riverbus.runtime.disk.identity import IdentityError
-    from riverbus.runtime.disk.new_file import new_file
     from riverbus.runtime.disk.salvage import opened
     from riverbus.runtime.disk.sources import SalvageError
 
@@ -250,13 +249,8 @@ def _clean_up_when_ended() -> None:
     atexit.register(signal.setitimer, signal.ITIMER_REAL, 0)  # before Python forgets what to do at a tick
 
 
-@contextmanager
-def _source(file: str) -> Iterator[BinaryIO]:
-    if file == "-":
-        yield sys.stdin.buffer
-    else:
-        with open(file, "rb") as source:
-            yield source
+def _source(file: str) -> AbstractContextManager[BinaryIO]:
+    return nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")
 
 
 def _tell_of(file: str, header: Header, rows: Sequence[Mapping[str, object]], json: bool) -> None:
@@ -271,9 +265,7 @@ def _tell(json: bool, line: str, rows: Sequence[Mapping[str, object]], **facts: 
         output.print_json({**facts, "shards": rows})
         return
     output.say(line)
-    table = Table(box=None, pad_edge=False)
-    for column in rows[0]:
-        table.add_column(column, justify="right")
+    table = output.table(*rows[0], right=rows[0])
     for row in rows:
         table.add_row(*map(str, row.values()))
     output.console().print(table)

@@ -83,11 +83,8 @@ def _ratios(ours: dict[str, float], theirs: dict[str, float]) -> dict[str, float
 
 
 def _table(results: dict[str, dict[str, Any]]) -> Table:
-    table = Table(box=None, pad_edge=False)
-    table.add_column("")
     keys = list(results["riverbus"])
-    for key in keys:
-        table.add_column(key, justify="right")
+    table = output.table("", *keys, right=keys)
     for name, figures in results.items():
         form = "{:.2f}x" if name == "ratio" else "{:,.2f}"
         table.add_row(name, *(form.format(figures[key]) if key in figures else "" for key in keys))

@@ -1,4 +1,4 @@
-"""Makes the load of `riverbus bench`: raw RESP on a few connections, without a client library.
+"""Makes the load of `riverbus bench`: raw RESP on a few connections. The client library only logs in.
 
 In a closed loop each publisher keeps `pipeline` commands in flight. In an open loop (`rate` > 0) commands leave when
 they are due, even if replies are late. A latency counts from the moment at which its command was due, because a stall
@@ -16,7 +16,9 @@ from time import perf_counter
 from typing import cast
 
 from riverbus.client.address import Address
-from riverbus.client.connection import encode_command
+from riverbus.client.connection import Connection, encode_command
+from riverbus.client.nouns import ConnectionLost
+from riverbus.messages import BusError
 
 STALL_S = 10.0
 PACE_S = 0.001  # how often an open loop sends what is due
@@ -42,7 +44,6 @@ class Outcome:
     seconds: float
     messages: int
     delivered: int
-    errors: int
     latencies: list[tuple[float, int]]  # seconds, and how many commands took so long; sorted
 
     @property
@@ -126,36 +127,6 @@ class _Publisher(asyncio.Protocol):
         self._run.lost = self._run.lost or str(error or "the target closed a connection")
 
 
-class _Login(asyncio.Protocol):
-    """Authenticates, then gives the connection to its successor."""
-
-    def __init__(self, successor: asyncio.Protocol, command: bytes) -> None:
-        self._successor = successor
-        self._command = command
-        self._reply = bytearray()
-        self._transport: asyncio.Transport
-        self.is_done = asyncio.get_running_loop().create_future()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        self._transport.write(self._command)
-
-    def data_received(self, data: bytes) -> None:
-        self._reply += data
-        if not self._reply.endswith(b"\n"):
-            return
-        if not self._reply.startswith(b"+"):
-            self.is_done.set_exception(BenchError(self._reply.decode(errors="replace").strip()))
-            return
-        self._transport.set_protocol(self._successor)
-        self._successor.connection_made(self._transport)
-        self.is_done.set_result(None)
-
-    def connection_lost(self, error: Exception | None) -> None:
-        if not self.is_done.done():
-            self.is_done.set_exception(BenchError(str(error or "the target closed a connection")))
-
-
 class _Subscriber(asyncio.Protocol):
     """Its first bytes are the confirmation. All later ones are messages."""
 
@@ -213,20 +184,25 @@ async def measure(target: Address, work: Work) -> Outcome:
             cast(asyncio.Transport, transport).abort()
     if run.errors:
         raise BenchError(f"{run.errors} of {work.messages} publishes were refused: {run.first_error}")
-    return Outcome(seconds, work.messages, run.received_bytes // frame_bytes, run.errors, sorted(run.latencies))
+    return Outcome(seconds, work.messages, run.received_bytes // frame_bytes, sorted(run.latencies))
 
 
 async def _connect(target: Address, number: int, protocol: asyncio.Protocol) -> asyncio.BaseTransport:
     """Connect to one of the target's hosts, and log in if the URL has a password."""
     loop = asyncio.get_running_loop()
     host, port = target.hosts[number % len(target.hosts)]
-    if target.password is None:
-        transport, _ = await loop.create_connection(lambda: protocol, host, port, ssl=target.tls)
-    else:
-        user = (target.user or "default").encode()
-        login = _Login(protocol, encode_command(b"AUTH", user, target.password.encode()))
-        transport, _ = await loop.create_connection(lambda: login, host, port, ssl=target.tls)
-        await asyncio.wait_for(login.is_done, STALL_S)
+    login = Connection(STALL_S)
+    first = protocol if target.password is None else login
+    transport, _ = await loop.create_connection(lambda: first, host, port, ssl=target.tls)
+    if target.password is not None:
+        try:
+            await login.call(encode_command(b"AUTH", (target.user or "default").encode(), target.password.encode()))
+        except BusError as error:
+            raise BenchError(f"-{error.code} {error.reason}") from None
+        except ConnectionLost as lost:
+            raise BenchError(f"the target closed a connection: {lost}") from None
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
     return transport
 
 

@@ -74,7 +74,7 @@ def bridge(
     from riverbus.bridge.mirror import Plan
     from riverbus.bridge.prepare import parse_place
 
-    try:
+    with output.usage_errors():
         redis, database = _parse_redis(source)
         patterns, keys = (tuple(map(os.fsencode, dict.fromkeys(globs))) for globs in (channels or ["*"], streams or []))
         every_s, quiet_s = (parse_duration(each) / 1000 for each in (every, quiet))
@@ -84,8 +84,6 @@ def bridge(
             raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")
         if not every_s:
             raise ValueError("the time between two reports is above 0")
-    except ValueError as error:
-        output.fail(str(error), code=output.USAGE)
     run(_prepare(plan, places) if places else _mirror(plan, every_s, json))
 
 

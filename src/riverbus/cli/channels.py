@@ -8,7 +8,6 @@ from enum import StrEnum
 from typing import Annotated, Any
 
 import typer
-from rich.table import Table
 
 import riverbus
 from riverbus.cli import output
@@ -61,9 +60,7 @@ async def _list(url: str, pattern: str, sort: Sort, limit: int, json: bool) -> N
         for row in rows:
             output.write_fields(row["name"].decode("utf-8", "surrogateescape"), *(row[figure] for figure in _FIGURES))
         return
-    table = Table("channel", box=None, pad_edge=False)
-    for figure in _FIGURES:
-        table.add_column(figure, justify="right")
+    table = output.table("channel", *_FIGURES, right=_FIGURES)
     for row in rows:
         figures = [str(row["messages"]), format_bytes(row["bytes"]), f"{row['rate']:.1f}/s", str(row["subscribers"])]
         table.add_row(output.printable(row["name"]), *figures)

@@ -18,15 +18,15 @@ import signal
 import ssl
 import sys
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from riverbus import certificates, limits, system
+from riverbus import certificates, limits
 from riverbus.cli import dev_page, output
-from riverbus.cli.admin_client import TOKEN_VARIABLE, ask
+from riverbus.cli.admin_client import TOKEN_VARIABLE
+from riverbus.cli.dev_node import Node
 from riverbus.cli.options import as_seconds
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import Address
@@ -34,57 +34,15 @@ from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
     from riverbus.cli.dev_console import DevConsole
-    from riverbus.runtime.config.config import Admin, Config
+    from riverbus.runtime.config.config import Config
+    from riverbus.runtime.config.sections import Admin
     from riverbus.runtime.config.users import Tls
 
 BASE_PORT, HTTP_PORT, CONSOLE_PORT = 6380, 6001, 9601
 STRIDE_MIN = 10
 READY_DEADLINE_S = 60.0
-STOP_DEADLINE_S = 10.0
 POLL_S = 0.1
 REVIVE_S = 5.0  # long enough to see that the others go on without it
-LOG_TAIL_LINES = 5
-CHANGES = {"kill": signal.SIGKILL, "pause": signal.SIGSTOP, "resume": signal.SIGCONT, "start": 0}
-
-
-@dataclass
-class Node:
-    id: int
-    resp: Address
-    peer: Address
-    admin: Address
-    log: Path
-    command: list[str]
-    token: str | None  # for reading
-    tls: ssl.SSLContext | None
-    process: asyncio.subprocess.Process | None = None
-    log_begin: int = 0  # where the log of the present process begins
-    wanted: asyncio.Event = field(default_factory=asyncio.Event)  # start it now, without the usual pause
-    is_ready: bool = False
-    is_paused: bool = False
-
-    def ask(self, path: str) -> tuple[int, Any]:
-        """Like `admin_client.ask`, with any certificate: the process number in /status proves who answers."""
-        return ask(self.admin, path, self.token, self.tls)
-
-    @property
-    def state(self) -> str:
-        if self.process is None or self.process.returncode is not None:
-            return "stopped"
-        return "paused" if self.is_paused else "running" if self.is_ready else "starting"
-
-    def change(self, change: str) -> None:
-        """One of CHANGES. A stopped node can only be started, and nothing else is."""
-        if self.process is None or self.process.returncode is not None:
-            if change == "start":
-                self.wanted.set()
-        elif change != "start":
-            self.is_paused = change == "pause"
-            self.process.send_signal(CHANGES[change])
-
-    def log_tail(self) -> list[str]:
-        lines = self.log.read_bytes()[self.log_begin :].decode(errors="replace").splitlines()
-        return [line for line in lines if line.strip()][-LOG_TAIL_LINES:]
 
 
 def _any_certificate(tls: Tls) -> ssl.SSLContext | None:
@@ -161,13 +119,11 @@ def _settings(path: Path | None) -> Config:
 
 def _secret_file(path: Path, size: int) -> Path:
     """A file with a secret of so many bytes, made at the first start. Raises OSError."""
+    from riverbus.runtime.disk.files import new_file
+
     path.parent.mkdir(0o700, parents=True, exist_ok=True)
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
-        return path
-    with os.fdopen(descriptor, "w") as file:
-        file.write(secrets.token_hex(size) + "\n")
+    with suppress(FileExistsError), new_file(path) as file:
+        file.write(f"{secrets.token_hex(size)}\n".encode())
     return path
 
 
@@ -201,7 +157,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
         if output.is_terminal():
             output.console().print(f"Starting {len(members)} nodes ...", style="dim")
         for node in members:
-            await _start(node)
+            await node.start()
         stopping = asyncio.create_task(stop.wait())
         readying = asyncio.create_task(_until_ready(members))
         await asyncio.wait([stopping, readying], return_when=asyncio.FIRST_COMPLETED)
@@ -219,7 +175,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
     finally:
         if console is not None:
             await console.close()
-        await _stop(members)
+        await asyncio.gather(*(node.stop() for node in members))
 
 
 def _console(members: list[Node], token: str) -> DevConsole:
@@ -227,21 +183,6 @@ def _console(members: list[Node], token: str) -> DevConsole:
     from riverbus.runtime.admin.doors import Door
 
     return DevConsole(members, Door(members[0].token, token), members[0].tls)
-
-
-async def _start(node: Node) -> None:
-    node.is_ready = node.is_paused = False
-    with node.log.open("ab") as log:
-        node.log_begin = log.tell()
-        node.process = await asyncio.create_subprocess_exec(
-            *node.command,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,  # Ctrl-C must reach only the parent, which then stops the nodes
-            preexec_fn=system.parent_death_hook(),
-            env={"RIVERBUS_LOG_FORMAT": "text", **os.environ, "RIVERBUS_HTTP_SHARED": "true"},
-        )
 
 
 async def _until_ready(members: list[Node]) -> list[str]:
@@ -256,7 +197,7 @@ async def _until_ready(members: list[Node]) -> list[str]:
             return [f"node {id_} is not ready after {READY_DEADLINE_S:.0f} s: {why}" for id_, why in waiting.items()]
         for node in members:
             if node.id in waiting:
-                reasons = await asyncio.to_thread(_unready, node)
+                reasons = await asyncio.to_thread(node.unready)
                 if reasons:
                     waiting[node.id] = reasons
                 else:
@@ -265,19 +206,6 @@ async def _until_ready(members: list[Node]) -> list[str]:
         if waiting:
             await asyncio.sleep(POLL_S)
     return []
-
-
-def _unready(node: Node) -> str:
-    """Why the node is not ready; "" if it is. Another process may have had the port before, and answer."""
-    assert node.process is not None
-    try:
-        _, state = node.ask("/status")
-        if not isinstance(state, dict) or state.get("process") != node.process.pid:
-            return f"another process answers at {node.admin}"
-        code, answer = node.ask("/readyz")
-    except OSError as error:
-        return output.reason(error)
-    return "" if code == 200 else "; ".join(answer["reasons"])
 
 
 def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, console: str) -> None:
@@ -336,7 +264,7 @@ async def _keep(node: Node, revive_s: float) -> None:
         node.wanted.clear()
         with suppress(TimeoutError):
             await asyncio.wait_for(node.wanted.wait(), revive_s)
-        await _start(node)
+        await node.start()
         output.errors.print(f"node {node.id} starts again, as process {node.process.pid}", style="dim")
         problems = await _until_ready([node])
         if not problems:
@@ -353,18 +281,3 @@ def _on_keys(members: list[Node]) -> None:
     for node in members:
         if str(node.id).encode() in line.split():
             node.change("start" if node.state == "stopped" else "kill")
-
-
-async def _stop(members: list[Node]) -> None:
-    running = [node.process for node in members if node.process is not None and node.process.returncode is None]
-    for process in running:
-        process.terminate()
-        process.send_signal(signal.SIGCONT)  # it may be paused
-    waits = [asyncio.create_task(process.wait()) for process in running]
-    if not waits:
-        return
-    _, late = await asyncio.wait(waits, timeout=STOP_DEADLINE_S)
-    for process, wait in zip(running, waits, strict=True):
-        if wait in late:
-            process.kill()
-            await wait

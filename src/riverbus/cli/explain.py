@@ -7,7 +7,6 @@ from typing import Annotated, Any
 from urllib.parse import urlencode
 
 import typer
-from rich.table import Table
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster
@@ -105,7 +104,7 @@ def _print_newest(found: dict[str, Any]) -> None:
     if not messages:
         output.errors.print("the nodes know no message of this channel")
     elif output.is_terminal():
-        table = Table("id", "time", "bytes", "published by", "message", box=None, pad_edge=False)
+        table = output.table("id", "time", "bytes", "published by", "message")
         for message in sorted(messages.values(), key=lambda each: each["at_ms"]):
             who = _who(message["who"]) if "who" in message else ""
             table.add_row(

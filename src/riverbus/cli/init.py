@@ -41,7 +41,7 @@ def init(
         output.fail("--renew is for all nodes, and takes only --dir, --name and --days", code=output.USAGE)
     if not renew and not hosts:
         output.fail("name the nodes, as in: riverbus init 10.0.0.1 10.0.0.2 10.0.0.3", code=output.USAGE)
-    try:
+    with output.usage_errors():
         layout = files.read_layout(directory) if add or renew else Layout()
         layout.update(_split(name), listen, base_port)
         old = list(layout.members)
@@ -54,8 +54,6 @@ def init(
         else:
             files.create(directory, layout, days)
             steps = _after_creation(directory, new, days)
-    except ValueError as error:
-        output.fail(str(error), code=output.USAGE)
     output.say(*steps)
     if not old and len(new) % 2 == 0:
         output.errors.print(f"warning: {len(new)} nodes survive no more failures than {len(new) - 1}")

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Annotated, Any
 
 import typer
-from rich.table import Table
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Wait, asks_cluster, end_with, node_numbers
@@ -76,9 +75,7 @@ def _show(found: Any, json: bool) -> None:
     if json:
         output.print_json(found)
         return
-    table = Table(box=None, pad_edge=False)
-    for column in _COLUMNS:
-        table.add_column(column)
+    table = output.table(*_COLUMNS)
     for row in found["members"]:
         there = row["votes_in"] if row["wants"] == "voter" else row["learns_in"]
         states = [name for name, is_so in (("drained", row["is_drained"]), ("away", row["is_away"])) if is_so]

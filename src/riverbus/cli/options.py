@@ -52,10 +52,8 @@ class TlsFiles(NamedTuple):
 
     def context(self) -> ssl.SSLContext | None:
         """Ends the command if one of the files is wrong."""
-        try:
+        with output.usage_errors("TLS: "):
             return client_context(*self) if any(self) else None
-        except ValueError as error:
-            output.fail(f"TLS: {error}", code=output.USAGE)
 
 
 def tls_options(tls_ca: TlsCa = None, tls_cert: TlsCert = None, tls_key: TlsKey = None) -> TlsFiles:

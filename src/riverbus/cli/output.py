@@ -12,13 +12,15 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any, NoReturn
 
 import msgspec
 import typer
 from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
+from rich.table import Column, Table
 
 from riverbus.quoting import escaped
 
@@ -50,6 +52,12 @@ def console() -> Console:
     return _EscapingConsole(highlight=False, markup=False, emoji=False)
 
 
+def table(*titles: str, right: Container[str] = ()) -> Table:
+    """A table without lines. The columns in `right` have figures."""
+    columns = [Column(title, justify="right" if title in right else "left") for title in titles]
+    return Table(*columns, box=None, pad_edge=False)
+
+
 def say(*lines: str) -> None:
     """Print lines for a person. A line break inside one of them is escaped."""
     for line in lines:
@@ -64,6 +72,15 @@ def fail(*problems: str, code: int = FAILED) -> NoReturn:
     for problem in problems:
         complain(problem)
     raise typer.Exit(code)
+
+
+@contextmanager
+def usage_errors(prefix: str = "") -> Iterator[None]:
+    """A ValueError in the block is a mistake in the command line, and ends the command."""
+    try:
+        yield
+    except ValueError as error:
+        fail(f"{prefix}{error}", code=USAGE)
 
 
 def reason(error: BaseException) -> str:

@@ -10,7 +10,6 @@ import msgspec
 import typer
 from rich.console import Group
 from rich.panel import Panel
-from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
@@ -90,9 +89,7 @@ def _panel(address: Place, node: Status) -> Panel:
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
     clients = node.sessions.connected + node.sessions.browsers
     lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
-    table = Table(box=None, pad_edge=False)
-    for column in _COLUMNS:
-        table.add_column(column, justify="left" if column == "role" else "right")
+    table = output.table(*_COLUMNS, right=set(_COLUMNS) - {"role"})
     for shard in node.shards:
         table.add_row(*_cells(shard)[:-1], format_bytes(shard.bytes), style="bold" if shard.is_leader else None)
     return Panel(Group(*lines, table), title=Text(f"node {name_of(node.node)} at {address}"), title_align="left")

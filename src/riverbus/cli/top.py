@@ -13,8 +13,8 @@ import termios
 import threading
 import time
 import tty
-from contextlib import suppress
-from types import TracebackType
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -46,10 +46,8 @@ def top(
     """
     from riverbus.cli.top_screen import Screen
 
-    try:
+    with output.usage_errors("--interval: "):
         interval_s = max(0.2, parse_duration(interval) / 1000)
-    except ValueError as error:
-        output.fail(f"--interval: {error}", code=output.USAGE)
     if json or once or not output.is_terminal() or not sys.stdin.isatty():
         _print(cluster, Screen(), interval_s, once or not json, json)
     else:
@@ -94,18 +92,18 @@ class _Watching:
         thread.start()
         console = output.console()
         with (
-            _Keys() as keys,
+            _keyboard() as keys,
             Live(console=console, screen=True, auto_refresh=False) as live,
             suppress(KeyboardInterrupt),
         ):
             is_wanted = True
             while is_wanted:
                 live.update(self._screen.drawn(console.width, console.height), refresh=True)
-                ready, _, _ = select.select([keys.descriptor, self._news], [], [])
+                ready, _, _ = select.select([keys, self._news], [], [])
                 if self._news in ready:
                     os.read(self._news, 64)
-                if keys.descriptor in ready:
-                    is_wanted = self._screen.press(keys.read())
+                if keys in ready:
+                    is_wanted = self._screen.press(os.read(keys, 64).decode(errors="ignore") or "q")  # EOF quits
         self._has_ended.set()
 
     def _ask(self) -> None:
@@ -120,22 +118,12 @@ class _Watching:
             pause_s = self._interval_s
 
 
-class _Keys:
-    """The terminal hands over each key at once, and does not show it."""
-
-    def __init__(self) -> None:
-        self.descriptor = sys.stdin.fileno()
-
-    def __enter__(self) -> _Keys:
-        self._before = termios.tcgetattr(self.descriptor)
-        tty.setcbreak(self.descriptor)
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        termios.tcsetattr(self.descriptor, termios.TCSADRAIN, self._before)
-
-    def read(self) -> str:
-        """At the end of the input, as if q were pressed."""
-        return os.read(self.descriptor, 64).decode(errors="ignore") or "q"
+@contextmanager
+def _keyboard() -> Iterator[int]:
+    """The terminal's descriptor. It hands over each key at once, and does not show it."""
+    before = termios.tcgetattr(sys.stdin)
+    tty.setcbreak(sys.stdin)
+    try:
+        yield sys.stdin.fileno()
+    finally:
+        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)

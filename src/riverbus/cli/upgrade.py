@@ -6,7 +6,6 @@ from enum import StrEnum
 from typing import Annotated, Any
 
 import typer
-from rich.table import Table
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Wait, asks_cluster, end_with, node_numbers
@@ -51,7 +50,7 @@ def _show(found: Any, json: bool) -> None:
     if json:
         output.print_json(found)
         return
-    table = Table("node", "release", "levels", "link", box=None, pad_edge=False)
+    table = output.table("node", "release", "levels", "link")
     for row in found["members"]:
         levels = "-".join(map(str, sorted(set(row["levels"]))))
         table.add_row(row["name"], row["release"] or "older", levels, "up" if row["is_linked"] else "down")

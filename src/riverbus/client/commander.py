@@ -164,7 +164,8 @@ class Commander:
                     except (OutOfMemory, DiskFull) as error:  # to wait for room would take too long
                         raise _unknown(error) if may_be_done else error from None
                     except (NotAccepted, OutcomeUnknown, ConnectionLost) as error:
-                        self._raise_unless_safe(error, retry)
+                        if retry is Retry.IF_SAFE and _may_be_done(error):
+                            raise _unknown(error) from None
                         self._leave(connection, error)
                         may_be_done = may_be_done or (retry is Retry.ONCE and _may_be_done(error))
                         if failure is not None:  # after the first failure another node may accept it at once
@@ -205,14 +206,6 @@ class Commander:
         for connection in (self._connection, *self._retired):
             if connection is not None:
                 connection.close("the bus was closed")
-
-    def _raise_unless_safe(self, error: Exception, retry: Retry) -> None:
-        if retry is Retry.ONCE:
-            return
-        if isinstance(error, OutcomeUnknown) and retry is Retry.IF_SAFE:
-            raise error
-        if isinstance(error, ConnectionLost) and error.is_sent and retry is Retry.IF_SAFE:
-            raise _unknown(error) from None
 
     def _leave(self, connection: Connection, error: Exception) -> None:
         """Use another node from now on. Calls in flight on this connection may still be answered."""

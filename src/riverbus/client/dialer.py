@@ -14,6 +14,7 @@ import socket
 import ssl
 import sys
 import threading
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache
 from importlib import metadata
@@ -143,28 +144,17 @@ async def _resolve(host: str, port: int) -> list[str]:
     """
     with suppress(ValueError):
         return [str(ip_address(host))]
-    loop = asyncio.get_running_loop()
-    answer: asyncio.Future[list[str]] = loop.create_future()
-
-    def settle(found: list[str] | OSError) -> None:
-        if answer.done():  # the caller was cancelled
-            return
-        if isinstance(found, OSError):
-            answer.set_exception(found)
-        else:
-            answer.set_result(found)
+    answer: Future[list[str]] = Future()
+    answer.set_running_or_notify_cancel()  # so it takes the result even if the caller was cancelled
 
     def ask() -> None:
-        found: list[str] | OSError
         try:
-            found = [str(each[4][0]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+            answer.set_result([str(each[4][0]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)])
         except OSError as error:
-            found = error
-        with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(settle, found)
+            answer.set_exception(error)
 
     threading.Thread(target=ask, name="riverbus resolver", daemon=True).start()
-    return await answer
+    return await asyncio.wrap_future(answer)
 
 
 def _reason(error: OSError) -> str:

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import time
 import uuid
 from collections.abc import Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
+from time import monotonic
 from typing import Any, cast
 
 import msgspec
@@ -66,14 +67,14 @@ class Process:
     def new_channel(self, prefix: str) -> str:
         self._sweep()
         channel = f"{prefix}.{self.id}!{uuid.uuid4().hex}"
-        self._queues[channel] = self._queue(channel)
+        self._queue(channel)
         return channel
 
     async def send(self, channel: str, message: Mapping[str, Any]) -> None:
         body = msgspec.msgpack.encode(message)
         owner = _owner(channel)
         if owner == self.id:
-            queue = self._queues.setdefault(channel, self._queue(channel))
+            queue = self._queue(channel)
             if queue.is_full:
                 raise ChannelFull(channel)
             queue.put(now_ms(), body)
@@ -95,7 +96,7 @@ class Process:
         return cast(dict[str, Any], msgspec.msgpack.decode(body))
 
     async def _take(self, channel: str) -> bytes:
-        queue = self._queues.setdefault(channel, self._queue(channel))
+        queue = self._queue(channel)
         while True:
             self._raise_if_deaf()
             found, losses = await queue.take(self._bus, self._settings.alive_ms())
@@ -113,7 +114,7 @@ class Process:
             yield
         except BaseException:
             if self._waiting[channel] == 1:
-                self._left[channel] = _monotonic_s()
+                self._left[channel] = monotonic()
                 self._sweep()
             raise
         finally:
@@ -123,7 +124,7 @@ class Process:
 
     def _sweep(self) -> None:
         """Forget channels that nobody has received for longer than a message lives."""
-        until = _monotonic_s() - self._settings.expiry_s
+        until = monotonic() - self._settings.expiry_s
         for channel in [channel for channel, left_at in self._left.items() if left_at < until]:
             del self._left[channel]
             self._spawn(self._forget(channel))
@@ -137,9 +138,10 @@ class Process:
                 await self._named.forget(self._subscription, channel)
 
     def _queue(self, channel: str) -> ConsumerQueue:
-        return ConsumerQueue(
-            self._settings.capacity(channel), lambda source, payload: self._body(channel, source, payload)
-        )
+        """Makes it at the first use."""
+        if channel not in self._queues:
+            self._queues[channel] = ConsumerQueue(self._settings.capacity(channel), partial(self._body, channel))
+        return self._queues[channel]
 
     def _body(self, channel: str, source: str, payload: bytes) -> bytes | None:
         """The part of a message from history that is for this channel, or None."""
@@ -161,7 +163,7 @@ class Process:
         name = self._group_name(group)
         with self._group(group) as state:
             async with state.lock:
-                queue = self._queues.setdefault(channel, self._queue(channel))
+                queue = self._queue(channel)
                 if channel in state.members:
                     return
                 if not state.is_followed:
@@ -252,11 +254,9 @@ class Process:
         elif source == self._own:
             kind, channel, body = _unpacked(item.payload)
             if kind == MESSAGE:
-                queue = self._queues.get(channel)
-                if queue is None:
-                    queue = self._queues[channel] = self._queue(channel)
-                    self._left[channel] = _monotonic_s()  # perhaps nobody will ever receive this channel
-                queue.offer(source, cast(MessageId, item.id), body)
+                if channel not in self._queues:
+                    self._left[channel] = monotonic()  # perhaps nobody will ever receive this channel
+                self._queue(channel).offer(source, cast(MessageId, item.id), body)
             else:
                 act = self.group_add if kind == GROUP_ADD else self.group_discard
                 self._spawn(act(body.decode(), channel))
@@ -317,7 +317,3 @@ def _owner(channel: str) -> str | None:
 
 def _unpacked(payload: bytes) -> tuple[int, str, bytes]:
     return msgspec.msgpack.decode(payload, type=tuple[int, str, bytes])
-
-
-def _monotonic_s() -> float:
-    return time.monotonic()

@@ -36,9 +36,7 @@ _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable,
 _SETS = {set: set, abc.MutableSet: set, frozenset: frozenset, abc.Set: frozenset}
 _DICTS = (dict, abc.Mapping, abc.MutableMapping, collections.OrderedDict)
 _NEVER = (abc.Callable, abc.Iterator, abc.Generator, abc.Awaitable, abc.Coroutine, abc.AsyncIterator, type)
-_LOWEST = ("ge", "gt")
-_LENGTHS = ("min_length", "max_length")
-_BOUNDS = (*_LOWEST, "le", "lt", "multiple_of", *_LENGTHS, "pattern")
+_BOUNDS = ("ge", "gt", "le", "lt", "multiple_of", "min_length", "max_length", "pattern")
 
 
 class Underivable(Unusable):

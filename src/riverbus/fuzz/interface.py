@@ -92,7 +92,7 @@ def read_interface(interface: Any, more: Mapping[str, Hint]) -> Interface:
                 constructor = parameters_of(value, variables, skip_self=True)
                 constructor_hint = getattr(value, HINT, Hint())
             elif not name.startswith("_") or name in OPERATORS:
-                members.update(_members(origin, name, value, variables))
+                members.update(_members(name, value, variables))
         for name in vars(base).get("__annotations__", {}):
             if not name.startswith("_") and name not in members:
                 hint = _hints_of(origin, origin.__name__).get(name, NoHint)
@@ -120,7 +120,7 @@ def _check(interface: str, member: Member) -> None:
             raise Unusable(f"{interface}.{member.name} has no parameter {name!r}")
 
 
-def _members(owner: type, name: str, value: Any, variables: Mapping[Any, object]) -> Iterator[tuple[str, Member]]:
+def _members(name: str, value: Any, variables: Mapping[Any, object]) -> Iterator[tuple[str, Member]]:
     if isinstance(value, staticmethod | classmethod):
         skip_self = isinstance(value, classmethod)
         yield name, _method(name, value.__func__, variables, skip_self)

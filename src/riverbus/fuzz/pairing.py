@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from types import TracebackType
 from typing import Any
 
 from riverbus.fuzz.comparisons import Comparison, Errors
@@ -46,7 +45,6 @@ class Both:
     def __init__(self, session: Session, members: Mapping[str, Any]) -> None:
         object.__setattr__(self, "_session", session)
         object.__setattr__(self, "_members", members)
-        object.__setattr__(self, "_count", 0)
 
     def __getattr__(self, name: str) -> Any:
         members = object.__getattribute__(self, "_members")
@@ -77,9 +75,7 @@ class Entered:
     def __enter__(self) -> Paired | None:
         return self._result
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if error is None and self._result is not None:
             _perform(self._both, Call(self._member, "leave"))
 
@@ -87,8 +83,7 @@ class Entered:
 def _perform(both: Both, call: Call) -> Paired | None:
     __tracebackhide__ = True
     session: Session = object.__getattribute__(both, "_session")
-    number = object.__getattribute__(both, "_count")
-    object.__setattr__(both, "_count", number + 1)
+    number = session.count
     raise_difference(session.perform(call))
     return session.result(number)
 
@@ -108,12 +103,9 @@ def pair(
     """Both built with `arguments`, then as in the header; the rest is as for `assert_equivalent`."""
     contract = make_contract(interface, reference, test, hints, compare, errors, invariants)
     session = Session(contract)
-    is_at_end = False
     try:
         raise_difference(session.open(arguments or {}))
         yield Both(session, contract.interface.members)
-        is_at_end = True
     finally:
         difference = session.close()
-        if is_at_end:
-            raise_difference(difference)
+    raise_difference(difference)

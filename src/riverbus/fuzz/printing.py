@@ -16,7 +16,7 @@ from riverbus.fuzz.comparisons import same
 from riverbus.fuzz.contract import Contract
 from riverbus.fuzz.hints import Hint
 from riverbus.fuzz.pairing import Disagreement
-from riverbus.fuzz.program import Call, Program, earlier_in
+from riverbus.fuzz.program import Call, Program
 from riverbus.fuzz.search import Found
 from riverbus.fuzz.source import LINE_MAX, Source, call_lines
 
@@ -160,7 +160,7 @@ def _comment(text: str, indent: str) -> list[str]:
 
 def _names_of_results(program: Program) -> dict[int, str]:
     """Names the results that are used later: put_1, put_2, in order."""
-    used = {each.call for call in program.calls for each in earlier_in((call.arguments, dict(call.keywords)))}
+    used = {number for call in program.calls for number in call.needs()}
     names: dict[int, str] = {}
     counts: dict[str, int] = {}
     for number in sorted(used):

@@ -6,9 +6,9 @@ result, their ids may differ, and the printed test says `get(put_1)`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, cast
+from typing import Any, Literal
 
 Action = Literal["call", "get", "set", "leave"]
 Path = tuple[str | int, ...]
@@ -36,6 +36,12 @@ class Call:
         """The member's key in `Interface.members`."""
         return f"{self.member}=" if self.action == "set" else self.member
 
+    def needs(self) -> set[int]:
+        """The numbers of the calls whose results are among its arguments."""
+        leaves: list[object] = []
+        rebuilt((self.arguments, dict(self.keywords)), leaves.append)
+        return {leaf.call for leaf in leaves if isinstance(leaf, Earlier)}
+
 
 @dataclass(frozen=True)
 class Program:
@@ -46,7 +52,7 @@ class Program:
         """Leaves out these calls, those that need their results, and those that would leave a context never entered."""
         gone = set(removed)
         for number, call in enumerate(self.calls):
-            if any(earlier.call in gone for earlier in earlier_in((call.arguments, dict(call.keywords)))):
+            if call.needs() & gone:
                 gone.add(number)
         depth = 0
         for number, call in enumerate(self.calls):
@@ -64,37 +70,19 @@ class Program:
         kept = []
         for number, call in enumerate(self.calls):
             if number in places:
-                arguments = cast(tuple[object, ...], rebuilt(call.arguments, renumber))
-                keywords = cast(dict[str, object], rebuilt(dict(call.keywords), renumber))
+                arguments = rebuilt(call.arguments, renumber)
+                keywords = rebuilt(dict(call.keywords), renumber)
                 kept.append(replace(call, arguments=arguments, keywords=keywords))
         return Program(self.constructor, tuple(kept))
 
 
-def earlier_in(value: object) -> Iterator[Earlier]:
-    found: list[Earlier] = []
-
-    def note(leaf: object) -> object:
-        if isinstance(leaf, Earlier):
-            found.append(leaf)
-        return leaf
-
-    rebuilt(value, note)
-    return iter(found)
-
-
-def rebuilt(value: object, change: Callable[[object], object]) -> object:
+def rebuilt(value: Any, change: Callable[[object], object]) -> Any:
     """A copy of nested lists, tuples, sets and dicts, each leaf changed."""
     kind = type(value)
-    if kind is list:
-        return [rebuilt(each, change) for each in cast(list[object], value)]
-    if kind is tuple:
-        return tuple(rebuilt(each, change) for each in cast(tuple[object, ...], value))
+    if kind in (list, tuple, set, frozenset):
+        return kind(rebuilt(each, change) for each in value)
     if isinstance(value, tuple) and hasattr(value, "_make"):
         return value._make(rebuilt(each, change) for each in value)
-    if kind is set or kind is frozenset:
-        members = [rebuilt(each, change) for each in cast(set[object], value)]
-        return set(members) if kind is set else frozenset(members)
     if kind is dict:
-        items = cast(dict[object, object], value).items()
-        return {rebuilt(key, change): rebuilt(each, change) for key, each in items}
+        return {rebuilt(key, change): rebuilt(each, change) for key, each in value.items()}
     return change(value)

@@ -21,7 +21,7 @@ from riverbus.fuzz.contract import Contract
 from riverbus.fuzz.derive import Derivation, Strategy, returned_types
 from riverbus.fuzz.hints import Hint, State
 from riverbus.fuzz.interface import NoHint, Parameter
-from riverbus.fuzz.program import Call, Program, earlier_in
+from riverbus.fuzz.program import Call, Program
 from riverbus.fuzz.session import Difference, Session
 
 PAIRS_MAX = 10  # with up to so many calls, the search tries to leave out each pair of them
@@ -107,10 +107,7 @@ class Search:
             runs()
         except _Differs:
             pass
-        except BaseExceptionGroup:
-            if self._best is None:
-                raise
-        except HypothesisException:
+        except (BaseExceptionGroup, HypothesisException):
             # Flaky, for Hypothesis: it differs from run to run, or the shrinks were used up. The best one is kept.
             if self._best is None:
                 raise
@@ -232,8 +229,6 @@ class Search:
         constructor = {**dict(zip(names, positional, strict=False)), **keywords}
         calls: list[Call] = []
         session = Session(self._contract)
-        difference = None
-        is_done = False
         try:
             difference = session.open(constructor)
             while difference is None and session.is_usable and len(calls) < self._calls_max:
@@ -243,11 +238,9 @@ class Search:
                 calls.append(call)
                 difference = session.perform(call)
                 self._count(call, is_raised=call.action == "call" and session.result(len(calls) - 1) is None)
-            is_done = True
         finally:
             at_end = session.close()
-            if is_done:
-                difference = difference or at_end
+        difference = difference or at_end
         if difference is None:
             return None
         found = Found(Program(constructor, tuple(calls)), difference)
@@ -272,8 +265,7 @@ class Search:
             difference = session.open(program.constructor)
             if difference is None and session.is_usable:
                 for call in program.calls:
-                    needed = earlier_in((call.arguments, dict(call.keywords)))
-                    if any(session.result(each.call) is None for each in needed):
+                    if any(session.result(number) is None for number in call.needs()):
                         return None
                     made.append(call)
                     difference = session.perform(call)

@@ -140,7 +140,7 @@ class Session:
         self._sides = (Side(contract.reference_name, True), Side(contract.test_name, False))
         self._runner: asyncio.Runner | None = None
         self._results: dict[int, Paired] = {}
-        self._count = 0
+        self.count = 0  # of the calls so far
         self.state = State(None)
         self.is_usable = False  # both constructors raised alike
         self.entered: list[str] = []  # members whose contexts are open, the innermost last
@@ -160,8 +160,8 @@ class Session:
 
     def perform(self, call: Call) -> Difference | None:
         """Results are in `result` by the number of the call, from 0."""
-        number = self._count
-        self._count += 1
+        number = self.count
+        self.count += 1
         if call.action == "leave":
             return self._leave()
         member = self._contract.interface.members[call.key]

@@ -33,7 +33,7 @@ RESP2, RESP3 = Resp2Encoder(), Resp3Encoder()
 
 def command(*args: bytes) -> bytes:
     """One command as RESP."""
-    return hiredis.pack_command(args)
+    return b"*%d\r\n%b" % (len(args), b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args]))
 
 
 class SimSocket:

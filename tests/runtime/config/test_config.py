@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from riverbus import __version__, limits
 from riverbus.runtime.config.apps import AppSection, WebhookSection
 from riverbus.runtime.config.channel_rules import rules_of
-from riverbus.runtime.config.config import Channel, Config, ConfigError, load
+from riverbus.runtime.config.config import Config, ConfigError, load
+from riverbus.runtime.config.sections import Channel
 from riverbus.runtime.config.text import default_text
 from riverbus.runtime.config.units import (
     Address,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from riverbus._native import LogError
-from riverbus.runtime.disk.new_file import new_file
+from riverbus.runtime.disk.files import new_file
 from riverbus.runtime.disk.restore import restore
 from riverbus.runtime.disk.salvage import opened
 from tests.kit.disks import fill, small_disk

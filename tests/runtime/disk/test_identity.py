@@ -18,6 +18,7 @@ import pytest
 from riverbus import system
 from riverbus.core.state.levels import LEVEL, Levels
 from riverbus.core.state.roster import NodeFacts, Roster, founded
+from riverbus.runtime.disk import files
 from riverbus.runtime.disk import identity as identity_module
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, IdentityError, cluster_id_of, open_identity
 from tests.runtime.peers.linked import WAIT_S
@@ -101,7 +102,7 @@ def test_a_crash_after_the_rename_leaves_it_bootstrapped(tmp_path: Path, monkeyp
         raise OSError(errno.EIO, "the power is gone")
 
     with monkeypatch.context() as patch:
-        patch.setattr(identity_module, "sync_directory", crash)
+        patch.setattr(files, "sync_directory", crash)
         with pytest.raises(OSError, match="power"):
             fresh.bootstrap({1: A, 2: B, 3: C})
     fresh.close()
@@ -324,7 +325,7 @@ def test_an_error_of_the_disk_names_the_file(tmp_path: Path, monkeypatch: pytest
             open_fresh(tmp_path)
     monkeypatch.setattr(system, "sync", fail)
     with pytest.raises(OSError, match=str(tmp_path / FILE_NAME)):
-        identity_module.write_durably(tmp_path / FILE_NAME, b"x")
+        files.write_durably(tmp_path / FILE_NAME, b"x")
 
 
 async def adopt_and_close(identity: Identity, roster: Roster) -> None:

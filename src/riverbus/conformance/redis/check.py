@@ -66,14 +66,11 @@ class Group:
         self.checks: list[Check] = []
         self._promised_by = frozenset(promised_by)
 
-    def check(self, ask: Ask) -> Ask:
-        return self._add(ask, "")
-
     def newer(self, since: str) -> Callable[[Ask], Ask]:
         """Adds a check that many servers are too old for. An error then means that they don't have the feature."""
-        return lambda ask: self._add(ask, since)
+        return lambda ask: self.check(ask, since)
 
-    def _add(self, ask: Ask, since: str) -> Ask:
+    def check(self, ask: Ask, since: str = "") -> Ask:
         assert ask.__doc__ is not None
         self.add(ask.__name__.replace("_", " "), " ".join(ask.__doc__.split()), ask, since)
         return ask

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
 from itertools import count
-from types import TracebackType
 from typing import Any, NamedTuple
 
 from riverbus.client.address import Address
@@ -200,7 +199,7 @@ class Server:
     def __enter__(self) -> Server:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(self, *_: object) -> None:
         for client in self._clients:
             client.wire.close()
         if self._names:

@@ -27,7 +27,7 @@ from riverbus.core.ports import Links, Snapshots
 from riverbus.core.state.backup import Section
 from riverbus.core.state.batches import Audience
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import DamagedSnapshot, Restore
+from riverbus.core.state.restore import DamagedSnapshot, restore_all
 from riverbus.core.state.roster import NodeFacts
 from riverbus.core.state.rules import Rules
 from riverbus.messages import BusError
@@ -132,11 +132,8 @@ def _restored(shard: int, log: Log, snapshots: Snapshots) -> StateMachine:
     descriptor = read_descriptor(log, shard)
     if descriptor is None:
         return StateMachine(Rules(), BOOTSTRAP_INDEX if Raft.is_bootstrapped(log, shard) else 0)
-    restore = Restore(Rules())
     try:
-        for framed in snapshots.read(shard, descriptor.index):
-            restore.feed(framed)
-        return restore.finish()
+        return restore_all(snapshots.read(shard, descriptor.index))
     except (OSError, ValueError, DamagedSnapshot) as error:
         raise LogDamaged(f"snapshot {descriptor.index} of shard {shard} cannot be read: {error}") from error
 

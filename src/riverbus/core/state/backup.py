@@ -16,18 +16,17 @@ from typing import Annotated, Any, BinaryIO, Protocol
 
 import msgspec
 from msgspec import Meta
-from xxhash import xxh3_64_intdigest, xxh3_128
+from xxhash import xxh3_128
 
 from riverbus.core.state.levels import fault_of
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import DamagedSnapshot, Restore
-from riverbus.core.state.rules import Rules
-from riverbus.core.state.snapshot.writer import FRAME
+from riverbus.core.state.restore import DamagedSnapshot, restore_all
+from riverbus.core.state.snapshot.writer import FRAME, frame, is_intact
 from riverbus.limits import PEER_FRAME_BYTES_MAX, SHARDS_MAX, SNAPSHOT_CHUNK_BYTES
 
 MAGIC = b"RBBACKUP"
 FORMAT = 1
-_EMPTY = FRAME.pack(0, xxh3_64_intdigest(b""))
+_EMPTY = frame(b"")
 
 
 class BadBackup(ValueError):
@@ -107,8 +106,7 @@ class BackupWriter:
 
 
 def _framed(part: Header | Section | End) -> bytes:
-    payload = msgspec.json.encode(part)
-    return FRAME.pack(len(payload), xxh3_64_intdigest(payload)) + payload
+    return frame(msgspec.json.encode(part))
 
 
 class Readable(Protocol):
@@ -170,11 +168,10 @@ class BackupReader:
     def _frame(self) -> bytes:
         at = self.bytes
         head = self._read(FRAME.size)
-        size, checksum = FRAME.unpack(head)
-        payload = self._read(size) if size <= PEER_FRAME_BYTES_MAX else b""
-        if len(payload) != size or xxh3_64_intdigest(payload) != checksum:
+        size, _ = FRAME.unpack(head)
+        if size > PEER_FRAME_BYTES_MAX or not is_intact(framed := head + self._read(size)):
             raise BadBackup(f"the backup is damaged at byte {at}")
-        return head + payload
+        return framed
 
     def _read(self, size: int) -> bytes:
         data = self._file.read(size)
@@ -208,11 +205,8 @@ def states(reader: BackupReader) -> Iterator[tuple[Section, StateMachine]]:
 
 def state_of(section: Section, slices: Iterable[bytes]) -> StateMachine:
     """Raises BadBackup, OSError."""
-    restore = Restore(Rules())
     try:
-        for framed in slices:
-            restore.feed(framed)
-        machine = restore.finish()
+        machine = restore_all(slices)
     except DamagedSnapshot as error:
         raise BadBackup(f"shard {section.shard} is damaged: {error}") from None
     if machine.applied_index != section.index:
@@ -230,6 +224,6 @@ def slices_of(machine: StateMachine) -> Iterator[bytes]:
 def sound(slices: Iterable[bytes], shard: int) -> Iterator[bytes]:
     """The slices of a snapshot on a disk. Raises OSError if one is damaged."""
     for framed in slices:
-        if xxh3_64_intdigest(framed[FRAME.size :]) != FRAME.unpack_from(framed)[1]:
+        if not is_intact(framed):
             raise OSError(f"the snapshot of shard {shard} is damaged on this node's disk")
         yield framed

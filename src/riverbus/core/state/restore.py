@@ -8,8 +8,9 @@ equals the written one in its running hash, and in all that later entries and re
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 
-from xxhash import xxh3_64_intdigest, xxh3_128
+from xxhash import xxh3_128
 
 from riverbus.core.state.channels.channel import Channel, Head
 from riverbus.core.state.channels.store import Store
@@ -44,6 +45,7 @@ from riverbus.core.state.snapshot.writer import (
     TEARS,
     TOMBSTONE,
     DamagedSnapshot,
+    is_intact,
 )
 from riverbus.messages import MessageId
 
@@ -72,12 +74,10 @@ class Restore:
         """Takes one slice. Raises DamagedSnapshot."""
         if len(framed) < FRAME.size:
             raise DamagedSnapshot(f"slice of {len(framed)} bytes")
-        size, checksum = FRAME.unpack_from(framed)
-        payload = memoryview(framed)[FRAME.size :]
-        if size != len(payload) or checksum != xxh3_64_intdigest(payload):
-            raise DamagedSnapshot(f"checksum of a slice of {size} bytes does not hold")
+        if not is_intact(framed):
+            raise DamagedSnapshot(f"checksum of a slice of {FRAME.unpack_from(framed)[0]} bytes does not hold")
         try:
-            self._take(payload)
+            self._take(memoryview(framed)[FRAME.size :])
         except (struct.error, ValueError, OverflowError) as error:
             raise DamagedSnapshot(f"slices are not in order: {error}") from error
 
@@ -237,6 +237,14 @@ class Restore:
         return window
 
 
+def restore_all(slices: Iterable[bytes]) -> StateMachine:
+    """Reads a whole snapshot at once. Raises DamagedSnapshot."""
+    restore = Restore(Rules())
+    for framed in slices:
+        restore.feed(framed)
+    return restore.finish()
+
+
 def _end_of_record(data: bytearray | memoryview, at: int) -> int:
     """Where the record ends that begins at `at`; or its header, if not even that is there."""
     header_end = at + RECORD.size
@@ -244,4 +252,4 @@ def _end_of_record(data: bytearray | memoryview, at: int) -> int:
     return header_end + size
 
 
-__all__ = ["DamagedSnapshot", "Restore"]
+__all__ = ["DamagedSnapshot", "Restore", "restore_all"]

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus.runtime.config import apps
+from riverbus.runtime.config.sections import Config
 from riverbus.runtime.config.units import Address
-
-if TYPE_CHECKING:
-    from riverbus.runtime.config.config import Config
 
 
 def contradictions(config: Config) -> list[str]:

@@ -1,9 +1,6 @@
 """A node's configuration. Flags come first, then the environment (`RIVERBUS_SECTION_KEY`), then a TOML file.
 
-The models below list all keys with their defaults and descriptions. `riverbus config default` prints them (text.py).
-Values have units, such as "10m" or "64MiB" (units.py). Secrets are of the type `SecretStr`, which never prints them.
-
-A configuration with which strangers could use the node over a network is an error.
+sections.py has the keys. A configuration with which strangers could use the node over a network is an error.
 """
 
 from __future__ import annotations
@@ -12,24 +9,20 @@ import os
 import tomllib
 from collections.abc import Mapping
 from difflib import get_close_matches
-from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Any
 
-from pydantic import BaseModel, BeforeValidator, Field, IPvAnyNetwork, SecretStr, ValidationError
-from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
+from pydantic import BaseModel, ValidationError
 
-from riverbus import limits
-from riverbus.core.state.rules import DURABILITIES, QUORUM
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.checks import contradictions, exposures
-from riverbus.runtime.config.units import Address, parse_address, parse_bytes, parse_cluster, parse_duration
-from riverbus.runtime.config.users import ClientTls, Section, Tls, User
+from riverbus.runtime.config.sections import LAYERS, Config
+from riverbus.runtime.config.users import Section
 from riverbus.runtime.config.variables import ENVIRONMENT_PREFIX, settings_in
 from riverbus.text_files import read_text
-from riverbus.units import parse_choice
 
-LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
+__all__ = ["Config", "ConfigError", "load"]
+
 FLAGS = {  # the keys that flags of `riverbus serve` set
     "node.data": "--data",
     "node.id": "--node-id",
@@ -45,7 +38,6 @@ FLAGS = {  # the keys that flags of `riverbus serve` set
     "tls.key": "--tls-key",
     "tls.ca": "--tls-ca",
 }
-_HISTORY_MAX = 2**62  # UNLIMITED in core/state/rules.py
 
 
 class ConfigError(Exception):
@@ -54,288 +46,6 @@ class ConfigError(Exception):
     def __init__(self, problems: list[str]) -> None:
         super().__init__("\n".join(problems))
         self.problems = problems
-
-
-def _address(value: object) -> Address:
-    if isinstance(value, Address):
-        return value
-    if not isinstance(value, str):
-        raise ValueError(f"{value!r} is not HOST:PORT")
-    return parse_address(value)
-
-
-def _addresses(value: object) -> object:
-    return tuple(parse_address(part) for part in value.split(",") if part.strip()) if isinstance(value, str) else value
-
-
-def _parts(value: object) -> object:
-    return tuple(part.strip() for part in value.split(",") if part.strip()) if isinstance(value, str) else value
-
-
-def _cluster(value: object) -> object:
-    return parse_cluster(value) if isinstance(value, str) else value
-
-
-Listen = Annotated[Address, BeforeValidator(_address)]
-Milliseconds = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=_HISTORY_MAX)]
-Bytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=0, le=_HISTORY_MAX)]
-Count = Annotated[int, Field(ge=0, le=_HISTORY_MAX)]
-
-
-class Node(Section):
-    id: int = Field(default=1, ge=1, lt=2**32, description="this node's number, unique in its cluster")
-    data: Path = Field(
-        default=Path("riverbus-data"), description="directory of the log, the snapshots and the node's identity"
-    )
-    shards: int | None = Field(
-        default=None,
-        ge=1,
-        le=limits.SHARDS_MAX,
-        description="number of Raft groups that share the channels, 1 if a cluster is founded without it; it can't be "
-        "changed later",
-    )
-    cluster: Annotated[dict[Annotated[int, Field(ge=1, lt=2**32)], Listen], BeforeValidator(_cluster)] = Field(
-        default={},
-        max_length=limits.NODES_MAX,
-        description='peer addresses of all nodes: "1=HOST:PORT,2=HOST:PORT,..."',
-    )
-    join: Annotated[tuple[Listen, ...], BeforeValidator(_addresses)] = Field(
-        default=(),
-        max_length=limits.NODES_MAX,
-        description="peer addresses of members of a running cluster, which this node is to join: HOST:PORT,...",
-    )
-    admit: Annotated[Literal["invited", "secret"], BeforeValidator(parse_choice)] = Field(
-        default="invited",
-        description="who may join: nodes that `riverbus member add` has named, or all with node.join and the secret",
-    )
-    secret_file: Path | None = Field(default=None, description="file with the secret that the cluster's nodes share")
-    relative_to: Annotated[Literal["cwd", "config"], BeforeValidator(parse_choice)] = Field(
-        default="cwd", description='where relative paths in the file start: "cwd", or "config" for its own directory'
-    )
-    leave: Milliseconds = Field(
-        default=limits.LEAVE_MS_DEFAULT,
-        description="how long a node that is told to stop may take to hand over its shards and clients",
-    )
-
-
-class Resp(Section):
-    listen: Listen = Field(default=Address("127.0.0.1", 6380), description="HOST:PORT for Redis clients")
-    advertise: Listen | None = Field(
-        default=None,
-        description="HOST:PORT that the node tells clients of Sentinel and of a cluster; default: resp.listen, or its "
-        "port with the host of the peer address",
-    )
-
-
-class Http(Section):
-    listen: Listen = Field(
-        default=Address("127.0.0.1", 6001),
-        description="HOST:PORT for browsers (Pusher protocol) and for the HTTP API of their backends",
-    )
-    shared: bool = Field(default=False, description="several nodes of one machine may listen on the same port")
-    drain: Milliseconds = Field(
-        default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"
-    )
-    proxies: Annotated[tuple[IPvAnyNetwork, ...], BeforeValidator(_parts)] = Field(
-        default=(), description="networks of your proxies, whose X-Forwarded-For is believed: 10.0.0.0/8,..."
-    )
-    tls: Tls = Tls()
-
-
-class Admin(Section):
-    listen: Listen = Field(
-        default=Address("127.0.0.1", 9601), description="HOST:PORT of the console, health and metrics"
-    )
-    token: SecretStr | None = Field(
-        default=None, description="bearer token for /metrics, /status and the console's figures"
-    )
-    operator_token: SecretStr | None = Field(
-        default=None,
-        description="bearer token for requests that change something; default: only commands with --data may",
-    )
-    tls: Tls = Tls()
-
-
-class Peer(Section):
-    listen: Listen | None = Field(default=None, description="HOST:PORT for other nodes; default: as in node.cluster")
-    advertise: Listen | None = Field(
-        default=None,
-        description="HOST:PORT where other nodes reach this one; default: as in node.cluster, or peer.listen",
-    )
-    tls: Tls = Tls()
-
-
-class History(Section):
-    count: Count = Field(default=limits.HISTORY_COUNT_DEFAULT, description="how many messages a channel keeps")
-    age: Milliseconds = Field(default=limits.HISTORY_AGE_MS_DEFAULT, description="how long a channel keeps a message")
-    bytes: Bytes = Field(default=limits.HISTORY_BYTES_DEFAULT, description="memory for the messages of a channel")
-
-
-class ChannelHistory(Section):
-    """A rule's own limits. [history] has the others."""
-
-    count: Count | None = None
-    age: Milliseconds | None = None
-    bytes: Bytes | None = None
-
-
-def _durability(value: Any) -> Any:
-    value = parse_choice(value)
-    if value not in DURABILITIES:
-        raise ValueError(f"choose {', '.join(DURABILITIES[:-1])} or {DURABILITIES[-1]}")
-    return value
-
-
-class Channel(Section):
-    """A channel rule. Rules that were set by BUS.RULE come first."""
-
-    match: str = Field(min_length=1)
-    history: ChannelHistory = ChannelHistory()
-    durability: Annotated[str, BeforeValidator(_durability)] = QUORUM
-    window: Annotated[
-        int,
-        BeforeValidator(parse_duration),
-        Field(ge=limits.PUBLISH_WINDOW_MS_MIN, le=limits.PUBLISH_WINDOW_MS_MAX),
-    ] = limits.PUBLISH_KEYS_MS
-    payload: Annotated[int, BeforeValidator(parse_bytes), Field(ge=0, le=limits.MESSAGE_BYTES_MAX)] = (
-        limits.MESSAGE_BYTES_MAX
-    )
-
-
-class Limits(Section):
-    retained: Bytes = Field(
-        default=0, description="memory for history, keys and streams; 0: what fits the smallest voter, at most 4GiB"
-    )
-    client_memory: Bytes = Field(
-        default=0,
-        description="memory for clients' unfinished commands and unread output; 0: 1GiB, less on a small machine",
-    )
-    disk_reserve: Bytes = Field(
-        default=limits.DISK_RESERVE_BYTES, description="with less free disk space than this the node refuses publishes"
-    )
-    sessions: int = Field(default=limits.SESSIONS_MAX, ge=1, description="how many clients may connect to a node")
-    connections_per_address: int = Field(
-        default=0, ge=0, description="how many clients may connect from one address; 0: no limit"
-    )
-    failed_logins: int = Field(
-        default=limits.FAILED_LOGINS_MAX,
-        ge=0,
-        description="wrong passwords in a minute for a user from one address; 0: no limit",
-    )
-    commands_per_second: int = Field(
-        default=0, ge=0, description="commands a second that the node reads from a connection; 0: no limit"
-    )
-    bytes_per_second: Bytes = Field(
-        default=0, description="bytes a second that the node reads from a connection; 0: no limit"
-    )
-    user_commands_per_second: int = Field(
-        default=0, ge=0, description="the same for all connections of a user together"
-    )
-    user_bytes_per_second: Bytes = Field(default=0, description="the same for all connections of a user together")
-    snapshot_log: Bytes = Field(
-        default=limits.LOG_TRAILING_BYTES,
-        gt=0,
-        description="a snapshot is written after so many bytes of log, and so many are kept behind it; each shard has "
-        "an equal part",
-    )
-    snapshot_age: Milliseconds = Field(
-        default=int(limits.LOG_TRAILING_S * 1000),
-        gt=0,
-        description="... or so long after the last one, if something has changed",
-    )
-
-
-class Durable(Section):
-    """Subscribers whose client name begins with `durable:` (docs/use/durable-subscriptions.md)."""
-
-    keep: Milliseconds = Field(
-        default=limits.DURABLE_KEEP_MS_DEFAULT,
-        gt=0,
-        description="how long the node remembers a disconnected subscriber with a durable: name",
-    )
-    save: Milliseconds = Field(
-        default=limits.DURABLE_SAVE_MS_DEFAULT,
-        gt=0,
-        description="how often its place is saved; after a node's crash it gets the messages since then again",
-    )
-    gap_marker: str = Field(
-        default="",
-        max_length=256,
-        description="first words of a message that reports a gap on its channel; none: report it on __riverbus__:gap",
-    )
-
-
-class Journal(Section):
-    size: Bytes = Field(
-        default=limits.JOURNAL_BYTES_DEFAULT,
-        description="memory for what `riverbus explain` knows of past messages; 0: the node remembers nothing",
-    )
-
-
-def _log_level(value: object) -> object:
-    """Also takes the names of redis.conf, and "warn"."""
-    level = parse_choice(value)
-    return {"verbose": "debug", "notice": "info", "warn": "warning"}.get(str(level), level)
-
-
-class Log(Section):
-    level: Annotated[Literal["debug", "info", "warning", "error"], BeforeValidator(_log_level)] = Field(
-        default="info", description="debug, info, warning or error"
-    )
-    format: Annotated[Literal["auto", "text", "json"], BeforeValidator(parse_choice)] = Field(
-        default="auto", description="auto: text on a terminal, JSON elsewhere"
-    )
-
-
-class Config(BaseSettings):
-    """Made by `load`. It never changes. Tests may use `Config(flags={"node": {"id": 2}})`."""
-
-    model_config = SettingsConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
-
-    node: Node = Node()
-    resp: Resp = Resp()
-    http: Http = Http()
-    admin: Admin = Admin()
-    peer: Peer = Peer()
-    history: History = History()
-    limits: Limits = Limits()
-    tls: ClientTls = ClientTls()
-    durable: Durable = Durable()
-    journal: Journal = Journal()
-    log: Log = Log()
-    channel: tuple[Channel, ...] = ()
-    user: tuple[User, ...] = ()
-    app: tuple[AppSection, ...] = ()
-
-    @classmethod
-    def settings_customise_sources(
-        cls,
-        settings_cls: type[BaseSettings],
-        init_settings: PydanticBaseSettingsSource,
-        env_settings: PydanticBaseSettingsSource,
-        dotenv_settings: PydanticBaseSettingsSource,
-        file_secret_settings: PydanticBaseSettingsSource,
-    ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Each layer is a keyword with a tree of sections. pydantic-settings merges them in this order."""
-        assert isinstance(init_settings, InitSettingsSource)
-        layers = init_settings.init_kwargs
-        assert set(layers) <= set(LAYERS), f"layers are {LAYERS}"
-        return tuple(InitSettingsSource(settings_cls, layers.get(layer, {})) for layer in LAYERS)
-
-    @cached_property
-    def peer_listen(self) -> Address:
-        return self.peer.listen or self.node.cluster.get(self.node.id) or Address("127.0.0.1", 7380)
-
-    @cached_property
-    def members(self) -> dict[int, Address]:
-        """The peer address of each founder, this one included. A node that joins later has only its own."""
-        founders = self.node.cluster if self.node.id in self.node.cluster else {self.node.id: self.peer_listen}
-        return dict(sorted(founders.items()))
-
-    @property
-    def tls_sections(self) -> dict[str, Tls]:
-        """The TLS sections, by the names that they have in the file."""
-        return {"tls": self.tls, "peer.tls": self.peer.tls, "admin.tls": self.admin.tls, "http.tls": self.http.tls}
 
 
 def load(

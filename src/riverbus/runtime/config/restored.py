@@ -12,7 +12,8 @@ import structlog
 
 from riverbus.core.state.rules import ChannelRule
 from riverbus.runtime.config.channel_rules import rules_of
-from riverbus.runtime.config.config import Channel, ChannelHistory, Config, ConfigError
+from riverbus.runtime.config.config import Config, ConfigError
+from riverbus.runtime.config.sections import Channel, ChannelHistory
 from riverbus.runtime.disk.legacy import LEGACY_NAME, Legacy, read_legacy
 from riverbus.runtime.reload import changed
 

@@ -1,4 +1,4 @@
-"""Writes all settings as TOML with comments. It is made from the models of config.py, so it is always complete."""
+"""Writes all settings as TOML with comments. It is made from the models of sections.py, so it is always complete."""
 
 from __future__ import annotations
 

@@ -78,6 +78,10 @@ def parse_address(text: str) -> Address:
     return Address(host, int(port))
 
 
+def parse_addresses(text: str) -> tuple[Address, ...]:
+    return tuple(parse_address(part) for part in text.split(",") if part.strip())
+
+
 def parse_cluster(text: str) -> dict[int, str]:
     """`1=10.0.0.1:7380,2=10.0.0.2:7380` -> the peer address of each node id."""
     members: dict[int, str] = {}

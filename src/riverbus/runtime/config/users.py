@@ -1,4 +1,4 @@
-"""The sections of the configuration for users and certificates. config.py has the others."""
+"""The sections of the configuration for users and certificates. sections.py has the others."""
 
 from __future__ import annotations
 

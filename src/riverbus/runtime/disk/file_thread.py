@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
-from typing import TypeVar, cast
+from typing import TypeVar
 
 T = TypeVar("T")
 
@@ -39,21 +39,20 @@ class FileThread:
         """Wait for a job's result. Raises its OSError. If the caller was cancelled, `undo` gets the result."""
         future: asyncio.Future[T] = self._loop.create_future()
 
-        def try_job() -> tuple[T, None] | tuple[None, OSError]:
+        def try_job() -> T | OSError:
             try:
-                return job(), None
+                return job()
             except OSError as error:
-                return None, error
+                return error
 
-        def finish(result: tuple[T, None] | tuple[None, OSError]) -> None:
-            value, error = result
-            if error is not None:
+        def finish(result: T | OSError) -> None:
+            if isinstance(result, OSError):
                 if not future.done():
-                    future.set_exception(error)
+                    future.set_exception(result)
             elif not future.done():
-                future.set_result(cast(T, value))
+                future.set_result(result)
             elif undo is not None:
-                undo(cast(T, value))
+                undo(result)
 
         self.submit_then(try_job, finish)
         return await future

@@ -13,31 +13,30 @@ time can use a directory (flock).
 from __future__ import annotations
 
 import asyncio
-import errno
 import fcntl
 import hashlib
 import json
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
-from riverbus import system
 from riverbus.core.state.roster import Roster, fault_of, founded, from_bytes, life_of, peer_of, to_bytes
 from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
 from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.private_files import DIRECTORY_MODE, make_private
+from riverbus.runtime.disk.files import FULL, make_directory, naming, write_durably
+from riverbus.runtime.disk.private_files import make_private
 
 FILE_NAME = "identity.json"
 LOCK_NAME = "lock"
 DATA_NAMES = ("log", "snapshots")
 _PROCESS_WIDTH = 20  # width of the process id in the lock file
 _FORMAT = 2
-_NOT_OURS = frozenset(("lost+found",))  # the root of a file system has this folder
+NOT_OURS = frozenset(("lost+found",))  # the root of a file system has this folder
 
 
 class IdentityError(Exception):
@@ -142,7 +141,7 @@ class Identity:
             raise IdentityError(f"the cluster has nodes {_ids(incarnations)}, the configuration {_ids(self.members)}")
         if incarnations[self.node_id] != self.incarnation:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
-        self._change(founders=incarnations, roster=founded(incarnations, {}, level))
+        self._change(self._record(incarnations, founded(incarnations, {}, level)))
 
     def join(self, roster: Roster, shards: int) -> None:
         """A member has let this node in: write that down. The log must be empty. Raises OSError, IdentityError."""
@@ -151,7 +150,7 @@ class Identity:
         if row is None or row.incarnation != self.incarnation:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
         self.shards = shards
-        self._change(founders=roster.founders, life=life_of(row.peer), roster=roster, is_seated=False)
+        self._change(replace(self._record(roster.founders, roster), life=life_of(row.peer), is_seated=False))
 
     def adopt(self, roster: Roster) -> None:
         """The members are these from now on; the file follows. After a crash, the log of shard 0 knows what it lacks.
@@ -186,15 +185,8 @@ class Identity:
             assert self.roster is not None
             assert self.roster[self.peer].incarnation == self.incarnation
 
-    def _change(
-        self,
-        founders: Mapping[int, str] | None = None,
-        life: int | None = None,
-        roster: Roster | None = None,
-        is_seated: bool | None = None,
-    ) -> None:
-        """Write the file, with these changes. They hold once it is durable."""
-        record = self._record(founders, life, roster, is_seated)
+    def _change(self, record: _File) -> None:
+        """Write the file. The record holds once it is durable."""
         self._write(record)
         self._take(record)
 
@@ -202,7 +194,7 @@ class Identity:
         self.is_behind = False
         if self._thread is None:
             self._thread = FileThread(asyncio.get_running_loop(), "identity writer")
-        record = self._record(is_seated=self.is_seated or self._has_all_shards)
+        record = self._record(self.incarnations, self.roster)
 
         def write() -> str | None:
             try:
@@ -218,25 +210,17 @@ class Identity:
         self.is_behind = bool(failure)
         self.is_seated = self.is_seated or (is_seated and not failure)
 
-    def _record(
-        self,
-        founders: Mapping[int, str] | None = None,
-        life: int | None = None,
-        roster: Roster | None = None,
-        is_seated: bool | None = None,
-    ) -> _File:
-        founders = self.incarnations if founders is None else founders
-        roster = self.roster if roster is None else roster
+    def _record(self, founders: Mapping[int, str], roster: Roster | None) -> _File:
         return _File(
             format=_FORMAT,
             cluster_id=cluster_id_of(founders) if founders else "",
             node_id=self.node_id,
-            life=self.life if life is None else life,
+            life=self.life,
             incarnation=self.incarnation,
             shards=self.shards,
             founders=dict(sorted(founders.items())),
             roster=b"" if roster is None or not roster.version else to_bytes(roster),
-            is_seated=self.is_seated if is_seated is None else is_seated,
+            is_seated=self.is_seated or self._has_all_shards,
             check="",
         )
 
@@ -299,7 +283,7 @@ def open_identity(
             identity._adopt_file(record, shards)
         else:
             _check_has_no_data(path)
-            identity._change()
+            identity._change(identity._record({}, None))
         make_private(path, (FILE_NAME, LOCK_NAME, *DATA_NAMES))
     except BaseException:
         os.close(lock)
@@ -326,50 +310,6 @@ def read_identity(path: Path) -> Known:
     return Known(record.cluster_id, peer_of(record.node_id, record.life), record.shards, _roster_of(record))
 
 
-def write_durably(path: Path, data: bytes) -> None:
-    """Replace a file's content. After a crash the file has the old content or the new one. Raises OSError."""
-    aside = path.with_name(path.name + ".tmp")
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    try:
-        with _named(aside):
-            written = 0
-            while written < len(data):
-                written += os.write(descriptor, data[written:])
-            system.sync(descriptor)
-    finally:
-        os.close(descriptor)
-    aside.rename(path)
-    sync_directory(path.parent)
-
-
-def make_directory(path: Path) -> None:
-    """Make a directory and its missing parents, durably: the parent of each has to be synced too."""
-    missing = [each for each in path.parents if not each.exists()]
-    path.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
-    for each in (path, *missing):
-        with suppress(PermissionError):  # this process can't read the parent, so it has made no directory there
-            sync_directory(each.absolute().parent)
-
-
-def sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        with _named(path):
-            system.sync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-@contextmanager
-def _named(path: Path) -> Iterator[None]:
-    """An OSError says which file it is about: the system names it only if the file can't be opened."""
-    try:
-        yield
-    except OSError as error:
-        error.filename = str(path)
-        raise
-
-
 def _lock(path: Path) -> int:
     descriptor = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -384,7 +324,7 @@ def _lock(path: Path) -> int:
         os.pwrite(descriptor, f"{os.getpid():<{_PROCESS_WIDTH}}\n".encode(), 0)  # in place, which needs no room
     except OSError as error:
         # The number is only for the error above. Without it a node can still start on a full disk.
-        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+        if error.errno not in FULL:
             os.close(descriptor)
             raise
     return descriptor
@@ -393,7 +333,7 @@ def _lock(path: Path) -> int:
 def _read(path: Path) -> _File | None:
     file = path / FILE_NAME
     try:
-        with _named(file):
+        with naming(file):
             data = file.read_bytes()
     except FileNotFoundError:
         return None
@@ -465,7 +405,7 @@ def _check_of(record: _File | _FirstFile) -> str:
 def _check_has_no_data(path: Path) -> None:
     """Refuse a directory that has a log but no identity: it must not get a new identity."""
     for entry in sorted(path.iterdir()):
-        if entry.name not in _NOT_OURS and entry.is_dir() and any(entry.iterdir()):
+        if entry.name not in NOT_OURS and entry.is_dir() and any(entry.iterdir()):
             raise IdentityError(
                 f"data directory {path} has data ({entry.name}) but no {FILE_NAME}; "
                 "give this node an empty directory, or the whole of its own back"

@@ -13,7 +13,7 @@ import msgspec
 
 from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.rules import ChannelRule
-from riverbus.runtime.disk.identity import write_durably
+from riverbus.runtime.disk.files import write_durably
 
 LEGACY_NAME = "restored.json"
 _GUARDS_NAME = "guards.json"

@@ -23,14 +23,13 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import Rules
 from riverbus.limits import SNAPSHOT_BACKLOG_BYTES_MAX
 from riverbus.messages import ID_MIN
-from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, make_directory, open_identity, sync_directory
+from riverbus.runtime.disk.files import make_directory, naming_full_disk, sync_directory
+from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, NOT_OURS, open_identity
 from riverbus.runtime.disk.legacy import Legacy, write_legacy
-from riverbus.runtime.disk.new_file import naming_full_disk
 from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 from riverbus.runtime.disk.snapshots import SnapshotStore
 
 _WORK_NAME = "restoring"
-_HARMLESS = frozenset(("lost+found",))  # the root of a file system has this folder
 
 
 class Row(NamedTuple):
@@ -55,7 +54,7 @@ def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
     reader = BackupReader(file)
     is_new = not data.exists()
     make_directory(data)
-    if found := sorted({path.name for path in data.iterdir()} - _HARMLESS):
+    if found := sorted({path.name for path in data.iterdir()} - NOT_OURS):
         raise FileExistsError(f"{data} is not empty (there is {found[0]}): restore into an empty directory")
     work = data / _WORK_NAME
     work.mkdir(DIRECTORY_MODE)

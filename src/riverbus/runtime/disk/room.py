@@ -7,7 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from riverbus.core.consensus.disk_watch import DiskRoom
-from riverbus.runtime.disk.snapshots import FETCHED, SNAP
+from riverbus.runtime.disk.snapshot_format import SNAP
+from riverbus.runtime.disk.snapshots import FETCHED
 
 
 def room_of(data: Path, disk: os.statvfs_result, reserve_bytes: int) -> DiskRoom:

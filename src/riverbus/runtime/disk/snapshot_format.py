@@ -1,7 +1,7 @@
 """What is in the file of a snapshot, and how it is read. snapshots.py writes it.
 
 file   := slice*, footer                                       little endian
-slice  := u32 length, u64 xxh3_64 of the payload, payload      as core/state/restore.py frames them
+slice  := u32 length, u64 xxh3_64 of the payload, payload      as core/state/snapshot/writer.py frames them
 footer := magic, u64 bytes of the slices, xxh3_128 of them
 """
 
@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import struct
 from collections.abc import Iterator
 from pathlib import Path
 
 from riverbus import system
+from riverbus.core.state.snapshot.writer import FRAME
 from riverbus.limits import PEER_FRAME_BYTES_MAX
 
 FOOTER = struct.Struct("<8sQ16s")
 FOOTER_MAGIC = b"RBSNAP1\n"
-SLICE = struct.Struct("<IQ")
+SNAP = re.compile(r"shard-(\d+)-(\d+)\.snap")
 
 
 def name_of(shard: int, index: int) -> str:
@@ -60,13 +62,13 @@ def read_footer(descriptor: int) -> tuple[int, bytes]:
 
 def read_slices(descriptor: int, at: int, size: int) -> Iterator[bytes]:
     """The slices between two offsets. Ends early at a slice that is cut short."""
-    while at + SLICE.size <= size:
-        head = os.pread(descriptor, SLICE.size, at)
-        length = SLICE.unpack(head)[0] if len(head) == SLICE.size else size
-        if length > PEER_FRAME_BYTES_MAX or at + SLICE.size + length > size:
+    while at + FRAME.size <= size:
+        head = os.pread(descriptor, FRAME.size, at)
+        length = FRAME.unpack(head)[0] if len(head) == FRAME.size else size
+        if length > PEER_FRAME_BYTES_MAX or at + FRAME.size + length > size:
             return
-        framed = os.pread(descriptor, SLICE.size + length, at)
-        if len(framed) < SLICE.size + length:
+        framed = os.pread(descriptor, FRAME.size + length, at)
+        if len(framed) < FRAME.size + length:
             return
         yield framed
         at += len(framed)

@@ -22,13 +22,14 @@ import xxhash
 
 from riverbus import system
 from riverbus._native import remove_file
+from riverbus.core.state.snapshot.writer import is_intact
 from riverbus.limits import DISK_RESERVE_BYTES, SNAPSHOT_SYNC_BYTES
 from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.identity import make_directory, sync_directory
+from riverbus.runtime.disk.files import FULL, make_directory, sync_directory, write_all
 from riverbus.runtime.disk.snapshot_format import (
     FOOTER,
     FOOTER_MAGIC,
-    SLICE,
+    SNAP,
     name_of,
     read_footer,
     read_slices,
@@ -41,7 +42,6 @@ log = structlog.get_logger("riverbus.snapshots")
 Done = Callable[[str | None], None]
 Fetcher = Callable[[int, int, int, Done], None]
 
-SNAP = re.compile(r"shard-(\d+)-(\d+)\.snap")
 FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
 
 
@@ -129,14 +129,12 @@ class SnapshotFile:
         self._hand_over()
 
         def tell(failure: str | None) -> None:
-            if self._is_aborted:
-                if failure is None:
-                    self._store.on_committed(self.shard, self.index)
-                    self._store.delete(self.shard, self.index)
-                return
             if failure is None:
                 self._store.on_committed(self.shard, self.index)
-            done(failure)
+            if not self._is_aborted:
+                done(failure)
+            elif failure is None:
+                self._store.delete(self.shard, self.index)
 
         self._store.writer.submit_then(lambda: self._commit(expected), tell)
 
@@ -147,7 +145,7 @@ class SnapshotFile:
         """Open the file of an earlier fetch, cut it after its last good slice, and compute its digest."""
         self._descriptor = os.open(self.part, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         for framed in read_slices(self._descriptor, 0, os.fstat(self._descriptor).st_size):
-            if xxhash.xxh3_64_intdigest(framed[SLICE.size :]) != SLICE.unpack_from(framed)[1]:
+            if not is_intact(framed):
                 break
             self._hash.update(framed)
             self.size += len(framed)
@@ -177,9 +175,7 @@ class SnapshotFile:
     def _write_all(self, data: bytes) -> None:
         if self.missing_room(len(data)):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.part))
-        left = memoryview(data)
-        while left:
-            left = left[os.write(self._descriptor, left) :]
+        write_all(self._descriptor, data)
         self._unsynced += len(data)
         if self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._sync(lambda: system.sync_data(self._descriptor))
@@ -212,7 +208,7 @@ class SnapshotFile:
         try:
             sync()
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno in FULL:
                 raise
             raise SyncFailed(
                 f"cannot sync snapshot {self.index} of shard {self.shard}: {error.strerror or error}. What is on the "

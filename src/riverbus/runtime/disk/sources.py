@@ -21,9 +21,8 @@ from riverbus._native import ENTRY_CONF_CHANGE, Log, LogDamaged, Raft
 from riverbus.core.state.backup import BackupReader, BadBackup, state_of
 from riverbus.core.state.levels import LEVEL_MIN
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import DamagedSnapshot, Restore
+from riverbus.core.state.restore import DamagedSnapshot, restore_all
 from riverbus.core.state.roster import Roster
-from riverbus.core.state.rules import Rules
 from riverbus.limits import MIB
 from riverbus.runtime.disk.identity import (
     FILE_NAME,
@@ -33,7 +32,7 @@ from riverbus.runtime.disk.identity import (
     read_identity,
 )
 from riverbus.runtime.disk.legacy import read_guards
-from riverbus.runtime.disk.snapshot_format import name_of, read_snapshot
+from riverbus.runtime.disk.snapshot_format import SNAP, name_of, read_snapshot
 
 _MARKER = "marker"  # see native/src/log/marker.rs
 
@@ -149,7 +148,7 @@ class DirectorySource:
         """The indexes of the snapshots, by shard."""
         found: dict[int, list[int]] = {}
         for file in self.path.glob("snapshots/*.snap"):
-            if name := re.fullmatch(r"shard-(\d+)-(\d+)\.snap", file.name):
+            if name := SNAP.fullmatch(file.name):
                 found.setdefault(int(name[1]), []).append(int(name[2]))
         return found
 
@@ -183,11 +182,8 @@ class DirectorySource:
         return Last(0 if found is None else found[0], bounds[-1])
 
     def state(self, shard: int, index: int) -> StateMachine | None:
-        restore = Restore(Rules())
         try:
-            for framed in read_snapshot(self.path / "snapshots" / name_of(shard, index)):
-                restore.feed(framed)
-            return restore.finish()
+            return restore_all(read_snapshot(self.path / "snapshots" / name_of(shard, index)))
         except (OSError, DamagedSnapshot) as error:
             self.faults.append(f"the snapshot of shard {shard} can't be read: {error}")
             return None

@@ -19,9 +19,9 @@ from typing import Any
 import msgspec
 import tomli_w
 
-from riverbus import system
 from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.config.units import Address
+from riverbus.runtime.disk.files import new_file
 from riverbus.runtime.provision.authority import CertificateAuthority, Key, key_pem, new_key, read_key
 from riverbus.runtime.provision.layout import Layout, Member
 from riverbus.text_files import read_text
@@ -162,10 +162,8 @@ def _write_folders(directory: Path, folders: Mapping[str, Folder]) -> None:
 
 
 def _write(path: Path, content: bytes) -> None:
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with new_file(path) as file:
         file.write(content)
-        file.flush()
-        system.sync(file.fileno())
 
 
 def _replace(path: Path, content: bytes) -> None:

@@ -13,7 +13,7 @@ of all records.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import chain, islice, starmap
 from struct import Struct
 from typing import Any, Protocol, TypeVar
 from zlib import crc32
@@ -67,6 +67,16 @@ class DamagedSnapshot(Exception):
     """The bytes are no snapshot, or not all of it."""
 
 
+def frame(payload: bytes) -> bytes:
+    return FRAME.pack(len(payload), xxh3_64_intdigest(payload)) + payload
+
+
+def is_intact(framed: bytes) -> bool:
+    """Whether the payload has the length and the checksum that its header states."""
+    payload = memoryview(framed)[FRAME.size :]
+    return FRAME.unpack_from(framed) == (len(payload), xxh3_64_intdigest(payload))
+
+
 class SnapshotWriter:
     """Gives the slices of the state as it was when this was made. Each channel and key is preserved before a change."""
 
@@ -97,7 +107,6 @@ class SnapshotWriter:
         self._chunks: list[bytes | None] = []
         self._records: Iterator[bytes] = self._stream()
         self._rest = memoryview(b"")
-        self._digest = xxh3_128()
 
     # --- called by the store ------------------------------------------------------------------------------------------
 
@@ -149,8 +158,7 @@ class SnapshotWriter:
         if not parts:
             self._end()
             return None
-        payload = b"".join(parts)
-        return FRAME.pack(len(payload), xxh3_64_intdigest(payload)) + payload
+        return frame(b"".join(parts))
 
     def abort(self) -> None:
         """Gives up the snapshot. Later entries free what it holds, a part each."""
@@ -172,29 +180,12 @@ class SnapshotWriter:
     # --- the stream ---------------------------------------------------------------------------------------------------
 
     def _stream(self) -> Iterator[bytes]:
-        chunks = 0
-        for record in self._stream_start():
-            self._digest.update(record)
+        digest, chunks = xxh3_128(), 0
+        for record in chain(self._stream_start(), self._stream_channels(), starmap(_record, self._stream_keyspace())):
+            digest.update(record)
+            chunks += record[0] == RECORD_CHUNK
             yield record
-        for channel in self._frozen(self._store.partitions, self._saved, None):
-            record = self._channel_record(channel)
-            self._digest.update(record)
-            yield record
-            self._chunks = channel.chunks or []
-            channel.chunks = None
-            self._chunks.reverse()
-            while self._chunks:
-                chunk = self._chunks.pop()
-                assert chunk is not None
-                chunks += 1
-                record = RECORD.pack(RECORD_CHUNK, len(chunk)) + chunk
-                self._digest.update(record)
-                yield record
-        for kind, payload in self._stream_keyspace():
-            record = _record(kind, payload)
-            self._digest.update(record)
-            yield record
-        yield _record(RECORD_END, END.pack(self._tombstone_count, chunks, self._digest.digest()))
+        yield _record(RECORD_END, END.pack(self._tombstone_count, chunks, digest.digest()))
 
     def _stream_start(self) -> Iterator[bytes]:
         yield _record(RECORD_HEAD, self._head)
@@ -209,6 +200,17 @@ class SnapshotWriter:
             for name, packed in some:
                 parts += (TOMBSTONE.pack(*unpack(packed), len(name)), name)
             yield _record(RECORD_TOMBSTONES, b"".join(parts))
+
+    def _stream_channels(self) -> Iterator[bytes]:
+        for channel in self._frozen(self._store.partitions, self._saved, None):
+            yield self._channel_record(channel)
+            self._chunks = channel.chunks or []
+            channel.chunks = None
+            self._chunks.reverse()
+            while self._chunks:
+                chunk = self._chunks.pop()
+                assert chunk is not None
+                yield _record(RECORD_CHUNK, chunk)
 
     def _stream_keyspace(self) -> Iterator[tuple[int, bytes]]:
         yield from self._keyspace.records()
