@@ -25,7 +25,6 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, asks_cluster, decoded, reasons_of, requested
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
 from riverbus.quoting import shell_word
-from riverbus.runtime.disk.snapshot_format import uncache
 
 if TYPE_CHECKING:
     from riverbus.core.state.backup import Header
@@ -96,7 +95,7 @@ class _Copied:
         if self._is_file and self._unsynced >= SNAPSHOT_SYNC_BYTES:
             self._target.flush()
             system.sync_data(self._target.fileno())
-            uncache(self._target.fileno(), self._target.tell())
+            system.advise_unneeded(self._target.fileno(), self._target.tell())
             self._unsynced = 0
         return data
 
