@@ -21,7 +21,7 @@ from riverbus.core.delivery.relay import Relayer
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import data_status, sessions_status
 from riverbus.core.local.state import LocalState
-from riverbus.core.ports import Done, NodeAddress, Topology, Written
+from riverbus.core.ports import Done, NodeAddress, Topology
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.batches import results_of
 from riverbus.core.state.entries import encode_batch, encode_entry
@@ -29,7 +29,7 @@ from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import NONE, ChannelRule, Rules
 from riverbus.core.status import Status
-from riverbus.core.writes import Write, hand_out, split, split_by_shard, submit_one
+from riverbus.core.writes import Write, hand_out, split, split_by_shard
 from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import ROWS, noun_of
@@ -181,15 +181,6 @@ class FakeNode:
 
     def rule_of(self, channel: bytes) -> ChannelRule:
         return self.machine(channel).rule_of(channel)
-
-    def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        submit_one(self, None, Publish(channel, kind, payloads), ack=NONE)
-
-    def write(self, key: bytes, noun: Command, waiter: Written) -> None:
-        self.write_shard(self.shard_of(key), noun, waiter)
-
-    def write_shard(self, shard: int, noun: Command, waiter: Written) -> None:
-        submit_one(self, shard, noun, lambda it: waiter.failed(it) if isinstance(it, BusError) else waiter.written(it))
 
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
         self.fresh((), done)

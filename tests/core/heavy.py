@@ -106,8 +106,8 @@ def many_groups(client: FakeClient) -> None:
 def many_keys(client: FakeClient) -> None:
     for machine in client.node.machines:
         for number in range(KEYS // len(client.node.machines)):
-            machine._keyspace.new_string(b"key:%d" % number, b"v")
-        machine._keyspace.events.clear()
+            machine.keyspace.new_string(b"key:%d" % number, b"v")
+        machine.keyspace.events.clear()
 
 
 def nothing(_: FakeClient) -> None: ...
@@ -254,7 +254,7 @@ def set_user(meter, count):
 def flush(meter, keys, has_snapshot):
     """Each log entry is a step, and each slice of the snapshot."""
     machine = machine_at(LEVEL, FOREVER)
-    space = machine._keyspace
+    space = machine.keyspace
 
     def apply(builder):
         data = encode_entry(START_MS, [builder.finish(1)])

@@ -102,7 +102,7 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup
         assert reader.header == HEADER.with_guards(GUARDS if replayed.level >= KNOWN_GUARDS else None)
         found = [(machine.level, list(slices_of(machine))) for _, machine in states(reader)]
     left = torn(replayed)
-    left._keyspace.level = found[1][0]  # who leaves its cluster is at the newest level that this release knew
+    left.keyspace.level = found[1][0]  # who leaves its cluster is at the newest level that this release knew
     assert [slices for _, slices in found] == [list(slices_of(machine)) for machine in (replayed, left)]
 
 

@@ -1,51 +1,125 @@
 """The interpreter's process as its node sees it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
-from collections.abc import Callable
-from typing import Any
 
 import pytest
 
-from riverbus.commands import Command, Eval
-from riverbus.messages import ErrorReply, Reply
+from riverbus.commands import Eval
+from riverbus.core.interpreter import Script
+from riverbus.messages import ErrorReply
 from riverbus.runtime.scripts import interpreter
 from riverbus.runtime.scripts.interpreter import ScriptProcess
 
+pytestmark = pytest.mark.uvloop
+
+GET = "redis.call('get', 'k')"
+
 
 class Caller:
-    """`answer` is what became of the script."""
+    """Answers GET with the key's name, and runs the script again when it is told to, as a node does."""
 
-    def __init__(self) -> None:
-        self.answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+    def __init__(self, process, text, *arguments):
+        self.result = asyncio.get_running_loop().create_future()
+        self.script = Script(text.encode(), b"", Eval(b"", (), arguments))
+        self._process = process
+        process.run(self.script, self)
 
-    def call(self, command: Command, answer: Callable[[Reply], None]) -> None:
-        raise AssertionError(command)
+    def call(self, command, answer):
+        answer(command.key)
 
-    def ended(self, reply: Reply) -> None:
-        self.answer.set_result(reply)
+    def ended(self, reply):
+        self.result.set_result(reply.text if isinstance(reply, ErrorReply) else reply.data.split()[-1].decode())
 
-    def stopped(self, error: ErrorReply) -> None:
-        self.answer.set_result(error)
+    def stopped(self, error):
+        if error is None:
+            assert not self.script.is_exclusive
+            self.script.is_exclusive = True
+            self._process.run(self.script, self)
+        else:
+            self.ended(error)
 
 
-@pytest.mark.uvloop
-async def test_an_interpreter_that_hangs_is_given_up_and_the_next_script_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def run(scripts: ScriptProcess) -> Any:
-        caller = Caller()
-        scripts.run(Eval(b"return 1", (), ()), b"", b"return 1", 2, caller)
-        return await caller.answer
-
-    scripts = ScriptProcess(asyncio.get_running_loop(), lambda act, *given: act(*given))
+async def results(*callers):
     async with asyncio.timeout(60):
-        assert (await run(scripts)).data == b":1\r\n"
-        assert scripts._process is not None
-        os.kill(scripts._process.get_pid(), signal.SIGSTOP)
-        monkeypatch.setattr(interpreter, "SCRIPT_SILENT_S", 0.1)
-        assert "did not go on" in (await run(scripts)).text
-        monkeypatch.undo()
-        assert (await run(scripts)).data == b":1\r\n"
-        await scripts.close()
+        return [await caller.result for caller in callers]
+
+
+@pytest.fixture
+async def process():
+    process = ScriptProcess(asyncio.get_running_loop(), lambda act, *given: act(*given))
+    yield process
+    await process.close()
+
+
+async def test_concurrent_scripts_share_no_state(process):
+    text = f"""rawset(_G, 'mine', ARGV[1]) string.mine = ARGV[1] math.randomseed(ARGV[1])
+        cjson.encode_number_precision(ARGV[1]) redis.setresp(2 + ARGV[1] % 2)
+        pcall(function() xpcall(function() {GET} end, error) end)
+        return mine .. string.mine .. math.random(1e9) .. cjson.encode(1 / 3) .. redis.call('get', ARGV[1])"""
+    numbers = [b"%d" % number for number in range(1, 10)]
+    one_by_one = [(await results(Caller(process, text, number)))[0] for number in numbers]
+    callers = [Caller(process, text, number) for number in numbers]
+    assert await results(*callers) == one_by_one
+    assert [result[:2] for result in one_by_one] == [2 * number.decode() for number in numbers]
+    assert not any(caller.script.is_exclusive for caller in callers)
+
+
+async def test_a_script_that_waits_for_a_reply_holds_up_no_other(process):
+    waiting, answers = Caller(process, f"return {GET}"), []
+    waiting.call = lambda command, answer: answers.append(answer)
+    assert await results(Caller(process, f"return {GET} .. {GET}")) == ["kk"]
+    answers[0](b"late")
+    assert await results(waiting) == ["late"]
+
+
+async def test_commands_where_lua_can_not_yield(process):
+    texts = [
+        f"return (string.gsub('a', 'a', function() return {GET} end))",
+        f"return (select(2, pcall(string.gsub, 'a', 'a', function() return {GET} end)))",
+        f"return (string.gsub('a', 'a', function() return select(2, pcall(function() return {GET} end)) end))",
+        f"return setmetatable({{}}, {{__index = function() return {GET} end}}).a",
+        f"return setmetatable({{}}, {{__index = function(_, name) return name == 'big_number' and {GET} end}})",
+        f"for value in function() return {GET} end do return value end",
+        f"return coroutine.wrap(function() coroutine.yield({GET}) end)()",
+        f"return select(2, xpcall(error, function() return {GET} end))",
+    ]
+    assert await results(*[Caller(process, text) for text in texts]) == ["k"] * len(texts)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("while true do end", "more than 250 ms"),
+        ("string.find(string.rep('a', 5000), string.rep('a-', 60) .. 'b')", "more than 250 ms"),
+        ("local s = ('x'):rep(1e6) return s" + " .. s" * 100, "too much memory"),
+    ],
+    ids=["loop", "pattern", "memory"],
+)
+async def test_a_harmful_script_fails_alone(process, text, why):
+    harmless = f"return {GET} .. {GET}"
+    before, harmful, after = await results(*[Caller(process, each) for each in (harmless, text, harmless)])
+    assert (before, after) == ("kk", "kk")
+    assert why in harmful
+
+
+@pytest.mark.full
+async def test_a_script_catches_no_memory_error_that_others_cause(process):
+    text = f"""local s = ('x'):rep(1000):rep(1000)
+        local is_ok, large = pcall(function() return ARGV[1]{" .. s" * 12} end) {GET} return tostring(is_ok)"""
+    callers = [Caller(process, text, b"%d" % number) for number in range(7)]
+    assert await results(*callers) == ["true"] * 7
+    assert any(caller.script.is_exclusive for caller in callers)
+
+
+async def test_an_interpreter_that_hangs_is_given_up_and_the_next_script_runs(process, monkeypatch):
+    assert await results(Caller(process, "return 1")) == [":1"]
+    os.kill(process._process.get_pid(), signal.SIGSTOP)
+    monkeypatch.setattr(interpreter, "SCRIPT_SILENT_S", 0.1)
+    process._watchdog.cancel()
+    process._watchdog = None
+    assert "did not go on" in (await results(Caller(process, "return 1")))[0]
+    monkeypatch.undo()
+    assert await results(Caller(process, "return 1")) == [":1"]

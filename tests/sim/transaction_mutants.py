@@ -16,7 +16,7 @@ def admitted_write_by_write():
 
 def only_versions_are_checked():
     """A publish to a channel without a key changes no version, but takes the id that the script was told."""
-    return patch("riverbus.core.handlers.script_writes.admits_whole", return_value=False)
+    return patch("riverbus.core.state.rehearsal.WITHOUT_GROUPS", slice(8))
 
 
 TRANSACTION_MUTANTS = {

@@ -12,7 +12,7 @@ def _touched(noun: Eval) -> Subjects:
     return Subjects(tuple([(key, access) for key in noun.keys]))
 
 
-@command(order=Order.ALONE, subjects=_touched, cost_us=160)
+@command(order=Order.ALONE, subjects=_touched, cost_us=20)
 class Eval(NamedTuple):
     """EVAL, EVALSHA, EVAL_RO, EVALSHA_RO (`command`). `script` is the text, or with EVALSHA its digest.
 

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 from riverbus import limits
 from riverbus._native import BadMessage, Log, Raft
-from riverbus.commands import Command, Publish, RosterSet
+from riverbus.commands import RosterSet, Transaction
 from riverbus.core.access.users import Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
@@ -24,6 +25,7 @@ from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
+from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.rounds import ShardTurns
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
@@ -36,7 +38,7 @@ from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.leaving import Leaving
 from riverbus.core.local.state import LocalState
 from riverbus.core.places import Places
-from riverbus.core.ports import Done, Links, Snapshots, Topology, Written
+from riverbus.core.ports import Done, Links, Snapshots, Topology
 from riverbus.core.regrouping import Regrouping
 from riverbus.core.results import AppliedEntry
 from riverbus.core.rows import Rows
@@ -50,7 +52,7 @@ from riverbus.core.state.rules import NONE, ChannelRule, Rules
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
-from riverbus.core.writes import Write, split_by_shard, submit_one
+from riverbus.core.writes import Write, split_by_shard
 from riverbus.messages import BusError, DiskFull, NotAccepted
 from riverbus.peer_messages import (
     Answer,
@@ -95,6 +97,7 @@ class Engine:
         self.last_bad_message: str | None = None
         self.shard_of = ShardMap(settings.shards).shard_of
         self.timers = Timers()
+        self._reservations = Reservations(settings.origin, self.timers, partial(self.submit, may_park=False), touch)
         self.questions = Questions(links, self.timers)
         self.members = settings.members
         self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
@@ -289,6 +292,8 @@ class Engine:
             self.leaving.on_turn()
         if self._unapplied:
             self._apply_rest()
+        if self._reservations.is_active:
+            self._reservations.end_turn()
         if self.turns.dirty:
             self.turns.end()
         if self._in_memory:
@@ -339,6 +344,8 @@ class Engine:
             term = replica.term if is_early else replica.applied_term
             self._journal.add(shard.number, index, term, applied, origin, is_early)
         for batch in applied.results:
+            if Transaction in map(type, batch.ops):
+                self._reservations.on_batch(batch)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)
@@ -431,7 +438,9 @@ class Engine:
 
     # --- sessions ask (Backend) -------------------------------------------------------------------------------------
 
-    def submit(self, write: Write) -> None:
+    def submit(self, write: Write, may_park: bool = True) -> None:
+        if self._reservations.is_active and may_park and self._reservations.parks(write):
+            return
         if write.ack == NONE:
             self.relayer.publish(write)
             self._has_relayed = True
@@ -450,15 +459,6 @@ class Engine:
 
     def rule_of(self, channel: bytes) -> ChannelRule:
         return self.view.rule_of(channel)
-
-    def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        submit_one(self, None, Publish(channel, kind, payloads), ack=NONE)
-
-    def write(self, key: bytes, noun: Command, waiter: Written) -> None:
-        self.write_shard(self.shard_of(key), noun, waiter)
-
-    def write_shard(self, shard: int, noun: Command, waiter: Written) -> None:
-        submit_one(self, shard, noun, lambda it: waiter.failed(it) if isinstance(it, BusError) else waiter.written(it))
 
     def fresh(self, channels: Sequence[bytes], done: Done) -> None:
         self.fresh_shards(sorted(set(map(self.shard_of, channels))), done)

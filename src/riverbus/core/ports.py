@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
 
-from riverbus.commands import Command, Eval, ScriptLoad
+from riverbus.commands import Command
 from riverbus.core.status import Status
 from riverbus.core.writes import Write
-from riverbus.messages import BusError, ErrorReply, MessageId, Reply
+from riverbus.messages import BusError, MessageId, Reply
 from riverbus.peer_messages import PeerMessage
 
 if TYPE_CHECKING:
@@ -78,18 +78,6 @@ class Output(Protocol):
 WriteEach = Callable[[Sequence[Any], Sequence[bytes]], None]
 
 
-class Written(Protocol):
-    """A waiting write of the keyspace: told once how it ended."""
-
-    def written(self, reply: Reply) -> None: ...
-
-    def failed(self, error: BusError) -> None: ...
-
-    def is_abandoned(self) -> bool:
-        """True once its connection is gone: what was not proposed yet is dropped."""
-        ...
-
-
 class Links(Protocol):
     """Ordered, authenticated channels to the peers. What is sent to a peer without a link is dropped.
 
@@ -146,36 +134,6 @@ class Snapshots(Protocol):
 
         It may return the slices as they arrive: b"" while the next one is not there. They end only after `done`.
         """
-        ...
-
-
-class Caller(Protocol):
-    """The caller of a script. It carries out the commands that the script calls."""
-
-    def call(self, command: Command, answer: Callable[[Reply], None]) -> None: ...
-
-    def is_allowed(self, command: Command) -> bool:
-        """May the script's user run this command? It is not run."""
-        ...
-
-    def ended(self, reply: Reply) -> None:
-        """What the script returned, or its error. What it did before an error counts, as in Redis."""
-        ...
-
-    def stopped(self, error: ErrorReply) -> None:
-        """The script was ended from outside: nothing of it may be carried out."""
-        ...
-
-
-class Interpreter(Protocol):
-    """Runs scripts where they can do no harm, one at a time, and ends those that take too long."""
-
-    def run(self, command: Eval | ScriptLoad, digest: bytes, script: bytes, protocol: int, caller: Caller) -> None:
-        """Runs a script; for SCRIPT LOAD it only checks that it can run. `protocol` is the client's."""
-        ...
-
-    def stop(self) -> None:
-        """End the present script. Its caller is told, as at any other end."""
         ...
 
 
@@ -245,16 +203,6 @@ class Backend(Protocol):
     def rule_of(self, channel: bytes) -> ChannelRule:
         """The rule that holds for a channel, as this node's replica knows it."""
         ...
-
-    def relay(self, channel: bytes, kind: int, payloads: list[bytes]) -> None:
-        """Delivers to all present subscribers of a channel of durability none. It never fails, and has no answer."""
-        ...
-
-    def write(self, key: bytes, noun: Command, waiter: Written) -> None:
-        """Carry out a command of `commands/` on the shard of `key`, in order with the publishes to it."""
-        ...
-
-    def write_shard(self, shard: int, noun: Command, waiter: Written) -> None: ...
 
     def fresh(self, channels: Sequence[bytes], done: Done) -> None:
         """`done(None)` once this node's replicas hold all that was acknowledged, by any node, before this call."""

@@ -126,7 +126,7 @@ class Driver:
         self._configure_clients(engine, self.clients)
         if is_available():
             scripts = ScriptProcess(self.loop, self._take_from_script)
-            engine.registry.script_line.interpreter = scripts
+            engine.registry.script_scheduler.interpreter = scripts
             self._opened.push_async_callback(scripts.close)
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)

@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
-from riverbus.commands import Eval, ScriptLoad
-from riverbus.core.ports import Caller
+from collections.abc import Callable
+from functools import partial
+
+from riverbus.core.interpreter import Caller, Script
 from riverbus.messages import ErrorReply, Reply
 from riverbus.wire.redis.table import noun_in_script
 
 
 class SimInterpreter:
-    """Implements `Interpreter`. A script returns its last reply. An error ends it, as with `redis.call`."""
+    """Implements `Interpreter`. A script returns its last reply. An error ends it, as with `redis.call`.
 
-    def __init__(self) -> None:
-        self._caller: Caller | None = None
+    `defer` delays each step, so that scripts interleave with each other and with the log.
+    """
 
-    def run(self, command: Eval | ScriptLoad, digest: bytes, script: bytes, protocol: int, caller: Caller) -> None:
-        lines = iter(script.splitlines() if isinstance(command, Eval) else ())
-        self._caller = caller
+    def __init__(self, defer: Callable[[Callable[[], None]], object] = lambda step: step()) -> None:
+        self._defer = defer
 
-        def go_on(reply: Reply) -> None:
-            if self._caller is not caller:
-                return
+    def run(self, script: Script, caller: Caller) -> None:
+        lines = iter(script.text.splitlines() if script.call else ())
+
+        def answer(reply: Reply) -> None:
+            self._defer(partial(step, reply))
+
+        def step(reply: Reply) -> None:
             if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
-                self._caller = None
                 caller.ended(reply)
             else:
-                caller.call(noun_in_script(line.split(), is_read_only=False), go_on)
+                caller.call(noun_in_script(line.split(), script.is_read_only), answer)
 
-        go_on(None)
+        answer(None)
 
-    def stop(self) -> None:
-        caller, self._caller = self._caller, None
-        if caller is not None:
-            caller.stopped(ErrorReply("ERR the script was killed"))
+    def stop(self) -> bool:
+        return False

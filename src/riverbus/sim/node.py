@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from copy import copy
+from functools import partial
 from random import Random
 
 from riverbus._native import LogError, RaftError
@@ -167,11 +168,19 @@ class SimNode:
             batch = self.disk.durable_batch
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
-        engine.registry.script_line.interpreter = SimInterpreter()
+        engine.registry.script_scheduler.interpreter = SimInterpreter(partial(self._defer_script, engine))
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)
         self._tick(self.life, delay)
+
+    def _defer_script(self, engine: ObservedEngine, step: Callable[[], None]) -> None:
+        def take() -> None:
+            if self.engine is engine:
+                self.input()
+                step()
+
+        self.clock.after(self.random.uniform(0.0, 0.001), partial(self.while_running, take))
 
     def _campaign(self) -> None:
         for shard in self.input().shards:

@@ -17,7 +17,7 @@ ABORTED = "EXECABORT Transaction discarded because of: "
 def connect(*lines, shards=1, memory=20_000):
     """With two shards, `a` and `c` are in one, and `b`, `d` and `f` in the other."""
     node = FakeNode(Rules((ChannelRule("small", payload=4),), shard_bytes_max=memory), shards)
-    node.registry.script_line.interpreter = SimInterpreter()
+    node.registry.script_scheduler.interpreter = SimInterpreter()
     client = node.connect()
     for line in lines:
         assert not isinstance(ask(client, line), Exception)
@@ -229,11 +229,20 @@ def test_a_script_that_publishes_to_its_own_stream():
     assert (ask(client, "GET a"), ask(client, "XLEN d")) == (b"1", 0)
 
 
+def test_the_shard_of_a_script_s_stream_decides():
+    client = connect(shards=2)
+    id_ = overtaken(client, [eval_of("INCR a", "XADD b * f 1")], "PUBLISH b news")
+    assert (ask(client, "GET a"), ask(client, "XRANGE b - +")[1:]) == (b"1", [[id_, [b"f", b"1"]]])
+
+
 def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
     client = connect(shards=2)
-    reply = overtaken(client, [eval_of("INCR a", "XADD b * f 1")], "PUBLISH b news")
+    client.send(eval_of("XADD a * f 1", "XADD b * f 1"))
+    client.node.release_reads()
+    client.node.commit()  # its keys are reserved, but the publish was under way
+    reply = overtaken(client, [], "PUBLISH b news")
     assert error_text(reply).startswith("UNKNOWN all writes of the script are done")
-    assert (ask(client, "GET a"), ask(client, "XLEN b")) == (b"1", 2)
+    assert (ask(client, "XLEN a"), ask(client, "XLEN b")) == (1, 2)
 
 
 @pytest.mark.parametrize(
@@ -253,7 +262,7 @@ def test_a_later_shard_that_fills_up_meanwhile_takes_its_part(commands):
 
 def test_below_level_6_a_script_writes_nothing_new():
     node = FakeNode(level=5)
-    node.registry.script_line.interpreter = SimInterpreter()
+    node.registry.script_scheduler.interpreter = SimInterpreter()
     node.connect().send(eval_of("XADD b * f 1"))
     node.release_reads()
     [[noun]] = [write.commands for write in node.queues[0]]

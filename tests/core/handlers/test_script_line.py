@@ -18,7 +18,7 @@ def read(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
 def test_a_script_whose_shard_can_t_be_read_yet_holds_up_no_other(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, read=read)
     node.connect().send(call("read", b"key"))
-    assert node.registry.script_line.running is None
+    assert not node.registry.script_scheduler.interpreter.callers
     assert client.do(call("read", b"other")) is None
 
 

@@ -35,7 +35,6 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
-from riverbus.core.ports import Caller
 from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, Reply
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
@@ -50,39 +49,36 @@ class FakeInterpreter:
     def __init__(self, **scripts: Script) -> None:
         self.scripts = scripts
         self.runs = 0
-        self._caller: Caller | None = None
+        self.callers = []
 
-    def run(self, command: Eval | ScriptLoad, digest: bytes, script: bytes, protocol: int, caller: Caller) -> None:
-        assert self._caller is None, "one script at a time"
-        self._caller = caller
-        if isinstance(command, ScriptLoad):
-            self._end(b"")
+    def run(self, script, caller) -> None:
+        if script.call is None:
+            caller.ended(b"")
             return
         self.runs += 1
-        self._go_on(self.scripts[script.decode()](command.keys, command.arguments), None)
+        self.callers.append(caller)
+        self._go_on(caller, self.scripts[script.text.decode()](script.call.keys, script.call.arguments), None)
 
-    def _go_on(self, steps: Generator[Any, Any, Reply], reply: Reply) -> None:
+    def _go_on(self, caller, steps: Generator[Any, Any, Reply], reply: Reply) -> None:
+        if caller not in self.callers:
+            return
         try:
             command = steps.send(reply)
         except StopIteration as end:
-            self._end(end.value)
+            self.callers.remove(caller)
+            caller.ended(end.value)
         else:
-            if self._caller is not None:
-                self._caller.call(command, lambda reply: self._go_on(steps, reply))
+            caller.call(command, lambda reply: self._go_on(caller, steps, reply))
 
-    def _end(self, reply: Reply) -> None:
-        caller, self._caller = self._caller, None
-        if caller is not None:
-            caller.ended(reply)
-
-    def stop(self) -> None:
-        caller, self._caller = self._caller, None
-        if caller is not None:
+    def stop(self) -> bool:
+        callers, self.callers = self.callers, []
+        for caller in callers:
             caller.stopped(ErrorReply("ERR killed"))
+        return bool(callers)
 
 
 def with_scripts(node: FakeNode, **scripts: Script) -> FakeInterpreter:
-    interpreter = node.registry.script_line.interpreter = FakeInterpreter(**scripts)
+    interpreter = node.registry.script_scheduler.interpreter = FakeInterpreter(**scripts)
     return interpreter
 
 
@@ -143,7 +139,9 @@ def test_scripts_of_one_node_that_change_a_key_take_turns(node: FakeNode) -> Non
     assert interpreter.runs == 20, "none had to run twice"
 
 
-def test_a_script_whose_key_never_rests_gives_up(node: FakeNode, client: FakeClient) -> None:
+def test_below_level_7_a_script_whose_key_never_rests_gives_up() -> None:
+    node = FakeNode(level=6)
+    client = node.connect()
     interpreter = with_scripts(node, add=add)
     client.send(call("add", b"n"))
     shard, other = node.shard_of(b"n"), node.connect()
@@ -424,7 +422,8 @@ def test_killing_a_script(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, add=add_twice)
     assert error_text(client.do(ScriptKill())) == "NOTBUSY No scripts in execution right now."
     other = node.connect()
-    other.send(call("add"))  # it waits for a read
+    other.send(call("add"))
+    node.release_reads()  # it starts, and waits for another read
     assert client.do(ScriptKill()) == b"OK"
     assert error_text(other.read()[0]) == "ERR killed"
     node.settle()

@@ -37,7 +37,7 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
         shard.do(MemoryShare(shard.machine.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
         noun, before = some_transaction(dice, shard.machine), visible(shard.machine)
         twin, old = restored(shard), restored(shard)
-        old.machine._keyspace.level = ALL_OR_NOTHING - 1
+        old.machine.keyspace.level = ALL_OR_NOTHING - 1
         reply, one_by_one = shard.do(noun), old.do(noun)
         assert twin.do(noun) == reply
         assert twin.machine.running_hash == shard.machine.running_hash

@@ -95,7 +95,7 @@ def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(
     monkeypatch.setattr(cursors, "DURABLE_CURSORS_PER_NAME_MAX", 2)
     monkeypatch.setattr(cursors, "DURABLE_CONNECTIONS_MAX", 2)
     shard = Shard(level=level)
-    state = shard.machine._keyspace.cursors
+    state = shard.machine.keyspace.cursors
     for name in (b"1", b"2", b"3"):
         shard.do(opening(1, C, name=name))
     shard.do(save(1, C, at(9), name=b"1"))
@@ -115,7 +115,7 @@ def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(
 def test_a_user_with_many_names_pushes_out_his_own_and_nobody_elses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cursors, "DURABLE_NAMES_MAX", 5)
     shard = Shard()
-    state = shard.machine._keyspace.cursors
+    state = shard.machine.keyspace.cursors
     for user, name in ((b"ann", b"1"), (b"bob", b"1"), *((b"eve", b"%d" % number) for number in range(20))):
         shard.do(opening(1, C, name=name)._replace(user=user))
         shard.machine.invariants()
@@ -138,7 +138,7 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
     for entry in shard.entries[late:]:
         other.apply(other.applied_index + 1, entry)
     assert other.running_hash == shard.machine.running_hash
-    ours, theirs = shard.machine._keyspace.cursors, other._keyspace.cursors
+    ours, theirs = shard.machine.keyspace.cursors, other.keyspace.cursors
     assert list(theirs.names.items()) == list(ours.names.items())
     assert [list(held.items()) for held in theirs.names.values()] == [
         list(held.items()) for held in ours.names.values()

@@ -12,6 +12,7 @@ from riverbus.core.state.keys import pending
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rehearsal import Rehearsal
+from riverbus.core.state.replies import Deferred
 from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.batches import BatchBuilder, results_in
@@ -47,16 +48,14 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
         script: list[Noun] = []
         while len(script) < 4:
             noun = some_noun(dice, machine)
-            if not isinstance(noun, _NOT_IN_SCRIPTS):
+            if touched_by(noun) and not isinstance(noun, _NOT_IN_SCRIPTS):
                 script.append(noun)
         at_ms += 1
-        rehearsal = Rehearsal(machine.rules)
+        rehearsal = Rehearsal(lambda _: machine.keyspace, at_ms)
         said = []
         for noun in script:
-            for name in touched_by(noun):
-                machine.lend(name, rehearsal, at_ms)
-            said.append(plain(rehearsal.write(noun)[0]))
-        rehearsal.close()
+            outcome = rehearsal.execute(noun, touched_by(noun))
+            said.append(plain(outcome.render() if isinstance(outcome, Deferred) else outcome))
         machine.invariants()
         assert visible(machine) == before
         builder = BatchBuilder(1)

@@ -42,7 +42,7 @@ def test_the_states_of_a_backup_are_those_that_were_written(seed: int) -> None:
 
 
 def all_of(machine: StateMachine) -> object:
-    space = machine._keyspace
+    space = machine.keyspace
     return visible(machine), space.users.users, space.cursors.names, space.publish_keys.count, space.sequences.memory
 
 
@@ -102,7 +102,7 @@ def test_a_damaged_backup_leaves_nothing_behind(tmp_path: Path) -> None:
 
 def test_an_edited_backup_with_right_checksums_is_refused_where_a_number_can_not_be() -> None:
     machine = some_state(1, 5)
-    machine._keyspace.forgotten[300] = 5
+    machine.keyspace.forgotten[300] = 5
     [framed] = slices_of(machine)
     encoded = msgspec.msgpack.encode
     payload = framed[FRAME.size :].replace(encoded((300, 5)), encoded((300, -1)))

@@ -18,7 +18,7 @@ from riverbus.messages import ErrorReply
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-_CHECKED = frozenset((Answered, MSet, Rename))  # without special rules, no other command is refused here
+CHECKED = frozenset((Answered, MSet, Rename))  # without special rules, no other command is refused here
 
 
 def admits_whole(session: Session) -> bool:
@@ -29,7 +29,7 @@ def admits_whole(session: Session) -> bool:
 def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
     """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
     backend = session.backend
-    for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in _CHECKED):
+    for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in CHECKED):
         if isinstance(command, Answered) and command.is_over_limit:
             assert isinstance(command.reply, ErrorReply)
             return command.reply

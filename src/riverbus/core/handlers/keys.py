@@ -7,7 +7,6 @@ operations, KEYS reads one shard after the other. SCAN's cursor names the shard 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any
 
@@ -43,10 +42,9 @@ from riverbus.core.state.work import copied_keys, searched_keys
 from riverbus.core.steps import Steps
 from riverbus.core.writes import first_error
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
-from riverbus.messages import OK, BusError, ErrorReply, Reply
+from riverbus.messages import OK, Reply
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import Written
     from riverbus.core.sessions.session import Session
 
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
@@ -114,47 +112,6 @@ def read(session: Session, command: Any) -> Reply:
 
 
 # --- of several -------------------------------------------------------------------------------------------------------
-
-
-class Gather:
-    """Gathers the replies of a command that goes to several shards. `whole` is told once, at the end. An error wins."""
-
-    def __init__(self, whole: Written, count: int, combine: Callable[[list[Reply]], Reply]) -> None:
-        self.whole = whole
-        self._outcomes: list[Reply | BusError] = [None] * count
-        self._left = count
-        self._combine = combine
-
-    def on_part(self, at: int, outcome: Reply | BusError) -> None:
-        self._outcomes[at] = outcome
-        self._left -= 1
-        if self._left:
-            return
-        for one in self._outcomes:
-            if isinstance(one, BusError):
-                self.whole.failed(one)
-                return
-        refused = [one for one in self._outcomes if type(one) is ErrorReply]
-        self.whole.written(refused[0] if refused else self._combine(self._outcomes))
-
-
-class GatheredWrite:
-    """One part (`Written`)."""
-
-    __slots__ = ("_at", "_gather")
-
-    def __init__(self, gather: Gather, at: int) -> None:
-        self._gather = gather
-        self._at = at
-
-    def written(self, reply: Reply) -> None:
-        self._gather.on_part(self._at, reply)
-
-    def failed(self, error: BusError) -> None:
-        self._gather.on_part(self._at, error)
-
-    def is_abandoned(self) -> bool:
-        return self._gather.whole.is_abandoned()
 
 
 def mget(session: Session, command: MGet) -> Reply:

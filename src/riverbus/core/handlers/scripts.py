@@ -1,4 +1,4 @@
-"""EVAL and related commands, and SCRIPT LOAD, EXISTS, FLUSH and KILL. script_runs.py runs the scripts."""
+"""EVAL and related commands, and SCRIPT LOAD, EXISTS, FLUSH and KILL. scripting/ runs the scripts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 from riverbus.commands import Eval, Order, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
-from riverbus.core.handlers.script_runs import run_scripts
+from riverbus.core.handlers.scripting.batches import run_scripts
+from riverbus.core.handlers.scripting.sources import fetch
 from riverbus.core.refusals import NO_SCRIPT_RUNS
 from riverbus.core.steps import NOTHING
 from riverbus.messages import OK, Reply
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:
-    return run_scripts(session, [command], {}, is_array=False)
+    return run_scripts(session, [command])
 
 
 def exists(session: Session, command: ScriptExists) -> Reply:
@@ -26,18 +27,15 @@ def exists(session: Session, command: ScriptExists) -> Reply:
     pending = PendingReply(session.pipeline.owner, Order.FREE)
     session.pipeline.expect(pending)
 
-    def on_answers(answers: list[bytes]) -> None:
-        for answer in census.decode_answers(answers, census.Names):
-            for script in answer.names:
-                scripts.learn(script)
+    def answer() -> None:
         if not session.is_closed:
             pending.resolve([int(scripts.get(digest) is not None) for digest in digests])
 
     unknown = [digest for digest in digests if scripts.get(digest) is None]
     if unknown:
-        session.backend.ask_peers(census.encode(census.ScriptsOf(unknown)), on_answers)
+        fetch(session, unknown, answer)
     else:
-        on_answers([])
+        answer()
     return NOTHING
 
 
@@ -52,8 +50,5 @@ def flush(session: Session, _: ScriptFlush) -> Reply:
 
 
 def kill(session: Session, _: ScriptKill) -> Reply:
-    line = session.registry.script_line
-    if line.running is None or line.interpreter is None:
-        return NO_SCRIPT_RUNS
-    line.interpreter.stop()
-    return OK
+    interpreter = session.registry.script_scheduler.interpreter
+    return OK if interpreter is not None and interpreter.stop() else NO_SCRIPT_RUNS

@@ -28,7 +28,7 @@ from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import put_together
 from riverbus.core.handlers.reads import version_of
-from riverbus.core.handlers.script_runs import SCRIPTS, one_by_one, run_scripts
+from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
 from riverbus.core.refusals import (
     DISCARD_WITHOUT_MULTI,
     EXEC_ABORTED,
@@ -108,7 +108,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     if (refusal := first_refusal(session, queued)) is not None:
         return aborted(refusal.text)
     if not set(SCRIPTS).isdisjoint(map(type, queued)):
-        return run_scripts(session, one_by_one(queued), watched, is_array=True)
+        return run_scripts(session, one_by_one(queued), watched)
     plan = atomic_plan(session, queued, watched)
     if isinstance(plan, ErrorReply):
         return plan

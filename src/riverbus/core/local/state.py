@@ -30,7 +30,7 @@ class LocalState:
 
     def push_view(self, shard: int) -> None:
         """Call it after each entry, before any session hears of that."""
-        view, keyspace = self.view, self.machines[shard]._keyspace
+        view, keyspace = self.view, self.machines[shard].keyspace
         view.levels[shard] = keyspace.store.level
         if keyspace.store.rules is not view.rules[shard]:
             view.set_rules(shard, keyspace.store.rules)

@@ -163,7 +163,7 @@ class Pipeline:
         session, outbox, inflight = self._session, self._outbox, self.inflight
         if session.is_closing:
             return 1
-        if self._exclusive is not None:
+        if self._exclusive is not None and (self.execution is None or not self.execution.admits(asked)):
             return 0
         if outbox.unsent_bytes + outbox.held_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
@@ -177,7 +177,7 @@ class Pipeline:
                 return 1 if queued is None else 1 + queued.queue_writes(session, asked, behind, at)
         command = in_database(asked, session.database) if session.database else asked
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
-        if inflight.commands or inflight.writes or session.is_blocked:
+        if (inflight.commands or inflight.writes or session.is_blocked) and self.execution is None:
             names = touched_by(command)
             if type(command) is Exec and (names := names_of_exec(session)):
                 order = _WRITE
@@ -468,6 +468,7 @@ class Pipeline:
 
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
         """`whole` is the place of EXEC's reply. Nothing else is carried out, or delivered, before it."""
+        self.execution = None  # a line of scripts begins again with each
         self.expect_alone(whole)
         self.execution = execution
         self._outbox.hold_behind(whole)

@@ -31,7 +31,7 @@ from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.monitors import Monitors
 from riverbus.core.sessions.pause import Pause
-from riverbus.core.sessions.script_line import ScriptLine
+from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.slowlog import Slowlog
@@ -60,7 +60,7 @@ class Registry(Delivery):
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users)
         self.holdings = Holdings()
-        self.script_line = ScriptLine()
+        self.script_scheduler = ScriptScheduler(self.spawn)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/edge/)

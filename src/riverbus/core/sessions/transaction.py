@@ -153,6 +153,10 @@ class Execution:
         """The bytes that the rest of the array may take."""
         return limits.OUTBOX_REPLIES_BYTES_MAX - self._reply_bytes
 
+    def admits(self, command: Command) -> bool:
+        """May the connection's next command start before this has ended?"""
+        return False
+
     def advance(self) -> None:
         """Carry out what can be, a bounded part in a turn. Never called in the middle of applying an entry."""
         session = self._session

@@ -7,33 +7,48 @@ A cheap estimate shows that most transactions are far from every limit. The othe
 keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: an estimate
 that is too low lets the shard exceed its memory a little, but never leaves a transaction half done.
 
-The versions of keys don't cover consumer groups, nor channels without a key. So a script that writes to streams is
-always rehearsed, and is a conflict unless its writes have the results that it was told (`Transaction.expected`).
+A script is a conflict if one of its stamps has changed (stamps.py). Where no stamps vouch for its writes to streams, as
+at level 6, it is rehearsed, and is a conflict unless they have the results that it was told (`Transaction.expected`).
 """
 
 from __future__ import annotations
 
-from contextlib import closing
+from xxhash import xxh3_64_intdigest
 
 from riverbus import commands, limits
-from riverbus.commands import Transaction, touched_by
+from riverbus._native import size_of
+from riverbus.commands import FACTS, Transaction, touched_by
 from riverbus.core.state import execute, replies
 from riverbus.core.state.keys.key import StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.levels import STAMPS
 from riverbus.core.state.operations import Noun
-from riverbus.core.state.rehearsal import ANY_RESULT, Rehearsal, digest_of
+from riverbus.core.state.overlay import Overlay
 from riverbus.core.state.replies import Outcome
+from riverbus.core.state.stamps import stamp_of
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply
 
 LIMIT_ERRORS = (replies.TOO_LONG, replies.TOO_MANY_GROUPS, replies.TOO_MANY_CONSUMERS)
+ANY_RESULT = 0  # in place of a digest: any result but an error will do
 
 _WRITE_COST = 4096  # more than a write takes beside its value: a name, a key, a channel, a group or a producer
+_ITEM_COST = 256  # the same for each field of a command, and for each item of a field
 _MAKE_CONSUMERS = (commands.XAutoClaim, commands.XClaim, commands.XGroupCreateConsumer, commands.XReadGroup)
+_IDLE_FIELDS: dict[type, str] = {
+    commands.XAutoClaim: "min_idle_ms",
+    commands.XClaim: "min_idle_ms",
+    commands.XReadGroup: "claim_ms",
+}
 _LIMITED = frozenset((commands.Append, commands.XGroupCreate, *_MAKE_CONSUMERS))
 
 
 def execute_whole(space: Keyspace, noun: Transaction) -> Outcome:
     """Like `execute`, but all or nothing."""
+    for name, stamp in noun.stamps:
+        if not stamp_of(space, name, space.time_ms).startswith(stamp):
+            return NULL_ARRAY
+    if noun.stamps and not _IDLE_FIELDS.keys().isdisjoint(map(type, noun.commands)):
+        noun = noun._replace(commands=tuple(_delayed(each, space.time_ms - noun.time_ms) for each in noun.commands))
     if (refusal := refusal_of(space, noun)) is not None:
         return refusal
     space.is_admitted = True
@@ -43,38 +58,75 @@ def execute_whole(space: Keyspace, noun: Transaction) -> Outcome:
         space.is_admitted = False
 
 
+def _delayed(command: Noun, delay_ms: int) -> Noun:
+    """A claim takes the entries that were idle for long enough when its script ran."""
+    field = _IDLE_FIELDS.get(type(command))
+    if field is None or not (idle_ms := getattr(command, field)):
+        return command
+    return command._replace(**{field: max(0, idle_ms + delay_ms)})
+
+
 def refusal_of(space: Keyspace, noun: Transaction) -> Reply:
     """None if it is admitted, NULL_ARRAY for a conflict, or else an error. The replicated state does not change."""
     if not needs_rehearsal(space, noun):
         return None
     if execute.has_conflict(space, noun):
         return NULL_ARRAY
-    with closing(Rehearsal(space.store.rules)) as rehearsal:
-        writes = [command for command in noun.commands if not execute.is_read(command)]
-        for command in writes:
-            for name in touched_by(command):
-                rehearsal.take(name, space, space.time_ms)
-        if not noun.ignores_memory:
-            rehearsal.limit_memory(space)
-        expected = iter(noun.expected)
-        for command in writes:
-            outcome, digest = rehearsal.outcome(command), next(expected, None)
-            if rehearsal.is_out_of_memory:
-                space.store.cut.refuse()
-                return replies.OUT_OF_MEMORY
-            if type(outcome) is ErrorReply and (outcome in LIMIT_ERRORS or digest == ANY_RESULT):
-                return outcome
-            if digest not in (None, ANY_RESULT) and digest != digest_of(outcome):
-                return NULL_ARRAY
+    overlay, writes = Overlay(space), [command for command in noun.commands if not execute.is_read(command)]
+    for name in dict.fromkeys(name for command in writes for name in touched_by(command)):
+        overlay.borrow(name, space)
+    if not noun.ignores_memory:
+        overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
+    expected, unflushed = iter(noun.expected), {None, *range(limits.DATABASES)}
+    for command in writes:
+        if isinstance(command, commands.FlushAll | commands.FlushDatabase) and unflushed:
+            _count_flush(space, overlay, command, unflushed)
+        elif isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
+            overlay.take(command.channel)  # an expired key of that name frees its memory
+        single = Transaction((), (command,)) if isinstance(command, commands.Publish) else command
+        outcome, digest = execute.execute(overlay, single), next(expected, None)
+        if overlay.store.cut.refused:
+            space.store.cut.refuse()
+            return replies.OUT_OF_MEMORY
+        if type(outcome) is ErrorReply and (outcome in LIMIT_ERRORS or digest == ANY_RESULT):
+            return outcome
+        if digest not in (None, ANY_RESULT) and digest != digest_of(outcome):
+            return NULL_ARRAY
     return None
+
+
+def _count_flush(space: Keyspace, overlay: Overlay, command: Noun, unflushed: set[int | None]) -> None:
+    """A flush also frees the keys that were not copied. `unflushed` has databases, and None for the whole shard."""
+    if isinstance(command, commands.FlushAll) or space.sizes(command.database)[0] == space.count > 0:
+        overlay.store.explicit_bytes = space.memory - space.bytes + overlay.bytes
+        unflushed.clear()
+    elif command.database in unflushed and space.sizes(command.database)[0]:
+        unflushed.remove(command.database)
+        for key in space.of(command.database, (key for part in space.partitions for key in part.values())):
+            if key.name not in overlay.store.sources:
+                channel = space.store.get(key.name) if isinstance(key, StreamKey) else None
+                overlay.store.explicit_bytes -= key.memory + (0 if channel is None else channel.memory())
+
+
+def digest_of(outcome: Outcome) -> int:
+    """A number for the result of a write, above `ANY_RESULT`. Idle times, which change by themselves, don't count."""
+    if isinstance(outcome, commands.Pairs):  # XREADGROUP with CLAIM
+        outcome = [[entry[0] for entry in entries] for _, entries in outcome.items if isinstance(entries, list)]
+    return 1 + xxh3_64_intdigest(b" ".join(b"%d" % number for number in replies.effect_of(outcome))) // 4
 
 
 def needs_rehearsal(space: Keyspace, noun: Transaction) -> bool:
     if noun.expected:
         return True
-    store, growth, converted = space.store, 0, set[bytes]()
-    for command in noun.commands:
-        growth += _growth(space, command, converted)
+    store, converted = space.store, set[bytes]()  # names whose channel may become a stream
+    if store.level < STAMPS:
+        growth = sum([_growth_at_level_6(space, command, converted) for command in noun.commands])
+    else:
+        growth = size_of(noun.commands, _ITEM_COST) + _WRITE_COST * len(noun.commands)
+        if store.memory_bytes + growth > store.memory_max:
+            for command in noun.commands:
+                if type(command) is not commands.Publish or command.kind == XADD:
+                    converted.update(FACTS[type(command)].keys_of(command))
     for channel in map(store.get, converted):
         if channel is not None and not channel.is_explicit:
             growth += channel.memory()
@@ -83,8 +135,8 @@ def needs_rehearsal(space: Keyspace, noun: Transaction) -> bool:
     return not _LIMITED.isdisjoint(map(type, noun.commands)) and _is_near_a_limit(space, noun, growth)
 
 
-def _growth(space: Keyspace, command: Noun, streams: set[bytes]) -> int:
-    """The memory that a command may ask for. Adds the names that may become streams to `streams`."""
+def _growth_at_level_6(space: Keyspace, command: Noun, streams: set[bytes]) -> int:
+    """Never changes, as it decides what old entries do. Adds the names that may become streams to `streams`."""
     match command:
         case commands.SetString() | commands.Append():
             return _WRITE_COST + len(command.value)

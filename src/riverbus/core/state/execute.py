@@ -9,7 +9,7 @@ A transaction is one noun: nothing comes between its commands, and none of them 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from inspect import isfunction
+from inspect import getmodule, isfunction
 from types import UnionType
 from typing import Any, get_type_hints
 
@@ -98,3 +98,5 @@ def _transaction(space: Keyspace, noun: Transaction) -> Outcome:
 
 WRITES: dict[type[Noun], Write] = _by_noun(2) | {Transaction: _transaction}
 _READS: dict[type[Noun], Read] = _by_noun(3)
+# The commands that may use the entries or groups of a stream. All others treat it as any key.
+ON_STREAMS = frozenset(noun for noun, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)

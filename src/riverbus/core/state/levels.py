@@ -28,6 +28,7 @@ FITTED_BUDGET = 6  # from this level on, nodes say how much they can retain, and
 STREAM_ORIGINS = 6  # from this level on, a stream remembers whether it began as a channel or with XADD
 KNOWN_GUARDS = 6  # from this level on, backups and data directories say which settings kept strangers out
 DERIVED_NODES = 7  # from this level on, a trim with `~` derives the size of a node from the stream
+STAMPS = 7  # from this level on, stamps validate a script, and a conflict reserves its keys
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

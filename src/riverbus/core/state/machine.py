@@ -36,7 +36,6 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.places import PagePlaces
-from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.roster import Roster
 from riverbus.core.state.rules import ChannelRule, Rules
@@ -67,7 +66,7 @@ class StateMachine:
 
     def __init__(self, rules: Rules, applied_index: int = 0) -> None:
         self._store = Store(rules)
-        self._keyspace = Keyspace(self._store)
+        self.keyspace = Keyspace(self._store)
         self.applied_index = applied_index
         self.time_ms = 0
         self.running_hash = bytes(16)
@@ -84,7 +83,7 @@ class StateMachine:
             self.applied_index = index
             return AppliedEntry(self.time_ms, [])
         entry = decode_entry(data)
-        store, keyspace = self._store, self._keyspace
+        store, keyspace = self._store, self.keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
         generation, flushes, memory_before = store.generation, store.flushes, store.memory_bytes
         keyspace.index, keyspace.wants_events = index, wants_events
@@ -125,15 +124,15 @@ class StateMachine:
 
         It may be too early, but never too late. At or before `time_ms` it means: propose an entry at once.
         """
-        if self._keyspace.has_flushed:
+        if self.keyspace.has_flushed:
             return self.time_ms
-        due_ms, key_ms = self._store.next_due_ms(self.time_ms), self._keyspace.next_expiry_ms
+        due_ms, key_ms = self._store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
 
     @property
     def next_key_expiry_ms(self) -> int | None:
         """Like `next_expiry_ms`, but only for keys."""
-        return self._keyspace.next_expiry_ms
+        return self.keyspace.next_expiry_ms
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -142,50 +141,46 @@ class StateMachine:
 
         If it is behind the time of the entries, their time counts.
         """
-        return query(self._keyspace, noun, max(now_ms, self.time_ms))
+        return query(self.keyspace, noun, max(now_ms, self.time_ms))
 
     def query_in_steps(self, noun: Noun, now_ms: int) -> Steps:
         """Like `query`, but in several steps. Entries may be applied between them."""
-        return query_in_steps(self._keyspace, noun, max(now_ms, self.time_ms))
-
-    def lend(self, name: bytes, rehearsal: Rehearsal, now_ms: int) -> None:
-        """Copies a key for commands that are tried out."""
-        rehearsal.take(name, self._keyspace, max(now_ms, self.time_ms))
+        return query_in_steps(self.keyspace, noun, max(now_ms, self.time_ms))
 
     def refusal_of(self, noun: Transaction) -> Reply:
         """See admission.py."""
-        return refusal_of(self._keyspace, noun)
+        return refusal_of(self.keyspace, noun)
 
     def admission_work(self, noun: Transaction) -> int:
         """The work of the rehearsal that the transaction would need now."""
-        return rehearsal_work(self._keyspace, noun) if needs_rehearsal(self._keyspace, noun) else 0
+        return rehearsal_work(self.keyspace, noun) if needs_rehearsal(self.keyspace, noun) else 0
 
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""
-        return self._keyspace.version(name, max(now_ms, self.time_ms))
+        return self.keyspace.version(name, max(now_ms, self.time_ms))
 
     def copied_bytes(self, noun: Noun, name: bytes) -> int:
         """See work.py."""
-        return copied_bytes(self._keyspace, noun, name)
+        return copied_bytes(self.keyspace, noun, name)
 
     def field_counts(self, noun: Noun, name: bytes) -> list[int]:
         """See work.py."""
-        return field_counts(self._keyspace, noun, name)
+        return field_counts(self.keyspace, noun, name)
 
     def group_work(self, noun: Noun, name: bytes, regrouped: int) -> int:
         """See work.py."""
-        return group_work(self._keyspace, noun, name, regrouped)
+        return group_work(self.keyspace, noun, name, regrouped)
 
     def group_count(self, name: bytes) -> int:
-        key = self._keyspace.find(name)
+        key = self.keyspace.find(name)
         return len(key.groups) if isinstance(key, StreamKey) else 0
 
     def is_stream(self, name: bytes) -> bool:
-        return isinstance(self._keyspace.see(name, self.time_ms), StreamKey)
+        return isinstance(self.keyspace.see(name, self.time_ms), StreamKey)
 
     def is_xadd_stream(self, name: bytes) -> bool:
         """True for a stream, unless it is a channel that a consumer group shares."""
-        key = self._keyspace.see(name, self.time_ms)
+        key = self.keyspace.see(name, self.time_ms)
         if not isinstance(key, StreamKey) or (channel := self._store.get(name)) is None:
             return False
         if key.is_channel is not None:
@@ -195,7 +190,7 @@ class StateMachine:
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""
-        key = self._keyspace.see(name, max(now_ms, self.time_ms))
+        key = self.keyspace.see(name, max(now_ms, self.time_ms))
         if key is None:
             return None
         channel = self._store.get(name) if isinstance(key, StreamKey) else None
@@ -203,37 +198,37 @@ class StateMachine:
 
     @property
     def users(self) -> AclState:
-        return self._keyspace.users
+        return self.keyspace.users
 
     @property
     def settings(self) -> Mapping[bytes, bytes]:
         """The settings that CONFIG SET has changed for all nodes. Only shard 0 has them."""
-        return self._keyspace.settings
+        return self.keyspace.settings
 
     @property
     def attendance(self) -> Attendance:
         """Which members are present in the shard's channels."""
-        return self._keyspace.attendance
+        return self.keyspace.attendance
 
     @property
     def hooks(self) -> HookQueue:
         """The hooks of the shard's channels that wait to be posted to webhooks."""
-        return self._keyspace.hooks
+        return self.keyspace.hooks
 
     @property
     def pages(self) -> PagePlaces:
         """The places of the pages that resume by a name which belongs to this shard."""
-        return self._keyspace.pages
+        return self.keyspace.pages
 
     @property
     def cursors(self) -> Cursors:
         """The places of subscribers with a durable name."""
-        return self._keyspace.cursors
+        return self.keyspace.cursors
 
     @property
     def roster(self) -> Roster | None:
         """The roster, which only shard 0 has. None while the founders are the members."""
-        return self._keyspace.roster
+        return self.keyspace.roster
 
     @property
     def level(self) -> int:
@@ -243,19 +238,19 @@ class StateMachine:
     @property
     def erased(self) -> int:
         """The index of the entry that erased messages last."""
-        return self._keyspace.erased
+        return self.keyspace.erased
 
     @property
     def key_count(self) -> int:
-        return self._keyspace.count
+        return self.keyspace.count
 
     def keys_of_partition(self, number: int) -> Collection[Key]:
         """The keys whose `crc32(name) % PARTITIONS` is this number, also those that have expired."""
-        return self._keyspace.partitions[number].values()
+        return self.keyspace.partitions[number].values()
 
     def key_counts(self, database: int) -> tuple[int, int]:
         """How many keys the database has, and how many of them expire."""
-        return self._keyspace.sizes(database)
+        return self.keyspace.sizes(database)
 
     # --- figures ------------------------------------------------------------------------------------------------------
 
@@ -422,17 +417,17 @@ class StateMachine:
     @property
     def is_flushing(self) -> bool:
         """Do entries still free keys that FLUSHALL deleted? Then no snapshot may begin."""
-        return bool(self._keyspace.flushed)
+        return bool(self.keyspace.flushed)
 
     def begin_snapshot(self) -> SnapshotWriter:
         """A snapshot of the state as it is now, written while entries are applied. There may be one at a time."""
-        return SnapshotWriter(self._keyspace, self.applied_index, self.time_ms, self.running_hash)
+        return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash)
 
     @classmethod
     def restored(cls, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> StateMachine:
         """The state that `Restore` has read."""
         machine = cls.__new__(cls)
-        machine._store, machine._keyspace = keyspace.store, keyspace
+        machine._store, machine.keyspace = keyspace.store, keyspace
         machine.applied_index = applied_index
         machine.time_ms = time_ms
         machine.running_hash = running_hash
@@ -441,8 +436,8 @@ class StateMachine:
 
     def settle(self) -> None:
         """Frees at once what FLUSHALL deleted, so that a snapshot can begin. Only for a state that nobody serves."""
-        while self._keyspace.has_flushed:
-            self._keyspace.discard_some()
+        while self.keyspace.has_flushed:
+            self.keyspace.discard_some()
 
     @property
     def tear_count(self) -> int:
@@ -458,12 +453,12 @@ class StateMachine:
         Like any new cluster, it begins at the highest level that its only node knows.
         """
         self._store.tears.due_since = self.time_ms
-        self._keyspace.level, self._keyspace.roster, self._keyspace.erased = LEVEL, None, 0
+        self.keyspace.level, self.keyspace.roster, self.keyspace.erased = LEVEL, None, 0
 
     def release_some(self) -> bool:
         """Frees a part of a state that another one has replaced. False once nothing is left."""
-        return release_some(self._keyspace)
+        return release_some(self.keyspace)
 
     def invariants(self) -> None:
-        self._store.invariants(self._keyspace.memory)
-        self._keyspace.invariants()
+        self._store.invariants(self.keyspace.memory)
+        self.keyspace.invariants()

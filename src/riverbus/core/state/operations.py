@@ -46,6 +46,8 @@ class _TransactionParts(NamedTuple):
     commands: tuple[tuple[int, msgspec.Raw], ...]
     expected: tuple[Count, ...] = ()
     ignores_memory: bool = False
+    stamps: tuple[tuple[Name, Name], ...] = ()
+    time_ms: Count = 0
 
 
 def _decode_ack(noun: type[Noun], decode: Callable[[bytes], Noun], fields: bytes) -> Noun:
@@ -77,12 +79,12 @@ def _is_of_at_home(noun: Noun) -> bool:
 
 
 def _encode_transaction(noun: Transaction) -> bytes:
-    parts = noun.watched, [(CODES[type(each)], each) for each in noun.commands], noun.expected, noun.ignores_memory
-    return _encode(parts if noun.expected or noun.ignores_memory else parts[:2])  # as levels below 6 read it
+    parts = noun.watched, [(CODES[type(each)], each) for each in noun.commands], *noun[2:]
+    return _encode(parts if noun.stamps else parts[: 4 if any(noun[2:]) else 2])  # as lower levels read it
 
 
 def _decode_transaction(data: bytes) -> Transaction:
-    watched, parts, expected, ignores_memory = _decode_parts(data)
+    watched, parts, *conditions = _decode_parts(data)
     decoded = []
     for code, fields in parts:
         try:
@@ -92,7 +94,7 @@ def _decode_transaction(data: bytes) -> Transaction:
                 check(command)
         except (KeyError, ValueError) as error:
             raise explain(code, bytes(fields), error) from error
-    return tuple.__new__(Transaction, (watched, tuple(decoded), expected, ignores_memory))
+    return tuple.__new__(Transaction, (watched, tuple(decoded), *conditions))
 
 
 def explain(code: int | None, fields: bytes, error: BaseException) -> BaseException:

@@ -71,7 +71,6 @@ _MAY_SEARCH = frozenset((BusAck, XAckDel, XAdd, XDelEx, XGroupDelConsumer, XRead
 _OF_RUN = 16  # so many messages of a run take as long as one write
 _OF_PENDING_READ = 32  # a guess: how many entries are pending, and how large they are, is not known here
 _OF_DROPPING = 256  # BUS.ACK without ids: chunks that it may drop
-_OF_REHEARSAL = 64  # to make its empty state
 _OF_ASKING = 8  # so many times a group is asked about an id in the time of one write
 _OF_SEARCH = 256  # so many pending entries are searched for those of a consumer in the time of one write
 
@@ -108,7 +107,7 @@ def rehearsal_work(space: Keyspace, noun: Transaction) -> int:
     """A rehearsal copies the keys with their groups and consumers, and carries out each write once more."""
     keys = map(space.find, {name for command in noun.commands for name in touched_by(command)})
     groups = [group for key in keys if isinstance(key, StreamKey) for group in key.groups.values()]
-    return _OF_REHEARSAL + work_of(noun) + sum(1 + len(group.consumers) // 4 for group in groups)
+    return work_of(noun) + sum(1 + len(group.consumers) // 4 for group in groups)
 
 
 def searched_keys(noun: Noun) -> tuple[bytes, ...]:

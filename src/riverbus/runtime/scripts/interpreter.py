@@ -1,22 +1,27 @@
 """Runs a node's scripts in another process (sandbox.py), which begins with the first script.
 
-So nothing that a script does can stop the node, or hold it up: a script that takes too long ends its process.
+Scripts run concurrently, and one frame in each direction carries the messages of all. A script that takes too much time
+or memory ends the process, so it cannot hold up the node. If several scripts were running, each runs again exclusively,
+and only the one that ends the process again fails.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from importlib.util import find_spec
+from itertools import count
 from signal import SIGPROF
 from struct import Struct
-from typing import NamedTuple, cast
+from time import monotonic
+from typing import cast
 
-import hiredis
+from msgspec import msgpack
 
-from riverbus.commands import Command, Eval, ScriptLoad
-from riverbus.core.ports import Caller
+from riverbus.core.interpreter import Caller, Script
 from riverbus.limits import SCRIPT_CPU_S, SCRIPT_MEMORY_BYTES, SCRIPT_SILENT_S
 from riverbus.messages import Encoded, ErrorReply, Reply
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
@@ -30,12 +35,11 @@ _TOO_LONG = ErrorReply(
 )
 _SILENT = ErrorReply("ERR the script was ended: its interpreter did not go on. Nothing of it was carried out")
 _FAILED = ErrorReply("ERR the script was ended: it took too much memory. Nothing of it was carried out")
+_SLICE_S = 0.002  # the commands of scripts get so much of one turn
+_CONCURRENT_MAX = 256
 
-
-class _Job(NamedTuple):
-    request: bytes
-    is_read_only: bool
-    caller: Caller
+_Request = tuple[int, bytes, list[bytes]]  # a script's number, and a request as sandbox.lua describes it
+_decode = msgpack.Decoder(list[_Request]).decode
 
 
 def is_available() -> bool:
@@ -43,44 +47,38 @@ def is_available() -> bool:
 
 
 class ScriptProcess(asyncio.SubprocessProtocol):
-    """Implements `Interpreter` of core/ports.py. `take` gives the engine an input, within a turn."""
+    """Implements `Interpreter`. `take` gives the engine an input, within a turn."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, take: Callable[..., None]) -> None:
         self._loop = loop
         self._take = take
-        self._encoders = {b"c": Resp2Encoder(), b"C": Resp3Encoder()}
-        self._encode = self._encoders[b"c"].encode
+        self._encoders = {b"c": Resp2Encoder().encode, b"C": Resp3Encoder().encode}
         self._process: asyncio.SubprocessTransport | None = None
         self._starting: asyncio.Task[None] | None = None
         self._ended: asyncio.Future[None] | None = None
+        self._numbers = count()
+        self._queued: deque[tuple[Script, Caller]] = deque()
+        self._running: dict[int, tuple[Script, Caller]] = {}
+        self._is_exclusive = False  # the script that started last
         self._received = bytearray()
-        self._job: _Job | None = None
-        self._is_ready = False  # it waits for a script
-        self._patience: asyncio.TimerHandle | None = None  # while the process has the word
+        self._requests: deque[_Request] = deque()
+        self._outgoing: list[tuple[int, object]] = []
+        self._is_exchange_due = False
+        self._unanswered = 0  # messages that were sent: each leads to one request
+        self._heard_at = 0.0
+        self._watchdog: asyncio.TimerHandle | None = None
         self._reason: ErrorReply | None = None  # why it was killed
 
     # --- Interpreter --------------------------------------------------------------------------------------------------
 
-    def run(self, command: Eval | ScriptLoad, digest: bytes, script: bytes, protocol: int, caller: Caller) -> None:
-        assert self._job is None, "one script at a time"
-        is_eval = isinstance(command, Eval)
-        fields = [b"run" if is_eval else b"load", digest, script, b"%d" % protocol, b"0"]
-        if isinstance(command, Eval):
-            fields[-1:] = [b"%d" % len(command.keys), *command.keys, *command.arguments]
-        self._job = _Job(self._encode(fields), isinstance(command, Eval) and command.is_read_only, caller)
-        if self._is_ready:
-            self._begin(self._job)
-        elif self._process is None and self._starting is None:
-            self._starting = self._loop.create_task(self._start(), name="script interpreter")
+    def run(self, script: Script, caller: Caller) -> None:
+        self._queued.append((script, caller))
+        self._want_exchange()
 
-    def stop(self) -> None:
-        if self._job is not None:
+    def stop(self) -> bool:
+        if self._running:
             self._kill(_KILLED)
-
-    def _kill(self, reason: ErrorReply) -> None:
-        if self._process is not None:
-            self._reason = reason
-            self._process.kill()
+        return bool(self._running)
 
     # --- the process --------------------------------------------------------------------------------------------------
 
@@ -91,106 +89,136 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             await self._loop.subprocess_exec(lambda: self, *program, stderr=asyncio.subprocess.DEVNULL)
         except OSError as error:  # no memory, or too many processes
             self._ended.set_result(None)
-            self._stop_job(ErrorReply(f"ERR the interpreter of scripts can't start: {error.strerror}"))
+            refusal = ErrorReply(f"ERR the interpreter of scripts can't start: {error.strerror}")
+            while self._queued:
+                self._take(self._queued.popleft()[1].stopped, refusal)
         finally:
             self._starting = None
+            self._want_exchange()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._process = cast(asyncio.SubprocessTransport, transport)  # uvloop's is of a class of its own
-        self._wait_for_word()
 
-    def _wait_for_word(self) -> None:
-        self._hear()
-        self._patience = self._loop.call_later(SCRIPT_SILENT_S, self._kill, _SILENT)
+    def _kill(self, reason: ErrorReply) -> None:
+        if self._process is not None:
+            self._reason = reason
+            self._process.kill()
 
-    def _hear(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
-
-    def pipe_data_received(self, fd: int, data: bytes | str) -> None:
-        assert isinstance(data, bytes)
-        received = self._received
-        received += data
-        while len(received) >= _SIZE.size:
-            end = _SIZE.size + _SIZE.unpack_from(received)[0]
-            if len(received) < end:
-                return
-            text = bytes(received[_SIZE.size : end])
-            del received[:end]
-            self._hear()
-            self._on_text(text[:1], text[1:])
+    def _watch(self) -> None:
+        """Kills a process that owes an answer for too long."""
+        left_s = self._heard_at + SCRIPT_SILENT_S - monotonic()
+        self._watchdog = self._loop.call_later(left_s, self._watch) if self._unanswered and left_s > 0 else None
+        if self._unanswered and left_s <= 0:
+            self._kill(_SILENT)
 
     def process_exited(self) -> None:
         assert self._process is not None
         assert self._ended is not None
-        code = self._process.get_returncode()
+        error = self._reason or (_TOO_LONG if self._process.get_returncode() == -SIGPROF else _FAILED)
         self._process.close()
-        self._process = None
-        self._is_ready = False
-        self._received.clear()
-        self._hear()
         self._ended.set_result(None)
-        reason, self._reason = self._reason, None
-        self._stop_job(reason or (_TOO_LONG if code == -SIGPROF else _FAILED))
-
-    def _send(self, text: bytes) -> None:
-        if self._process is not None and (pipe := self._process.get_pipe_transport(0)) is not None:
-            cast(asyncio.WriteTransport, pipe).write(_SIZE.pack(len(text)) + text)
-            self._wait_for_word()
+        running, self._running = self._running, {}
+        self._process, self._reason, self._unanswered = None, None, 0
+        for buffer in (self._received, self._requests, self._outgoing):
+            buffer.clear()
+        for script, caller in running.values():
+            is_guilty = script.is_exclusive or (len(running) == 1 and error is not _FAILED)  # garbage may be another's
+            self._take(caller.stopped, error if is_guilty else None)
+        self._want_exchange()
 
     async def close(self) -> None:
-        self._job = None
+        self._queued.clear()
+        self._running.clear()
+        self._requests.clear()
         if self._starting is not None:
             await self._starting
-        if self._process is not None:
-            self._process.kill()
+        self._kill(_KILLED)
         if self._ended is not None:
             await self._ended
+        if self._watchdog is not None:
+            self._watchdog.cancel()
 
-    # --- scripts ------------------------------------------------------------------------------------------------------
+    # --- the exchange -------------------------------------------------------------------------------------------------
 
-    def _begin(self, job: _Job) -> None:
-        self._is_ready = False
-        self._send(job.request)
-
-    def _on_text(self, kind: bytes, text: bytes) -> None:
-        job = self._job
-        if kind != b"d":
-            if job is not None:
-                self._take(self._call, job, kind, text)
+    def pipe_data_received(self, fd: int, data: bytes | str) -> None:
+        assert isinstance(data, bytes)
+        if self._process is None or self._reason is not None:
             return
-        self._is_ready = True
-        if not text:  # it has just started
-            if job is not None:
-                self._begin(job)
-        elif text.startswith(b"-"):
-            self._end_job(ErrorReply(text[1:-2].decode("utf-8", "surrogateescape")))
-        else:
-            self._end_job(Encoded(text))
+        received = self._received
+        received += data
+        self._heard_at = monotonic()
+        while len(received) >= _SIZE.size and len(received) >= (end := _SIZE.size + _SIZE.unpack_from(received)[0]):
+            requests = _decode(received[_SIZE.size : end])
+            del received[:end]
+            self._unanswered -= len(requests)
+            self._requests += requests
+        if not self._is_exchange_due:
+            self._is_exchange_due = True
+            self._exchange()
 
-    def _call(self, job: _Job, kind: bytes, text: bytes) -> None:
-        reader = hiredis.Reader()
-        reader.feed(text)
-        if kind == b"a":
-            asked = noun_to_check(reader.gets())
-            self._send(self._encode(asked if isinstance(asked, ErrorReply) else int(job.caller.is_allowed(asked))))
+    def _want_exchange(self) -> None:
+        if not self._is_exchange_due:
+            self._is_exchange_due = True
+            self._loop.call_soon(self._exchange)
+
+    def _exchange(self) -> None:
+        if self._requests:
+            self._take(self._serve)
+        self._is_exchange_due = False
+        if self._starting is not None or self._reason is not None:
             return
-        encoder = self._encoders[kind]
-        command: Command = noun_in_script(reader.gets(), job.is_read_only)
+        if self._process is not None:
+            self._admit()
+            self._send(cast(asyncio.WriteTransport, self._process.get_pipe_transport(0)))
+        elif self._queued:
+            self._starting = self._loop.create_task(self._start(), name="script interpreter")
 
-        def answer(reply: Reply) -> None:
-            if self._job is job:
-                self._send(encoder.encode(reply))
+    def _admit(self) -> None:
+        while self._queued and len(self._running) < _CONCURRENT_MAX:
+            script = self._queued[0][0]
+            if self._running and (script.is_exclusive or self._is_exclusive):
+                return
+            number, self._is_exclusive = next(self._numbers), script.is_exclusive
+            self._running[number] = self._queued.popleft()
+            inputs = () if script.call is None else (script.call.keys, script.call.arguments)
+            self._outgoing.append((number, (script.text, script.digest, script.protocol, script.is_exclusive, inputs)))
 
-        job.caller.call(command, answer)
+    def _send(self, pipe: asyncio.WriteTransport) -> None:
+        if not self._outgoing or pipe.is_closing():
+            return
+        if not self._unanswered:
+            self._heard_at = monotonic()
+        self._unanswered += len(self._outgoing)
+        frame, self._outgoing = msgpack.encode(self._outgoing), []
+        pipe.write(_SIZE.pack(len(frame)) + frame)
+        if self._watchdog is None:
+            self._watch()
 
-    def _stop_job(self, error: ErrorReply) -> None:
-        job, self._job = self._job, None
-        if job is not None:
-            self._take(job.caller.stopped, error)
+    def _serve(self) -> None:
+        end = monotonic() + _SLICE_S
+        while self._requests:
+            number, kind, words = self._requests.popleft()
+            script, caller = self._running[number]
+            if (encode := self._encoders.get(kind)) is not None:
+                caller.call(noun_in_script(words, script.is_read_only), partial(self._answer, number, encode))
+            elif kind == b"a":
+                asked = noun_to_check(words)
+                reply = asked if isinstance(asked, ErrorReply) else int(caller.is_allowed(asked))
+                self._answer(number, self._encoders[b"c"], reply)
+            else:
+                del self._running[number]
+                if kind == b"x":
+                    caller.stopped(None)
+                elif words[0].startswith(b"-"):
+                    caller.ended(ErrorReply(words[0][1:-2].decode("utf-8", "surrogateescape")))
+                else:
+                    caller.ended(Encoded(words[0]))
+            if monotonic() > end:
+                self._loop.call_soon(self._want_exchange)
+                return
 
-    def _end_job(self, reply: Reply) -> None:
-        job, self._job = self._job, None
-        if job is not None:
-            self._take(job.caller.ended, reply)
+    def _answer(self, number: int, encode: Callable[[Reply], bytes], reply: Reply) -> None:
+        if number in self._running:
+            self._outgoing.append((number, encode(reply)))
+            if not self._is_exchange_due:
+                self._want_exchange()

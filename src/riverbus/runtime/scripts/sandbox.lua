@@ -1,11 +1,14 @@
--- What a script sees. It gets `exchange`, which gives the node a text and returns the node's next one, `sha1hex`,
--- `rand48`, and the libraries of cjson.lua and libraries.lua.
--- Nothing else leads out of here, and a script reaches none of them: it has copies of harmless functions, made anew.
+-- What a script sees. It gets `exchange`, which sends the node a request and waits for the reply, `sha1hex`, `rand48`,
+-- and the libraries of cjson.lua and libraries.lua. A script reaches none of them: it has copies of harmless functions.
 --
--- Texts are in RESP. To the node: "c" and a command (RESP2), "C" and a command (RESP3), "a" and a command whose
--- permission is asked, or "d" and what a script returned.
--- From it: the reply of the command, or the next script as an array: what to do, digest, script, protocol, number of
--- keys, keys and arguments.
+-- This returns `start` and `continue`. Each runs one script up to its next request, which is one of:
+--   "c" or "C", arguments   a command, to be answered in RESP2 or RESP3
+--   "a", arguments          may the user run this command?
+--   "d", RESP               the script has ended with this reply
+--   "x"                     the script must run again, exclusively
+--
+-- Concurrent scripts are coroutines. Lua 5.1 can't yield from a metamethod or a callback of `gsub`, and all scripts share
+-- one heap. So a script that calls a command there, has coroutines of its own or lacks memory runs exclusively instead.
 
 local exchange, sha1hex, rand48, new_cjson, bit, struct, cmsgpack = ...
 local assert, error, ipairs, next, pairs, pcall, select = assert, error, ipairs, next, pairs, pcall, select
@@ -13,6 +16,10 @@ local setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall = setfenv,
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local concat, floor, ceil, modf = table.concat, math.floor, math.ceil, math.modf
 local compile, collect, frame = loadstring, collectgarbage, debug.getinfo
+local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
+
+local NO_MEMORY, NO_YIELD = "not enough memory", "attempt to yield across metamethod/C-call boundary"
+local job -- the state of the running script: see `start`
 
 -- --- RESP ------------------------------------------------------------------------------------------------------------
 
@@ -89,9 +96,6 @@ local function number_text(number)
   return format("%.17g", number)
 end
 
--- The protocols of the client and, where it matters, of what the script has asked for with redis.setresp.
-local client_protocol, protocol
-
 local write
 
 local function write_pairs(items, parts)
@@ -103,7 +107,7 @@ local function write_pairs(items, parts)
     write(key, parts)
     write(value, parts)
   end
-  parts[start] = client_protocol == 3 and "%" .. count .. "\r\n" or "*" .. 2 * count .. "\r\n"
+  parts[start] = job.client_protocol == 3 and "%" .. count .. "\r\n" or "*" .. 2 * count .. "\r\n"
 end
 
 local function write_set(items, parts)
@@ -114,7 +118,7 @@ local function write_set(items, parts)
     count = count + 1
     write(item, parts)
   end
-  parts[start] = (client_protocol == 3 and "~" or "*") .. count .. "\r\n"
+  parts[start] = (job.client_protocol == 3 and "~" or "*") .. count .. "\r\n"
 end
 
 local function write_table(value, parts)
@@ -124,18 +128,18 @@ local function write_table(value, parts)
     parts[#parts + 1] = "+" .. one_line(value.ok) .. "\r\n"
   elseif type(value.double) == "number" then
     local text = number_text(value.double)
-    parts[#parts + 1] = client_protocol == 3 and "," .. text .. "\r\n" or bulk(text)
+    parts[#parts + 1] = job.client_protocol == 3 and "," .. text .. "\r\n" or bulk(text)
   elseif type(value.map) == "table" then
     write_pairs(value.map, parts)
   elseif type(value.set) == "table" then
     write_set(value.set, parts)
   elseif type(value.big_number) == "string" then
     local text = one_line(value.big_number)
-    parts[#parts + 1] = client_protocol == 3 and "(" .. text .. "\r\n" or bulk(text)
+    parts[#parts + 1] = job.client_protocol == 3 and "(" .. text .. "\r\n" or bulk(text)
   elseif type(value.verbatim_string) == "table" then
     local text = tostring(value.verbatim_string.string)
     local kind = sub(tostring(value.verbatim_string.format) .. "txt", 1, 3)
-    parts[#parts + 1] = client_protocol == 3 and "=" .. #text + 4 .. "\r\n" .. kind .. ":" .. text .. "\r\n" or bulk(text)
+    parts[#parts + 1] = job.client_protocol == 3 and "=" .. #text + 4 .. "\r\n" .. kind .. ":" .. text .. "\r\n" or bulk(text)
   else
     local count = 0
     while value[count + 1] ~= nil do count = count + 1 end
@@ -153,12 +157,12 @@ function write(value, parts)
     parts[#parts + 1] = ":" .. (whole == whole and format("%d", whole) or "0") .. "\r\n"
   elseif kind == "table" then
     write_table(value, parts)
-  elseif kind == "boolean" and protocol == 3 then
-    parts[#parts + 1] = client_protocol == 3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
+  elseif kind == "boolean" and job.protocol == 3 then
+    parts[#parts + 1] = job.client_protocol == 3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
   elseif value == true then
     parts[#parts + 1] = ":1\r\n"
   else
-    parts[#parts + 1] = client_protocol == 3 and "_\r\n" or "$-1\r\n"
+    parts[#parts + 1] = job.client_protocol == 3 and "_\r\n" or "$-1\r\n"
   end
 end
 
@@ -167,17 +171,16 @@ end
 local function ask(kind, ...)
   local count = select("#", ...)
   if count == 0 then return { err = "ERR Please specify at least one argument for this redis lib call" } end
-  local arguments, parts = { ... }, { kind .. "*", count, "\r\n" }
+  local arguments = { ... }
   for index = 1, count do
     local argument = arguments[index]
     if type(argument) == "number" then
-      argument = number_text(argument)
+      arguments[index] = number_text(argument)
     elseif type(argument) ~= "string" then
       return { err = "ERR Lua redis lib command arguments must be strings or integers" }
     end
-    parts[index + 3] = bulk(argument)
   end
-  return (read(exchange(concat(parts)), 1))
+  return (read((job.thread and yield or exchange)(kind, unpack(arguments)), 1))
 end
 
 local redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
@@ -189,7 +192,7 @@ local function raised(reply)
   return reply
 end
 
-function redis.pcall(...) return ask(protocol == 3 and "C" or "c", ...) end
+function redis.pcall(...) return ask(job.protocol == 3 and "C" or "c", ...) end
 function redis.call(...) return raised(redis.pcall(...)) end
 function redis.acl_check_cmd(...) return raised(ask("a", ...)) == 1 end
 
@@ -212,7 +215,7 @@ end
 
 function redis.setresp(version)
   if version ~= 2 and version ~= 3 then error("RESP version must be 2 or 3.", 2) end
-  protocol = version
+  job.protocol = version
 end
 
 -- Accepted for scripts that were written for Redis. The log has what scripts did, so there is nothing to choose.
@@ -225,7 +228,6 @@ function redis.debug() end
 -- --- math.random -----------------------------------------------------------------------------------------------------
 
 -- Redis' generator, so a seed gives the same numbers. Each script begins without a state, which means a random one.
-local random_state
 local INT_MAX = 2 ^ 31 - 1
 
 -- An argument as C's int.
@@ -237,12 +239,12 @@ local function integer(name, index, value)
 end
 
 function math.randomseed(seed)
-  random_state = integer("randomseed", 1, seed) % 2 ^ 32 * 2 ^ 16 + 0x330E
+  job.random_state = integer("randomseed", 1, seed) % 2 ^ 32 * 2 ^ 16 + 0x330E
 end
 
 function math.random(...)
-  random_state = rand48(random_state)
-  local count, share = select("#", ...), floor(random_state / 2 ^ 17) % INT_MAX / INT_MAX
+  job.random_state = rand48(job.random_state)
+  local count, share = select("#", ...), floor(job.random_state / 2 ^ 17) % INT_MAX / INT_MAX
   if count == 0 then return share end
   if count > 2 then error("wrong number of arguments", 2) end
   local low, high = count == 2 and integer("random", 1, ...) or 1, integer("random", count, select(count, ...))
@@ -258,6 +260,35 @@ getmetatable("").__metatable = "a script can't change this"
 local libraries = { string = string, table = table, math = math, redis = redis, coroutine = coroutine }
 libraries.bit, libraries.struct, libraries.cmsgpack = bit, struct, cmsgpack
 
+-- An error that only concurrency has caused must have no effect, even if the script catches it.
+local function note(problem)
+  if problem == NO_MEMORY or problem == NO_YIELD then job.needs_exclusive = true end
+end
+
+local function relay(thread, is_ok, ...)
+  if is_ok and thread and status(thread) == "suspended" then return relay(thread, resume(thread, yield(...))) end
+  if not is_ok then
+    note((...))
+    if job.needs_exclusive then error((...), 0) end
+  end
+  return is_ok, ...
+end
+
+-- A `pcall` that can yield. Only a Lua function can be a coroutine.
+local function protected(action, ...)
+  if not job.thread then return pcall(action, ...) end
+  local is_lua, thread = pcall(create, action)
+  if is_lua then return relay(thread, resume(thread, ...)) end
+  return relay(nil, pcall(action, ...))
+end
+
+local function handled(handler, is_ok, ...)
+  if is_ok then return true, ... end
+  local is_handled, result = protected(handler, (...))
+  if is_handled then return false, result end
+  return false, "error in error handling"
+end
+
 -- As in Redis, the error of a command is text to who catches it with pcall, and a table to who calls redis.pcall.
 local function caught(is_done, problem, ...)
   if not is_done and type(problem) == "table" and type(problem.err) == "string" then return false, problem.err end
@@ -266,29 +297,33 @@ end
 
 local functions = {
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
-  pcall = function(...) return caught(pcall(...)) end,
+  pcall = function(...) return caught(protected(...)) end,
+  xpcall = function(action, handler) return handled(handler, protected(action)) end,
   rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable, tonumber = tonumber,
-  tostring = tostring, type = type, unpack = unpack, xpcall = xpcall, gcinfo = gcinfo, _VERSION = _VERSION,
+  tostring = tostring, type = type, unpack = unpack, gcinfo = gcinfo, _VERSION = _VERSION,
   collectgarbage = function() return collect("count") end,
 }
 
+-- A script gets its own copy of a library when it first uses it.
+local lazy_globals = {
+  __index = function(names, name)
+    local value = functions[name] or name == "cjson" and new_cjson()
+    if name == "coroutine" and job.thread then error(NO_YIELD, 0) end
+    if libraries[name] then
+      value = {}
+      for key, item in next, libraries[name] do value[key] = item end
+    end
+    if not value then error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2) end
+    names[name] = value
+    return value
+  end,
+}
+
+local function read_only() error("Attempt to modify a readonly table", 2) end
+
 local function environment(keys, arguments)
-  local names = { KEYS = keys, ARGV = arguments, cjson = new_cjson() }
-  for name, value in pairs(functions) do names[name] = value end
-  for name, library in pairs(libraries) do
-    names[name] = {}
-    for key, value in pairs(library) do names[name][key] = value end
-  end
-  setmetatable(names, {
-    __index = function(_, name)
-      error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-    end,
-  })
-  names._G = setmetatable({}, {
-    __index = names,
-    __newindex = function() error("Attempt to modify a readonly table", 2) end,
-    __metatable = "a script can't change this",
-  })
+  local names = setmetatable({ KEYS = keys, ARGV = arguments }, lazy_globals)
+  names._G = setmetatable({}, { __index = names, __newindex = read_only, __metatable = "a script can't change this" })
   return names._G
 end
 
@@ -296,8 +331,9 @@ end
 local function explained(problem)
   local text = type(problem) == "table" and problem.err
   if type(text) ~= "string" and type(text) ~= "number" then text = "ERR " .. tostring(problem) end
-  for level = 2, 20 do
-    local info = frame(level, "Sl")
+  for level = 0, 20 do
+    local info
+    if job.thread then info = frame(job.thread, level, "Sl") else info = frame(level, "Sl") end
     if not info then break end
     if info.source == "@user_script" then return { text = text, line = info.currentline } end
   end
@@ -306,12 +342,13 @@ end
 
 local compiled, compiled_count = {}, 0
 
+-- Returns a factory of closures, so that each run of the script has its own environment.
 local function compile_script(script)
-  local chunk = compiled[script]
-  if chunk then return chunk end
+  if compiled[script] then return compiled[script] end
   if byte(script) == 27 then return nil, "a script is text, and no bytecode" end
-  local problem
-  chunk, problem = compile(gsub(script, "^#![^\n]*", "", 1), "@user_script")
+  local body = gsub(script, "^#![^\n]*", "", 1)
+  local chunk, problem = compile(body, "@user_script") -- so the body can't close the function below
+  if chunk then chunk, problem = compile("return function(...) " .. body .. "\nend", "@user_script") end
   if chunk then
     if compiled_count >= 500 then compiled, compiled_count = {}, 0 end
     compiled[script], compiled_count = chunk, compiled_count + 1
@@ -320,41 +357,66 @@ local function compile_script(script)
 end
 
 -- Ends this process, so that the node discards the script's writes. After any other error they count, as in Redis.
-local function stop_without_memory(problem)
-  if problem == "not enough memory" then error(problem, 0) end
+local function check_memory(problem)
+  if problem == NO_MEMORY then error(problem, 0) end
+  note(problem)
 end
 
-local function run(request)
-  local purpose, digest, script, version, key_count = unpack(request, 1, 5)
-  client_protocol, protocol = tonumber(version), 2
-  local chunk, problem = compile_script(script)
-  if not chunk then return "-ERR Error compiling script (new function): " .. one_line(problem) .. "\r\n" end
-  if purpose == "load" then return "+OK\r\n" end
-  local keys, arguments, count = {}, {}, tonumber(key_count)
-  for index = 6, #request do
-    if index <= count + 5 then keys[index - 5] = request[index] else arguments[index - 5 - count] = request[index] end
-  end
-  random_state = nil
-  setfenv(chunk, environment(keys, arguments))
-  local is_done, value = xpcall(chunk, explained)
-  if not is_done then
-    stop_without_memory(value)
+local function reply_of(is_ok, value)
+  if not is_ok then
+    check_memory(value)
     if type(value) ~= "table" then value = { text = "ERR " .. tostring(value) } end -- `explained` itself has failed
     -- Lua forgets the line of a command in `return redis.call(...)`.
-    local line = value.line or not find(script, "\n", 1, true) and 1
+    local line = value.line or not find(job.script, "\n", 1, true) and 1
     local place = line and ", on @user_script:" .. line .. "." or "."
-    return "-" .. one_line(value.text) .. " script: " .. digest .. place .. "\r\n"
+    return "-" .. one_line(value.text) .. " script: " .. job.digest .. place .. "\r\n"
   end
   local parts = {}
   local is_written, failure = pcall(write, value, parts)
-  stop_without_memory(failure)
+  check_memory(failure)
   return is_written and concat(parts) or "-ERR reached lua stack limit\r\n"
 end
 
-local answer = ""
-while true do
-  local request = read(exchange("d" .. answer), 1)
-  answer = run(request)
-  request = nil
-  if collect("count") > 8192 then collect() end
+-- --- running ---------------------------------------------------------------------------------------------------------
+
+local suspended = {} -- jobs by number
+local GARBAGE_KIB = 8192
+
+local function finish(...)
+  suspended[job.number], job = nil, nil
+  if collect("count") > GARBAGE_KIB and not next(suspended) then collect() end
+  return ...
 end
+
+local function after_step(is_ok, value, ...)
+  if is_ok and status(job.thread) == "suspended" then return value, ... end
+  if not is_ok then
+    note(value)
+    local is_explained, problem = pcall(explained, value)
+    value = (is_explained or type(problem) == "string") and problem
+  end
+  local reply = reply_of(is_ok, value)
+  return finish(job.needs_exclusive and "x" or "d", reply)
+end
+
+local function continue(number, ...)
+  job = suspended[number]
+  return after_step(resume(job.thread, ...))
+end
+
+-- Without `keys`, the script is only compiled.
+local function start(number, script, digest, client_protocol, is_exclusive, keys, arguments)
+  local factory, problem = compile_script(script)
+  if not factory then
+    if problem == NO_MEMORY then error(problem, 0) end
+    return "d", "-ERR Error compiling script (new function): " .. one_line(problem) .. "\r\n"
+  end
+  if not keys then return "d", "+OK\r\n" end
+  local body = setfenv(factory(), environment(keys, arguments))
+  job = { number = number, script = script, digest = digest, client_protocol = client_protocol, protocol = 2 }
+  if is_exclusive then return finish("d", reply_of(xpcall(body, explained))) end
+  suspended[number], job.thread = job, create(body)
+  return continue(number)
+end
+
+return start, continue

@@ -16,11 +16,14 @@ from math import copysign, inf, isfinite
 from pathlib import Path
 from struct import Struct, pack, unpack
 from time import process_time
-from typing import cast
+from typing import Any, cast
 
 from lupa.lua51 import LuaRuntime
+from msgspec import msgpack
 
-SIZE = Struct(">I")  # before each text
+SIZE = Struct(">I")  # before each frame, which is a msgpack array of messages
+FLUSH_S = 0.01  # a request waits so long at most for slow scripts after it
+STEP_S = 20e-6  # a script is charged this for each exchange, so that endless commands end soon
 BITS = 32  # the size of a number in the library `bit`
 BITWISE: dict[bytes, Callable[[int, int], int]] = {
     b"band": lambda left, right: left & right,
@@ -66,39 +69,82 @@ def rand48(state: float | None) -> float:
     return float(int.from_bytes(os.urandom(6)) if state is None else (int(state) * 0x5DEECE66D + 0xB) % (1 << 48))
 
 
+def sha1hex(text: bytes) -> bytes:
+    return sha1(text, usedforsecurity=False).hexdigest().encode()
+
+
+def send(requests: list[Any]) -> None:
+    frame = msgpack.encode(requests)
+    sys.stdout.buffer.write(SIZE.pack(len(frame)) + frame)
+    sys.stdout.buffer.flush()
+
+
+def receive() -> Any:
+    size = sys.stdin.buffer.read(SIZE.size)
+    if len(size) < SIZE.size:
+        sys.exit()  # the node has gone
+    return msgpack.decode(sys.stdin.buffer.read(*SIZE.unpack(size)))
+
+
+class Sandbox:
+    """A message from the node has a script's number, and either the script or the reply to its last request."""
+
+    def __init__(self, cpu_s: float, memory_bytes: int) -> None:
+        lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
+        here = Path(__file__)
+        libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(to_bytes, of_bytes, bitwise)
+        new_cjson = lua.compile(here.with_name("cjson.lua").read_bytes())()
+        program = lua.compile(here.with_suffix(".lua").read_bytes())
+        self._start, self._continue = program(self._exchange, sha1hex, rand48, new_cjson, *libraries)
+        self._table = lua.table
+        self._cpu_s = cpu_s
+        self._left_s: dict[int, float] = {}  # processor time, by suspended script
+        self._number = 0  # of the running script
+        self._deadline = inf
+
+    def serve(self, messages: list[Any]) -> None:
+        requests = []
+        flushed = now = process_time()
+        for self._number, message in messages:
+            if now - flushed > FLUSH_S:
+                send(requests)
+                requests, flushed = [], now
+            left_s = self._left_s.pop(self._number, self._cpu_s)
+            self._deadline = now + left_s - STEP_S
+            signal.setitimer(signal.ITIMER_PROF, left_s)
+            if isinstance(message, bytes):
+                kind, *words = self._continue(self._number, message)
+            else:
+                *script, inputs = message
+                kind, *words = self._start(self._number, *script, *[self._table(*each) for each in inputs])
+            now = self._checked_time()
+            if kind not in b"dx":
+                self._left_s[self._number] = self._deadline - now
+            requests.append((self._number, kind, words))
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        send(requests)
+
+    def _checked_time(self) -> float:
+        """The timer is coarse: a script that computes only briefly between its commands may escape it."""
+        if (now := process_time()) >= self._deadline:
+            signal.raise_signal(signal.SIGPROF)
+        return now
+
+    def _exchange(self, kind: bytes, *words: bytes) -> bytes:
+        """The request of a script that runs exclusively."""
+        self._checked_time()
+        send([(self._number, kind, words)])
+        [(_, reply)] = receive()
+        return cast(bytes, reply)
+
+
 def main(cpu_s: float, memory_bytes: int) -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node
-    received, sent = sys.stdin.buffer, sys.stdout.buffer
-    end_s = inf  # the deadline of the present script, in processor time
-
-    def exchange(text: bytes) -> bytes:
-        nonlocal end_s
-        is_done = text.startswith(b"d")
-        if is_done:
-            signal.setitimer(signal.ITIMER_PROF, 0)
-        elif process_time() > end_s:  # a script that only ever computes shortly may escape the timer
-            signal.raise_signal(signal.SIGPROF)
-        sent.write(SIZE.pack(len(text)) + text)
-        sent.flush()
-        size = received.read(SIZE.size)
-        if len(size) < SIZE.size:
-            sys.exit()  # the node has gone
-        answer = received.read(*SIZE.unpack(size))
-        if is_done:
-            end_s = process_time() + cpu_s
-            signal.setitimer(signal.ITIMER_PROF, cpu_s)
-        return answer
-
-    def sha1hex(text: bytes) -> bytes:
-        return sha1(text, usedforsecurity=False).hexdigest().encode()
-
-    lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
-    here = Path(__file__)
-    libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(to_bytes, of_bytes, bitwise)
-    new_cjson = lua.compile(here.with_name("cjson.lua").read_bytes())()
-    lua.compile(here.with_suffix(".lua").read_bytes())(exchange, sha1hex, rand48, new_cjson, *libraries)
+    sandbox = Sandbox(cpu_s, memory_bytes)
+    while True:
+        sandbox.serve(receive())
 
 
 if __name__ == "__main__":

@@ -159,7 +159,7 @@ def as_version_1(framed: bytes, machine: StateMachine) -> bytes:
         at += len(record)
         if kind == RECORD_HEAD:
             fields = list(HEAD.unpack_from(record, RECORD.size))
-            held = machine._keyspace.memory
+            held = machine.keyspace.memory
             fields[0] = MAGIC_WITHOUT_KEYS
             fields[9:11] = fields[9] - held, fields[10] - held
             parts.append(RECORD.pack(kind, size) + HEAD.pack(*fields) + record[RECORD.size + HEAD.size :])
@@ -175,6 +175,6 @@ def as_version_1(framed: bytes, machine: StateMachine) -> bytes:
 
 def test_a_snapshot_of_a_newer_level_is_refused_and_says_so() -> None:
     machine = StateMachine(Rules())
-    machine._keyspace.level = 9
+    machine.keyspace.level = 9
     with pytest.raises(DamagedSnapshot, match="level 9 is in force, and this release knows levels up to 7: install"):
         restore(slices_of(machine))

@@ -144,6 +144,7 @@ class StreamKey(msgspec.Struct, gc=False):
     node_base: int = 0  # XTRIM ~ counts nodes as Redis does, after so many added entries
     floor: MessageId = ID_MIN  # the bus makes only ids above this, as the name had the others before
     is_channel: bool | None = None  # it began with published messages, not with XADD; None: not known yet
+    revision: int = 0  # if above `version`: the index of the entry that last changed its groups or settings
 
     def frozen(self) -> StreamKey:
         copied = copy(self)

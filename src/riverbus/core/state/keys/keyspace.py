@@ -52,7 +52,7 @@ from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.levels import ALL_OR_NOTHING, AT_HOME
+from riverbus.core.state.levels import ALL_OR_NOTHING, AT_HOME, STAMPS
 from riverbus.core.state.places import PagePlaces
 from riverbus.core.state.roster import Roster
 from riverbus.limits import DATABASES
@@ -174,6 +174,8 @@ class Keyspace:
             if self.store.snapshot is not None:
                 self.store.snapshot.preserve_key(key)
             key.epoch = self.store.epoch
+        if type(key) is StreamKey and self.store.level >= STAMPS:
+            key.revision = self.index
 
     def changed(self, key: Key) -> None:
         """Like `touch`, for a change that WATCH must notice."""

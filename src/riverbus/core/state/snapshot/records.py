@@ -80,6 +80,7 @@ class _Stream(NamedTuple):
     producers: int
     memory: int
     is_channel: bool | None = None  # left out if None, as lower levels lack it
+    revision: int = 0  # left out unless it is above the version
 
 
 class _Group(NamedTuple):
@@ -199,7 +200,10 @@ def records_of(key: Key) -> Iterator[Record]:
     stream = _Stream(
         key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts, key.is_channel
     )
-    yield STREAM, _encode(stream[:-1] if key.is_channel is None else stream)
+    if key.revision > key.version:
+        yield STREAM, _encode(stream._replace(revision=key.revision))
+    else:
+        yield STREAM, _encode(stream[: -2 if key.is_channel is None else -1])
     for group in key.groups.values():
         counts = group.next_number, len(group.numbers), group.pending.length
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
@@ -322,6 +326,7 @@ class KeyspaceRestore:
             floor=record.floor,
             node_base=record.node_base,
             is_channel=record.is_channel,
+            revision=record.revision,
         )
         self._groups_left, self._producers_left = record.groups, record.producers
 

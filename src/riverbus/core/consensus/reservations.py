@@ -1,0 +1,104 @@
+"""Keeps busy keys quiet until a script has committed, so that optimistic execution cannot starve.
+
+A script's transaction that conflicts reserves its keys for the node that sent it. Every node sees that in the log, and
+parks its own writes to these keys. The script runs again until the writes that were under way have drained. The owner's
+next transaction on a key that does not conflict releases it. A write waits only for the reservations that it found when
+it arrived, so it cannot starve either.
+
+Reservations are advisory, and no part of the replicated state: stamps alone make scripts atomic. So a node that misses
+one does no harm, and one whose owner has died just expires.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import count
+from math import inf
+from typing import NamedTuple
+
+from riverbus import limits
+from riverbus.commands import Command, Transaction, touched_by
+from riverbus.core.results import BatchResult
+from riverbus.core.timers import Timers
+from riverbus.core.writes import Write
+from riverbus.messages import NULL_ARRAY
+
+
+class _Reservation(NamedTuple):
+    number: int  # in log order
+    expires_at: float
+
+
+class Reservations:
+    """`submit` takes the writes that have waited, and `touch` asks for a turn."""
+
+    def __init__(self, origin: int, timers: Timers, submit: Callable[[Write], None], touch: Callable[[], None]) -> None:
+        self.is_active = False
+        self._origin = origin
+        self._timers = timers
+        self._submit = submit
+        self._touch = touch
+        self._numbers = count()
+        self._owners: dict[bytes, dict[int, _Reservation]] = {}  # by key and origin
+        self._live: dict[_Reservation, tuple[bytes, int]] = {}  # the oldest first
+        self._parked: list[tuple[Write, set[_Reservation]]] = []
+        self._clients: set[int] = set()  # who has a parked write, which its later ones must not overtake
+        self._has_released = False
+
+    def on_batch(self, batch: BatchResult) -> None:
+        for command, outcome in zip(batch.ops, batch.outcomes, strict=True):
+            if type(command) is Transaction and (self.is_active or outcome is NULL_ARRAY):
+                self._on_script(batch.origin, command, outcome is NULL_ARRAY)
+
+    def _on_script(self, origin: int, transaction: Transaction, is_conflict: bool) -> None:
+        for name, _ in transaction.stamps:
+            held = self._owners[name].get(origin) if name in self._owners else None
+            if held is None and is_conflict:
+                held = _Reservation(next(self._numbers), self._timers.now + limits.SCRIPT_RESERVATION_S)
+                self._owners.setdefault(name, {})[origin] = held
+                self._live[held] = name, origin
+                self.is_active = True
+            elif held is not None and not is_conflict:
+                self._release(held)
+
+    def _release(self, reservation: _Reservation) -> None:
+        name, origin = self._live.pop(reservation)
+        del self._owners[name][origin]
+        if not self._owners[name]:
+            del self._owners[name]
+        self._has_released = True
+        self._touch()
+
+    def parks(self, write: Write) -> bool:
+        return self._park(write, {each for command in write.commands for each in self._ahead_of(command)})
+
+    def _park(self, write: Write, ahead: set[_Reservation]) -> bool:
+        client = write.client
+        if not ahead and (client is None or client.id not in self._clients):
+            return False
+        self._parked.append((write, ahead))
+        if client is not None:
+            self._clients.add(client.id)
+        return True
+
+    def _ahead_of(self, command: Command) -> Iterable[_Reservation]:
+        writes = command.commands if isinstance(command, Transaction) else (command,)
+        queues = [self._owners[name] for each in writes for name in touched_by(each) if name in self._owners]
+        turn = inf
+        if queues and isinstance(command, Transaction):
+            if command.ignores_memory and any(self._origin in queue for queue in queues):
+                return ()  # the rest of an operation of several shards, whose logs may order the owners differently
+            own = (self._owners.get(name, {}).get(self._origin) for name, _ in command.stamps)
+            turn = min((each.number for each in own if each is not None), default=inf)
+        return [each for queue in queues for each in queue.values() if each.number < turn]
+
+    def end_turn(self) -> None:
+        while self._live and (oldest := next(iter(self._live))).expires_at <= self._timers.now:
+            self._release(oldest)
+        if not self._has_released:
+            return
+        parked, self._parked, self._clients = self._parked, [], set()
+        free = [write for write, ahead in parked if not self._park(write, self._live.keys() & ahead)]
+        self._has_released, self.is_active = False, bool(self._live)
+        for write in free:
+            self._submit(write)

@@ -1,0 +1,203 @@
+"""One run of a job: checks and rehearses each command that its scripts call, and collects their effects."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from riverbus import commands, limits
+from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, in_database, touched_by
+from riverbus.core import refusals
+from riverbus.core.delivery import census
+from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.handlers.admission import CHECKED, first_refusal
+from riverbus.core.handlers.atomic import PARTS, prepared_for_log
+from riverbus.core.handlers.keys import has_databases
+from riverbus.core.handlers.scripting.commits import Effect
+from riverbus.core.handlers.scripting.jobs import Answer, Job
+from riverbus.core.handlers.scripting.sources import fetch, script_of
+from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.state.admission import LIMIT_ERRORS
+from riverbus.core.state.replies import Deferred
+from riverbus.messages import OK, XADD, BusError, ErrorReply, Reply, reply_bytes
+
+if TYPE_CHECKING:
+    from riverbus.core.handlers.scripting.batches import Batch
+
+_REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
+_MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
+_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
+
+
+class Attempt:
+    """Implements `Caller`. `at` is its position in the batch."""
+
+    def __init__(self, batch: Batch, at: int, job: Job) -> None:
+        self.at = at
+        self.job = job
+        self.replies: list[Reply] = []  # to the job's commands
+        self.effects: list[Effect] = []
+        self.used: dict[bytes, int] = {}  # keys, with their shards
+        self.published: set[bytes] = set()
+        self.refusal: ErrorReply | None = None  # the first one of the bus: then there must be no effects
+        self._batch = batch
+        self._session = job.session
+        self._database = 0  # of the present script
+        self._is_advancing = False
+
+    # --- the job's commands -------------------------------------------------------------------------------------------
+
+    def advance(self) -> None:
+        """Goes on until a reply has to be waited for."""
+        self._is_advancing = True
+        while (done := len(self.replies)) < len(self.job.commands):
+            command = self.job.commands[done]
+            if isinstance(command, (Eval, ScriptLoad)):
+                self._run(command)
+            else:
+                self._execute(command, self._on_reply)
+            if len(self.replies) == done:
+                self._is_advancing = False
+                return
+        self._batch.on_ended(self)
+
+    def _on_reply(self, reply: Reply) -> None:
+        self.replies.append(reply)
+        if not self._is_advancing:
+            self.advance()
+
+    def _run(self, command: Eval | ScriptLoad, may_fetch: bool = True) -> None:
+        registry = self._session.registry
+        script = script_of(registry.scripts, command)
+        if script is refusals.NO_SCRIPT and may_fetch:
+            fetch(self._session, [command.script.lower()], partial(self._run, command, False))
+        elif isinstance(script, ErrorReply):
+            self._on_reply(script)
+        else:
+            self._database = command.database if isinstance(command, Eval) else 0
+            script.protocol, script.is_exclusive = self._session.protocol, self.job.is_exclusive
+            assert registry.script_scheduler.interpreter is not None
+            registry.script_scheduler.interpreter.run(script, self)
+
+    def ended(self, reply: Reply) -> None:
+        command = self.job.commands[len(self.replies)]
+        if isinstance(command, ScriptLoad) and not isinstance(reply, ErrorReply):
+            digest = self._session.registry.scripts.learn(command.script)
+            question = census.encode(census.LearnScript(command.script))
+            self._session.backend.ask_peers(question, lambda _: self._on_reply(digest))
+        else:
+            self._on_reply(reply)
+
+    def stopped(self, error: ErrorReply | None) -> None:
+        self.job.error, self.job.is_exclusive = error, True
+        self._batch.expel(self)
+        self._batch.on_ended(self)
+
+    # --- what a script calls ------------------------------------------------------------------------------------------
+
+    def is_allowed(self, command: Command) -> bool:
+        rights = self._session.rights
+        return rights is None or rights.denial(command) is None
+
+    def call(self, command: Any, answer: Answer) -> None:
+        session = self._session
+        if session.rights is not None and (denial := session.rights.denial(command)) is not None:
+            session.on_denied(denial, "lua")
+            answer(denial.reply(session.user))
+        elif type(command) in _MAY_BLOCK and command.block_ms is not None:
+            answer(refusals.SCRIPT_BLOCKS)  # in EXEC it only doesn't wait
+        elif type(command) is commands.Select:
+            self._database = command.number if has_databases(session) else 0
+            answer(OK)
+        else:
+            self._execute(in_database(command, self._database) if self._database else command, answer)
+
+    def _execute(self, command: Any, answer: Answer) -> None:
+        session, kind = self._session, type(command)
+        if session.is_closed:
+            answer(self._refuse(refusals.NO_SCRIPT_RUNS))
+        elif (kind in CHECKED or session.backend.has_special_rules) and (error := first_refusal(session, [command])):
+            answer(self._refuse(error))
+        elif kind in _REHEARSED:
+            self._rehearse_fresh(command, answer)
+        elif kind is Publish and command.kind == XADD:
+            self._rehearse_fresh(XAdd(command.channel, command.payloads[0]), answer)
+        elif kind is Publish and command.style == "receivers":
+            answer(self._count(command) or self._publish(command))
+        elif kind is commands.Answered:
+            answer(command.reply)
+        elif FACTS[kind].order in (Order.FREE, Order.READ) or kind in (commands.ScriptExists, commands.ScriptFlush):
+            self._ask_node(command, answer)
+        else:
+            answer(self._refuse(refusals.NOT_IN_SCRIPT))
+
+    def _refuse(self, refusal: ErrorReply) -> ErrorReply:
+        """The script may catch this error and go on. In a batch, the limit may be one that others have used up."""
+        self.refusal = self.refusal or refusal
+        if len(self._batch.jobs) > 1:
+            self._batch.expel(self)
+        return refusal
+
+    def _ask_node(self, command: Command, answer: Answer) -> None:
+        if self.at and FACTS[type(command)].order is not Order.FREE:
+            self._batch.expel(self)  # KEYS and the like would miss the writes of the scripts before it
+        self._batch.load.work += 1
+        if self._batch.load.is_too_much:
+            answer(self._refuse(refusals.SCRIPT_TOO_LONG))
+        else:
+            self.job.line.ask(command, answer)
+
+    def _count(self, command: Command) -> ErrorReply | None:
+        """Returns a refusal if the batch's transaction gets too long or too large."""
+        batch, name = self._batch, FACTS[type(command)].name
+        batch.load.add(command)
+        batch.size += command_bytes(command)
+        if batch.load.is_too_much:
+            return self._refuse(refusals.SCRIPT_TOO_LONG)
+        if batch.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
+            return self._refuse(refusals.SCRIPT_TOO_LARGE)
+        self._session.counters.commands[name if isinstance(name, str) else name(command)] += 1
+        return None
+
+    def _publish(self, command: Publish) -> Reply:
+        self.published.add(command.channel)
+        self.effects.append(Effect(command, command))
+        return self._session.registry.fanout.receivers(command.channel, command.kind)
+
+    def _rehearse_fresh(self, command: Command, answer: Answer) -> None:
+        """A key that the script has not declared may be of a shard whose read index has to be awaited."""
+        backend, names, fresh = self._session.backend, touched_by(command), self._batch.fresh
+        shards = set()
+        for name in names:
+            if name not in self.used:
+                self.used[name] = backend.shard_of(name)
+            shards.add(self.used[name])
+        if len(shards) > 1 and "keys" not in command._fields:
+            answer(self._refuse(refusals.CROSS_SHARD))
+        elif shards <= fresh:
+            answer(self._rehearse(command, names))
+        else:
+            backend.fresh_shards(sorted(shards - fresh), partial(self._on_fresh, shards, command, answer))
+
+    def _on_fresh(self, shards: set[int], command: Command, answer: Answer, error: BusError | None) -> None:
+        if error is None:
+            self._batch.fresh |= shards
+            self._execute(command, answer)
+        else:
+            answer(self._refuse(error_reply(error)))
+
+    def _rehearse(self, command: Command, names: Sequence[bytes]) -> Reply:
+        command = prepared_for_log(self._session, command, 1)
+        if (refusal := self._count(command)) is not None:
+            return refusal
+        outcome = self._batch.rehearse(self, command, names)
+        reply = outcome.render() if isinstance(outcome, Deferred) else outcome
+        if FACTS[type(command)].order is not _WRITE:
+            is_small = reply_bytes(reply) <= limits.OUTBOX_REPLIES_BYTES_MAX
+            return reply if is_small else self._refuse(refusals.REPLY_TOO_LARGE)
+        if not isinstance(reply, ErrorReply):
+            self.effects.append(Effect.of(command, outcome, self.published and self.published & self.used.keys()))
+        elif reply in LIMIT_ERRORS:
+            self._refuse(reply)
+        return reply

@@ -1,0 +1,198 @@
+"""Runs a batch of jobs on one rehearsal, with the result of running them in order.
+
+A job starts once those before it that declare one of its keys have ended. If an undeclared key breaks the order, or a
+job is aborted or refused, the batch is cut there. The jobs before the cut commit, and the others run again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
+from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.handlers.reads import version_of
+from riverbus.core.handlers.scripting.attempts import Attempt
+from riverbus.core.handlers.scripting.commits import Commit, release
+from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
+from riverbus.core.handlers.workload import Workload
+from riverbus.core.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
+from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.transaction import aborted
+from riverbus.core.state.levels import STAMPS
+from riverbus.core.state.rehearsal import Rehearsal
+from riverbus.core.state.replies import Outcome
+from riverbus.core.steps import NOTHING
+from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply, reply_bytes
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+SCRIPTS = (Eval, ScriptLoad)  # the commands that need the interpreter
+
+
+def one_by_one(commands: Sequence[Command]) -> list[Command]:
+    """Pipelined publishes are one command. This splits them."""
+    singles: list[Command] = []
+    for command in commands:
+        if isinstance(command, Publish):
+            singles += [command._replace(payloads=[payload]) for payload in command.payloads]
+        else:
+            singles.append(command)
+    return singles
+
+
+def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[bytes, int] | None = None) -> Reply:
+    """Runs commands, some of them scripts, atomically. With `watched`, the reply is that of EXEC."""
+    scheduler, pipeline = session.registry.script_scheduler, session.pipeline
+    if scheduler.interpreter is None:
+        return NO_INTERPRETER
+    names: list[bytes] = []
+    for command in commands:
+        if isinstance(command, Eval) and command.database:
+            names += [stored_name(key, command.database) for key in command.keys]
+        else:
+            names += keys_of(command)
+    line = pipeline.execution if isinstance(pipeline.execution, ScriptLine) else ScriptLine(session)
+    pending, size = PendingReply(pipeline, Order.FREE), sum(map(command_bytes, commands))
+    locks, shards = (session.id, *names), set(map(session.backend.shard_of, names))
+    is_alone = bool(watched) or len(commands) > 1 or type(commands[0]) is not Eval
+    job = Job(session, line, pending, commands, size, watched, locks, shards, Batch.start, is_alone)
+    line.add(job)
+    scheduler.add(job)
+    return NOTHING
+
+
+class Batch:
+    """`load` and `size` are those of all its commands. For the shards in `fresh` it has awaited a read index."""
+
+    def __init__(self, jobs: list[Job]) -> None:
+        self.jobs = jobs
+        self._session = jobs[0].session
+        self.load = Workload(self._session)
+        self.size = 0
+        self.fresh = set(jobs[0].shards)
+        self._rehearsal: Rehearsal | None = None
+        self._attempts: list[Attempt] = []
+        self._cut = len(jobs)
+        self._running = 0
+        self._busy: set[bytes | int] = set()  # the keys that running jobs declare
+        self._last_user: dict[bytes, int] = {}
+        self._is_starting = False
+        self._closes_at = 0.0
+
+    @classmethod
+    def start(cls, jobs: list[Job]) -> None:
+        batch, first = cls(jobs), jobs[0]
+        if first.error is not None or first.session.is_closed:
+            batch._finish([first.error])
+        else:
+            first.session.backend.fresh_shards(sorted(first.shards), batch._on_fresh)
+
+    def _on_fresh(self, error: BusError | None) -> None:
+        watched = self.jobs[0].watched
+        if error is not None:
+            self._finish([error_reply(error)] * len(self.jobs))
+        elif watched and any(version_of(self._session, key) != version for key, version in watched.items()):
+            self._finish([NULL_ARRAY])
+        else:
+            self._closes_at = self._session.backend.time() + limits.SCRIPT_BATCH_S
+            self._advance()
+
+    # --- running ------------------------------------------------------------------------------------------------------
+
+    def _advance(self) -> None:
+        self._is_starting = True
+        while (at := len(self._attempts)) < self._cut and self._busy.isdisjoint(keys := self.jobs[at].locks[1:]):
+            if at and (self._session.backend.time() > self._closes_at or self._attempts[-1].published & set(keys)):
+                self._cut = at
+                break
+            self._busy.update(keys)
+            self._running += 1
+            self._attempts.append(Attempt(self, at, self.jobs[at]))
+            self._attempts[-1].advance()
+        self._is_starting = False
+        if not self._running:
+            self._commit()
+
+    def rehearse(self, attempt: Attempt, command: Command, names: Sequence[bytes]) -> Outcome:
+        if self._rehearsal is None:
+            backend = self._session.backend
+            time_ms = max(backend.time_ms(attempt.used[names[0]]), backend.machine(names[0]).time_ms)
+            self._rehearsal = Rehearsal(lambda name: backend.machine(name).keyspace, time_ms)
+        for name in names:
+            if self._last_user.get(name, 0) > attempt.at:
+                self.expel(attempt)
+            else:
+                self._last_user[name] = attempt.at
+        return self._rehearsal.execute(command, names)
+
+    def expel(self, attempt: Attempt) -> None:
+        """The attempt does not count, and its job gets a batch of its own."""
+        attempt.job.is_alone = True
+        self._cut = min(self._cut, attempt.at)
+
+    def on_ended(self, attempt: Attempt) -> None:
+        self._running -= 1
+        self._busy.difference_update(attempt.job.locks)
+        if attempt.at:
+            self.size += reply_bytes(attempt.replies)
+            if self.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
+                attempt.replies.clear()
+                self.expel(attempt)
+        if not self._is_starting:
+            self._advance()
+
+    # --- committing ---------------------------------------------------------------------------------------------------
+
+    def _commit(self) -> None:
+        if not self._cut:
+            self._finish([])
+            return
+        first = self._attempts[0]
+        if first.refusal is not None and first.effects:
+            self.refused(first.refusal)
+            return
+        used, effects, published = dict(first.used), first.effects, first.published
+        for attempt in self._attempts[1 : self._cut]:
+            # The rehearsal lacks published messages. And a script of one shard must not become part of several.
+            if not published.isdisjoint(attempt.used) or {*attempt.used.values()} != {*first.used.values()}:
+                self._cut = attempt.at
+                break
+            used |= attempt.used
+            effects += attempt.effects
+            published |= attempt.published
+        Commit(self, first.job, self._rehearsal, used, effects, is_shared=self._cut > 1).begin()
+
+    def committed(self, error: ErrorReply | None) -> None:
+        counted = self._attempts[: self._cut]
+        self._finish([error or (each.replies[0] if each.job.watched is None else each.replies) for each in counted])
+
+    def refused(self, refusal: ErrorReply) -> None:
+        if self._cut == 1:
+            self._finish([refusal if self.jobs[0].watched is None else aborted(refusal.text)])
+            return
+        for attempt in self._attempts:
+            self.expel(attempt)
+        self._finish([])
+
+    def conflicted(self) -> None:
+        first = self.jobs[0]
+        first.conflicts += 1
+        if first.conflicts >= limits.SCRIPT_TRIES:
+            first.is_alone = True
+            if min(self._session.backend.view.levels) < STAMPS:
+                first.error = SCRIPT_CONFLICT
+        self._finish([])
+
+    def _finish(self, replies: Sequence[Reply]) -> None:
+        """Answers the first jobs. The others run again, and then also lock the keys that they did not declare."""
+        attempts, self._attempts, done = self._attempts, [], len(replies)
+        self._session.registry.script_scheduler.unlock(self.jobs, self.jobs[done:])
+        for attempt in attempts[done:]:
+            attempt.job.locks = tuple(dict.fromkeys((*attempt.job.locks, *attempt.used)))
+        for job, reply in zip(self.jobs, replies, strict=False):
+            if job.reserved:
+                release(job)
+            job.line.finish(job, reply)

@@ -1,0 +1,109 @@
+"""A keyspace that holds copies of a few names. Commands run on it as on a shard's, and change nothing there.
+
+It has none of a shard's tables, so it costs a few microseconds. A copy shares the chunks of its channel, which are
+immutable. Plain channels are not trimmed: their messages matter only if a later command makes a stream of them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import cached_property
+from typing import Any
+
+from msgspec.structs import replace
+
+from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.ranking import Ranking
+from riverbus.core.state.channels.store import Store
+from riverbus.core.state.channels.windows import Window
+from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.idempotency.sequences import Sequences
+from riverbus.core.state.keys.expiries import Expiries
+from riverbus.core.state.keys.key import StreamKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.core.state.rules import UNLIMITED
+
+_EPOCH = -1  # no shard has it, so whatever a copy shares with its original is copied before it changes
+
+
+class _Channels(Store):
+    ranking = Ranking([])  # never built
+    snapshot = None
+    memory_max = due_ms = UNLIMITED
+    flushes = 0
+
+    def __init__(self, real: Store) -> None:
+        self.sources: dict[bytes, Store] = {}  # by borrowed name
+        self.partitions = [{}]
+        self.epoch, self.applies_rules = _EPOCH, False
+        self.level, self.tears, self.window_ms_max = real.level, real.tears, real.window_ms_max
+
+    def window_for(self, name: bytes) -> Window:
+        return self.sources[name].window_for(name)
+
+    def last_id(self, name: bytes, time_ms: int) -> Any:
+        return (self.sources[name] if self.get(name) is None else super()).last_id(name, time_ms)
+
+    def create(self, name: bytes, time_ms: int) -> Channel:
+        window, last = self.window_for(name), self.last_id(name, time_ms)
+        return self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, _EPOCH, last))
+
+    def enqueue(self, channel: Channel, window: Window) -> None:
+        """The windows are the shard's, and must not get copies."""
+
+    def forget_messages(self) -> None:
+        for channel in self.partitions[0].values():
+            channel.rule = Window(channel.rule.rule, 0)
+            channel.rule.is_retired, channel.rule.cut_ms = True, UNLIMITED
+
+
+class Overlay(Keyspace):
+    """Memory has no limit, unless one is set in `store`."""
+
+    store: _Channels
+    partitions: Any
+    forgotten: Any
+    index = 1
+    is_admitted = wants_events = False
+    expired = work = _other_bytes = 0
+    publish_keys: Any = cached_property(lambda _: PublishKeys())
+    sequences: Any = cached_property(lambda _: Sequences())
+
+    def __init__(self, real: Keyspace) -> None:
+        self.store = _Channels(real.store)
+        self.time_ms = real.time_ms
+        self.partitions, self.forgotten, self.others = defaultdict(dict), {}, {}
+        self.flushed, self.changes = [], []
+        self.count = self.bytes = 0
+        self._expiries = Expiries()
+
+    def borrow(self, name: bytes, real: Keyspace, *, is_deep: bool = True) -> None:
+        """Copies a key with its channel. A shallow copy of a stream has neither entries nor groups."""
+        store = self.store
+        store.sources[name] = real.store
+        key, channel = real.find(name), real.store.get(name)
+        if channel is not None and isinstance(key, StreamKey) and not is_deep:
+            key = replace(key, groups={}, flushes=0)
+            copy = store.partitions[0][name] = Channel(
+                channel.queued, name, channel.rule, None, _EPOCH, channel.last_id
+            )
+            copy.is_explicit, copy.stream = True, key
+        else:
+            key = None if key is None else key.frozen()
+            if channel is not None:
+                copy = store.partitions[0][name] = channel.frozen()
+                copy.rule, copy.home, copy.epoch = store.window_for(name), None, _EPOCH
+                if isinstance(key, StreamKey):
+                    key.flushes, copy.stream = 0, key
+                elif real.store.is_hidden(channel):
+                    copy.stream = channel.stream
+                    make_implicit(store, copy, self.time_ms)
+        if key is not None:
+            key.epoch = _EPOCH
+            self.adopt(key)
+
+    def flush(self) -> None:
+        self.partitions = list(self.partitions.values())
+        super().flush()
+        self.partitions = defaultdict(dict)
