@@ -3,8 +3,10 @@
 //! It decides nothing: core/state/channels/store.py says what is dropped, and when. The running hash of a shard covers
 //! the memory that is counted here. So neither the sizes of chunks nor the costs may change without a new level.
 
-mod chunks;
+pub mod chunks;
+mod delete;
 pub mod excerpt;
+pub mod read;
 pub mod store;
 mod tail;
 pub mod trim;
@@ -14,7 +16,7 @@ use std::io::Write;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
-use crate::channel::chunks::{end_of_pieces, id_at, Piece, Trailer, TRAILER_BYTES};
+use crate::channel::chunks::{end_of_pieces, id_at, pieces, Piece, Trailer, TRAILER_BYTES};
 use crate::channel::tail::Tail;
 use crate::nouns::{message_id, Id};
 use crate::payloads::damaged;
@@ -26,7 +28,7 @@ const CHUNK_BYTES: usize = 2048;
 const CHUNK_FEW: u32 = 4;
 const CHUNK_FEW_BYTES: usize = 16 << 10;
 const LARGE_LENGTH: u64 = 32_768;
-pub const CHUNK_LARGE_BYTES: usize = 8192;
+const CHUNK_LARGE_BYTES: usize = 8192;
 /// A chunk's object header, its place in a list, and the allocator's rounding.
 pub const CHUNK_COST: usize = 64;
 /// A channel's objects and its places in the store, about. benchmarks/memory.py measures them.
@@ -37,8 +39,6 @@ const ROOM_PART: u64 = 32;
 const BASE_MAX: usize = 64;
 
 type Garbage<'py> = Bound<'py, PyList>;
-/// A chunk, the offset of a piece in it, how many of its messages to skip, and where the pieces end.
-type Place<'py> = (Bound<'py, PyBytes>, usize, u64, usize);
 
 #[pyclass(frozen, get_all, from_py_object, module = "riverbus._native")]
 #[derive(Clone, Copy, Default)]
@@ -156,29 +156,18 @@ impl Channel {
             .try_fold(own, |sum, at| Ok(sum + self.chunk(py, at)?.as_bytes().len() + CHUNK_COST))
     }
 
-    fn seek<'py>(&self, py: Python<'py>, ms: u64, seq: u64) -> PyResult<Option<Place<'py>>> {
-        let is_below = |id: Id| id < (ms, seq);
-        let end = self.sealed(py) + usize::from(!self.tail.as_bytes(py).is_empty());
-        let (mut low, mut high) = (self.base, end);
-        while low + 1 < high {
-            // Most readers are near the end, so the last chunk is tried first.
-            let middle = if high == end { end - 1 } else { low.midpoint(high) };
-            let is_later = id_at(self.chunk(py, middle)?.as_bytes(), 0)? > (ms, seq);
-            (low, high) = if is_later { (low, middle) } else { (middle, high) };
-        }
-        for index in low..end {
-            let (chunk, head) = (self.chunk(py, index)?, self.head.filter(|_| index == self.base).unwrap_or_default());
-            let (mut offset, mut skip, end) = (head.offset as usize, head.skip.into(), end_of_pieces(chunk.as_bytes()));
-            while offset < end {
-                let piece = Piece::at(chunk.as_bytes(), offset)?;
-                if !is_below(piece.last()) {
-                    let below = if is_below(piece.first) { seq - piece.first.1 } else { 0 };
-                    return Ok(Some((chunk, offset, below.max(skip), end)));
-                }
-                (offset, skip) = (offset + piece.size(), 0);
-            }
-        }
-        Ok(None)
+    fn is_sound(&self, py: Python<'_>) -> PyResult<bool> {
+        (self.base..=self.sealed(py)).try_fold(true, |is_sound, index| {
+            let chunk = self.chunk(py, index)?;
+            let (all, _): (Vec<_>, Vec<_>) = pieces(chunk.as_bytes(), Head::default())?.into_iter().unzip();
+            let (sums, count, bytes) = (Trailer::over(&all), self.tail_count, self.tail_bytes);
+            let is_tail = index == self.sealed(py);
+            let stated = if is_tail { Trailer { count, bytes, ..sums } } else { Trailer::of(chunk.as_bytes())? };
+            let trailer = if is_tail || all.len() == 1 { 0 } else { TRAILER_BYTES };
+            let fills = all.iter().map(Piece::size).sum::<usize>() + trailer == chunk.as_bytes().len();
+            let adds_up = all.iter().all(|piece| piece.lengths(0).sum::<u32>() == piece.body_bytes);
+            Ok(is_sound && fills && adds_up && stated == sums)
+        })
     }
 
     fn append(&mut self, first: Id, kind: u8, count: u32, bytes: u32, packed: &Bound<'_, PyBytes>) -> PyResult<usize> {
@@ -212,7 +201,7 @@ impl Channel {
             if piece.id(head.skip) >= id {
                 break;
             }
-            count += if piece.last() < id { piece.count.into() } else { id.1 - piece.first.1 } - u64::from(head.skip);
+            count += u64::from(piece.below(id) - head.skip);
             (head.offset, head.skip) = (head.offset + piece.size() as u32, 0);
         }
         Ok(count)
@@ -306,6 +295,38 @@ impl Channel {
 impl Channel {
     fn sealed(&self, py: Python<'_>) -> usize {
         self.chunks.as_ref().map_or(0, |chunks| chunks.bind(py).len())
+    }
+
+    fn head_of(&self, index: usize) -> Head {
+        self.head.filter(|_| index == self.base).unwrap_or_default()
+    }
+
+    /// None for an empty tail, and behind the tail.
+    fn first_of(&self, py: Python<'_>, index: usize) -> PyResult<Option<Id>> {
+        if index < self.sealed(py) {
+            return id_at(self.chunk(py, index)?.as_bytes(), 0).map(Some);
+        }
+        let tail = self.tail.as_bytes(py);
+        (index == self.sealed(py) && !tail.is_empty()).then(|| id_at(tail, 0)).transpose()
+    }
+
+    /// The index of the only chunk that may have the id.
+    fn locate(&self, py: Python<'_>, id: Id) -> PyResult<usize> {
+        let (mut low, mut high) = (self.base, self.sealed(py) + 1);
+        while low + 1 < high {
+            // Most readers are near the end, so the last chunks are tried first.
+            let middle = if high >= self.sealed(py) { high - 1 } else { low.midpoint(high) };
+            let is_later = self.first_of(py, middle)?.is_none_or(|first| first > id);
+            (low, high) = if is_later { (low, middle) } else { (middle, high) };
+        }
+        Ok(low)
+    }
+
+    /// The chunk of the first of some rising ids, and how many of them belong there.
+    fn in_one_chunk(&self, py: Python<'_>, ids: &[Id]) -> PyResult<(usize, usize)> {
+        let index = self.locate(py, ids[0])?;
+        let end = self.first_of(py, index + 1)?;
+        Ok((index, ids.partition_point(|id| end.is_none_or(|end| *id < end)).max(1)))
     }
 
     /// The tail comes after the sealed ones.

@@ -87,6 +87,11 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<pending::PendingEntry>()?;
     module.add_class::<runs::Runs>()?;
     module.add_class::<tally::Tally>()?;
+    module.add_function(wrap_pyfunction!(channel::read::find_messages, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::read::read_after, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::read::read_pieces, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::read::read_range, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::read::summarize, module)?)?;
     module.add_function(wrap_pyfunction!(channel::trim::check_trim, module)?)?;
     module.add_function(wrap_pyfunction!(channel::trim::check_xadd, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
@@ -94,7 +99,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
-    module.add_function(wrap_pyfunction!(payloads::split, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("ProtocolError", py.get_type::<resp::requests::ProtocolError>())?;
     module.add("NotLeader", py.get_type::<errors::NotLeader>())?;
@@ -110,7 +114,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("ENTRY_NORMAL", 0)?;
     module.add("ENTRY_CONF_CHANGE", 2)?;
     module.add("CHANNEL_COST", channel::CHANNEL_COST)?;
+    module.add("CHUNK_FRAMING_BYTES", channel::chunks::HEADER_BYTES + channel::chunks::TRAILER_BYTES)?;
     module.add("CHUNK_COST", channel::CHUNK_COST)?;
-    module.add("CHUNK_LARGE_BYTES", channel::CHUNK_LARGE_BYTES)?;
     Ok(())
 }

@@ -51,8 +51,7 @@ pub fn most_fields(bodies: &Bound<'_, PyTuple>) -> PyResult<usize> {
     slices_of(bodies)?.into_iter().try_fold(0, |most, body| Some(field_count(body)?.max(most))).ok_or_else(damaged)
 }
 
-#[pyfunction]
-#[pyo3(signature = (data, lengths_at, count, skip = 0, keep = None, /))]
+/// `keep` messages, or all, after the first `skip` ones of `u32 lengths[count], bodies` at `lengths_at`.
 pub fn split<'py>(
     py: Python<'py>,
     data: &[u8],

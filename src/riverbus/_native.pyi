@@ -8,7 +8,7 @@ from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.messages import EntryRun, ErrorReply, MessageId, Reply
+from riverbus.messages import EntryRun, ErrorReply, Message, MessageId, Reply
 from riverbus.peer_messages import PeerMessage, RaftMessage
 
 class RaftError(Exception): ...
@@ -23,8 +23,8 @@ class LogError(Exception): ...
 class LogDamaged(LogError): ...
 
 CHANNEL_COST: int
+CHUNK_FRAMING_BYTES: int  # a header and a trailer
 CHUNK_COST: int
-CHUNK_LARGE_BYTES: int
 FOLLOWER: int
 CANDIDATE: int
 LEADER: int
@@ -241,8 +241,8 @@ class Channel:
         """The last id, the number and the bytes of the retained messages of the oldest chunk, or of a lone tail."""
     def memory(self) -> int:
         """Bytes held, including the bookkeeping. The time that this takes grows with the number of chunks."""
-    def seek(self, ms: int, seq: int) -> tuple[bytes, int, int, int] | None:
-        """The place of the first retained message at or above ms-seq, as the arguments of `walk`."""
+    def is_sound(self) -> bool:
+        """Do the pieces of each chunk agree with its sums?"""
     def append(self, first: tuple[int, int], kind: int, count: int, body_bytes: int, packed: bytes, /) -> int:
         """Adds messages with consecutive ids, given as u32 lengths and bodies. Returns the memory taken."""
     def drop_messages(self, count: int, garbage: list[bytes | None]) -> int:
@@ -381,6 +381,7 @@ class Cut:
     def refuse(self) -> bool:
         """Returns False: there is no room."""
 
+_Id: TypeAlias = tuple[int, int]
 _Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], MessageId | ErrorReply]
 
 class ChannelStore:
@@ -401,7 +402,8 @@ class ChannelStore:
     def drop_chunk(self, channel: Channel) -> int: ...
     def discard(self, channel: Channel) -> int:
         """Drops all messages of a channel that stays."""
-    def count_out(self, channel: Channel, messages: int, size: int, memory: int, /) -> None: ...
+    def delete(self, channel: Channel, ids: Sequence[_Id]) -> list[_Id]:
+        """Returns the ids that existed, in order."""
     def charge(self, memory: int) -> None:
         """Counts that the keyspace holds so much more memory, or less."""
 
@@ -454,6 +456,21 @@ def apply_batch(
     Returns the outcomes, what was appended, and the bytes for the running hash.
     """
 
+def read_range(channel: Channel, ends: tuple[_Id, _Id], count: int, reverse: bool, /) -> list[Message]: ...
+def read_pieces(channel: Channel, ends: tuple[_Id, _Id], reverse: bool, /) -> list[tuple[int, int, int, int, int]]:
+    """The fields of each `history.Piece` between these ids, from the first chunk that has any."""
+
+def read_after(
+    channel: Channel, cursor: _Id, count: int, room: int, kinds: int
+) -> tuple[list[tuple[int, MessageId, list[bytes]]], MessageId]:
+    """The runs and the cursor of a `ReadResult`."""
+
+def find_messages(channel: Channel, ids: Sequence[_Id]) -> list[tuple[int, int, bytes, int, int]]:
+    """For each of the rising ids that exists: its index, its kind, its chunk, and where its body starts and ends."""
+
+def summarize(chunk: bytes) -> tuple[_Id, int, int]:
+    """The last id, the number and the bytes of its messages."""
+
 def check_trim(trim: Trim) -> None:
     """Raises ValueError unless it has either a length or an id."""
 
@@ -472,12 +489,6 @@ class Tally:
     def add(self, channel: bytes, messages: int, size: int, /) -> None: ...
     def add_runs(self, runs: Runs) -> None: ...
     def heaviest(self, count: int) -> list[tuple[bytes, tuple[int, int]]]: ...
-
-def split(data: bytes, lengths_at: int, count: int, skip: int = 0, keep: int | None = None, /) -> list[bytes]:
-    """`keep` messages, or all, after the first `skip` ones of `u32 lengths[count], bodies` at `lengths_at`.
-
-    Raises ValueError if they do not fit into `data`.
-    """
 
 class ProtocolError(Exception):
     """The client broke the protocol. The text is for the client."""

@@ -1,7 +1,16 @@
-//! Reads and writes pieces and chunks. core/state/channels/chunks.py describes their bytes.
+//! How the messages of a channel lie in memory: runs as packed pieces, and pieces in chunks. All is little endian.
+//!
+//! ```text
+//! piece := u64 ms, u64 seq, u8 kind, u32 count, u32 body_bytes, u32 lengths[count], bodies
+//! chunk := piece | piece+ trailer            trailer := u64 last_ms, u64 last_seq, u32 count, u32 bytes
+//! ```
+//!
+//! The messages of a piece have one kind and consecutive ids. A chunk is an immutable `bytes`: the cyclic collector
+//! ignores it, and a snapshot shares it. An object for each message would take 200 bytes more.
 
 use pyo3::prelude::*;
 
+use crate::channel::Head;
 use crate::nouns::Id;
 use crate::payloads::{damaged, length_of, LENGTH_BYTES};
 
@@ -25,6 +34,18 @@ pub fn end_of_pieces(chunk: &[u8]) -> usize {
     chunk.len().saturating_sub(TRAILER_BYTES)
 }
 
+/// The pieces from `head` on, each with the number of its messages that are dropped.
+pub fn pieces(chunk: &[u8], head: Head) -> PyResult<Vec<(Piece<'_>, u32)>> {
+    let (mut found, mut offset, mut skip) = (Vec::with_capacity(12), head.offset as usize, head.skip);
+    while offset < end_of_pieces(chunk) {
+        let piece = Piece::at(chunk, offset)?;
+        found.push((Piece { origin: (offset, 0), ..piece }, skip));
+        (offset, skip) = (offset + piece.size(), 0);
+    }
+    Ok(found)
+}
+
+#[derive(Clone, Copy)]
 pub struct Piece<'a> {
     pub first: Id,
     pub kind: u8,
@@ -32,6 +53,8 @@ pub struct Piece<'a> {
     pub body_bytes: u32,
     pub lengths: &'a [u8],
     pub bodies: &'a [u8],
+    /// Its offset in its chunk, and how many messages were split off since.
+    pub origin: (usize, u32),
 }
 
 impl<'a> Piece<'a> {
@@ -40,7 +63,7 @@ impl<'a> Piece<'a> {
         let has_ids = count > 0 && first.1.checked_add(u64::from(count - 1)).is_some();
         let packed = data.get(..LENGTH_BYTES * count as usize + body_bytes as usize).filter(|_| has_ids);
         let (lengths, bodies) = packed.ok_or_else(damaged)?.split_at(LENGTH_BYTES * count as usize);
-        Ok(Piece { first, kind, count, body_bytes, lengths, bodies })
+        Ok(Piece { first, kind, count, body_bytes, lengths, bodies, origin: (0, 0) })
     }
 
     pub fn at(chunk: &'a [u8], offset: usize) -> PyResult<Piece<'a>> {
@@ -49,12 +72,41 @@ impl<'a> Piece<'a> {
         Piece::new(id_at(&header, 0)?, header[16], number_at(&header, 17)?, number_at(&header, 21)?, data)
     }
 
-    /// The piece without its oldest messages.
-    pub fn skip(&self, skip: u32) -> Piece<'a> {
-        let (count, body_bytes) = (self.count - skip, self.lengths(skip).sum());
-        let lengths = &self.lengths[LENGTH_BYTES * skip as usize..];
-        let bodies = &self.bodies[self.bodies.len() - body_bytes as usize..];
-        Piece { first: self.id(skip), kind: self.kind, count, body_bytes, lengths, bodies }
+    /// Splits off its first messages.
+    pub fn take(&mut self, count: u32) -> PyResult<Piece<'a>> {
+        let body_bytes = if count == self.count { self.body_bytes } else { self.lengths(0).take(count as usize).sum() };
+        let mut taken = Piece { count, body_bytes, ..*self };
+        (taken.lengths, self.lengths) = self.lengths.split_at(LENGTH_BYTES * count as usize);
+        (taken.bodies, self.bodies) = self.bodies.split_at_checked(body_bytes as usize).ok_or_else(damaged)?;
+        self.first.1 = self.first.1.wrapping_add(count.into());
+        (self.count, self.body_bytes) = (self.count - count, self.body_bytes - body_bytes);
+        self.origin.1 += count;
+        Ok(taken)
+    }
+
+    pub fn slice(mut self, start: u32, stop: u32) -> PyResult<Piece<'a>> {
+        self.take(start)?;
+        self.take(stop - start)
+    }
+
+    /// How many of its messages are below the id.
+    pub fn below(&self, id: Id) -> u32 {
+        match id.max(self.first) {
+            id if id > self.last() => self.count,
+            (_, seq) => (seq - self.first.1) as u32,
+        }
+    }
+
+    pub fn until(&self, id: Id) -> u32 {
+        self.below(id) + u32::from((self.first..=self.last()).contains(&id))
+    }
+
+    pub fn payloads(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.lengths(0).scan(self.bodies, |rest, length| {
+            let body;
+            (body, *rest) = rest.split_at_checked(length as usize)?;
+            Some(body)
+        })
     }
 
     pub fn size(&self) -> usize {
@@ -84,6 +136,7 @@ impl<'a> Piece<'a> {
 }
 
 /// The sums of a whole chunk.
+#[derive(PartialEq)]
 pub struct Trailer {
     pub last: Id,
     pub count: u32,
@@ -91,6 +144,11 @@ pub struct Trailer {
 }
 
 impl Trailer {
+    pub fn over(pieces: &[Piece<'_>]) -> Trailer {
+        let (count, bytes) = pieces.iter().fold((0, 0), |sum, each| (sum.0 + each.count, sum.1 + each.body_bytes));
+        Trailer { last: pieces.last().map_or((0, 0), Piece::last), count, bytes }
+    }
+
     pub fn of(chunk: &[u8]) -> PyResult<Trailer> {
         let (piece, at) = (Piece::at(chunk, 0)?, end_of_pieces(chunk));
         if piece.size() == chunk.len() {

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
 
 use crate::channel::chunks::{Piece, HEADER_BYTES};
+use crate::channel::read::{scan, ID_MAX};
 use crate::channel::store::next_id;
 use crate::channel::Channel;
 use crate::nouns::{message_id, noun, Id};
@@ -50,23 +51,18 @@ impl Excerpt {
 #[pymethods]
 impl Excerpt {
     #[new]
-    fn new(py: Python<'_>, channel: &Channel, mut after: Id, count_max: usize, bytes_max: u64) -> PyResult<Excerpt> {
+    fn new(py: Python<'_>, channel: &Channel, after: Id, count_max: usize, bytes_max: u64) -> PyResult<Excerpt> {
         let mut found = Excerpt::default();
-        while let Some((ms, seq)) = next_id(after, 0, 1).filter(|_| after < (channel.last_ms, channel.last_seq)) {
-            let Some((chunk, mut offset, skip, end)) = channel.seek(py, ms, seq)? else { break };
-            let mut skip = skip as u32;
-            while offset < end {
-                let piece = Piece::at(chunk.as_bytes(), offset)?;
-                let keep = found.fill(piece.lengths(skip), count_max, bytes_max);
-                if keep > 0 {
-                    found.parts.push(Part { chunk: chunk.clone().unbind(), offset, skip, keep, first: piece.id(skip) });
-                }
-                if keep == 0 || skip + keep < piece.count || found.count == count_max || found.bytes >= bytes_max {
-                    return Ok(found);
-                }
-                (offset, skip, after) = (offset + piece.size(), 0, piece.last());
+        let is_behind = after < (channel.last_ms, channel.last_seq);
+        let Some(first) = next_id(after, 0, 1).filter(|_| is_behind) else { return Ok(found) };
+        scan(py, channel, (first, ID_MAX), false, |chunk, piece| {
+            let keep = found.fill(piece.lengths(0), count_max, bytes_max);
+            if keep > 0 {
+                let (offset, skip) = piece.origin;
+                found.parts.push(Part { chunk: chunk.clone().unbind(), offset, skip, keep, first: piece.first });
             }
-        }
+            Ok(keep == piece.count && found.count < count_max && found.bytes < bytes_max)
+        })?;
         Ok(found)
     }
 

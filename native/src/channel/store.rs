@@ -176,9 +176,12 @@ impl ChannelStore {
         self.shrink(py, channel, Channel::drop_all)
     }
 
-    fn count_out(&mut self, channel: &Channel, messages: u64, bytes: u64, memory: i64) {
-        self.count(channel, -(messages as i64), -(bytes as i64), -memory);
-        self.dropped += if channel.is_explicit { 0 } else { messages };
+    fn delete(&mut self, py: Python<'_>, channel: &mut Channel, mut ids: Vec<Id>) -> PyResult<Vec<Id>> {
+        ids.sort_unstable();
+        ids.dedup();
+        let (bytes, (gone, freed)) = (channel.retained_bytes, channel.delete(&ids, self.garbage.bind(py))?);
+        self.count(channel, -(gone.len() as i64), channel.retained_bytes as i64 - bytes as i64, -freed);
+        Ok(gone)
     }
 }
 
@@ -226,7 +229,8 @@ impl ChannelStore {
     fn push(&mut self, py: Python<'_>, channel: &mut Channel, run: &Run, time_ms: u64, floor: Id) -> PyResult<Id> {
         let first = next_id(floor.max((channel.last_ms, channel.last_seq)), time_ms, run.count).ok_or_else(damaged)?;
         let (lengths, bodies) = run.parts(py);
-        let mut piece = Piece { first, kind: run.kind, count: run.count, body_bytes: run.body_bytes, lengths, bodies };
+        let Run { kind, count, body_bytes, .. } = *run;
+        let mut piece = Piece { first, kind, count, body_bytes, lengths, bodies, origin: (0, 0) };
         let (count_max, bytes_max) = self.limits(py, channel)?;
         let skipped = u64::from(run.count).saturating_sub(count_max);
         if skipped > 0 {
@@ -239,7 +243,7 @@ impl ChannelStore {
             if count_max == 0 {
                 return Ok(first);
             }
-            piece = piece.skip(skipped as u32);
+            piece.take(skipped as u32)?;
         }
         let taken = channel.push(py, &piece)?;
         self.count(channel, piece.count.into(), piece.body_bytes.into(), taken as i64);
@@ -262,12 +266,14 @@ impl ChannelStore {
     ) -> PyResult<u64> {
         let (length, bytes) = (channel.length, channel.retained_bytes);
         let freed = drop(channel, self.garbage.bind(py))?;
-        self.count_out(channel, length - channel.length, bytes - channel.retained_bytes, freed as i64);
-        Ok(length - channel.length)
+        let gone = length - channel.length;
+        self.count(channel, -(gone as i64), channel.retained_bytes as i64 - bytes as i64, -(freed as i64));
+        Ok(gone)
     }
 
     fn count(&mut self, channel: &Channel, messages: i64, bytes: i64, memory: i64) {
         self.messages += messages;
+        self.dropped += if channel.is_explicit { 0 } else { messages.min(0).unsigned_abs() };
         self.bytes += bytes;
         self.memory_bytes += memory;
         self.explicit_bytes += if channel.is_explicit { memory } else { 0 };

@@ -14,8 +14,7 @@ import msgspec
 from riverbus.commands.fields import decode_fields
 from riverbus.console.channels import number_of
 from riverbus.core.delivery.topics import Given, name_of_text, text_of
-from riverbus.core.state.channels.chunks import summarize
-from riverbus.core.state.channels.history import View, pieces_from
+from riverbus.core.state.channels.history import View, pieces_from, summarize
 from riverbus.core.steps import Task, entries_per_quantum
 from riverbus.limits import (
     CHUNKS_COUNTED_MAX,
@@ -133,11 +132,11 @@ def _times(view: View, slots: int) -> dict[str, object] | None:
     channel, cut_ms = view
     chunks = (channel.chunks or [])[channel.base :]
     if len(chunks) < CHUNKS_COUNTED_MAX // 20:
-        came = [(piece.ms, piece.count - piece.skip) for piece in pieces_from(channel, cut_ms + 1, 0)]
+        came = [(piece.ms, piece.length) for piece in pieces_from(channel, cut_ms + 1, 0)]
     else:
         step = len(chunks) // CHUNKS_COUNTED_MAX + 1
         sums = [summarize(chunk) for chunk in chunks[::step] if chunk is not None]
-        came = [(each.last_ms, each.count * step) for each in sums if each.last_ms > cut_ms]
+        came = [(ms, count * step) for (ms, _), count, _ in sums if ms > cut_ms]
     if not came:
         return None
     first_ms, last_ms = came[0][0], max(channel.last_ms, came[0][0] + 1)

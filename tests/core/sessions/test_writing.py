@@ -14,7 +14,6 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
-from riverbus.core.state.machine import WriteResult
 from riverbus.core.state.work import work_of
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
@@ -334,7 +333,7 @@ def test_a_node_that_catches_up_counts_each_command_of_a_batch_as_work(form: str
     on_applied = Engine.on_applied
 
     def count(engine: Engine, replica: Replica, index: int, entry: AppliedEntry) -> None:
-        nouns = [each.op.noun for batch in entry.results for each in batch.results if type(each) is WriteResult]
+        nouns = [op for batch in entry.results for op in batch.ops if isinstance(op, tuple)]
         applied[engine.registry.turn] += sum(map(work_of, nouns))
         on_applied(engine, replica, index, entry)
 

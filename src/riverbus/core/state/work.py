@@ -267,7 +267,7 @@ def _candidates(channel: Channel, group: Group, noun: XAutoClaim | XReadGroup, m
     after, consumer = noun.after[noun.keys.index(channel.name)], group.consumers.get(noun.consumer)
     if after is None and noun.claim_ms is not None:
         pieces = () if group.last_id >= channel.last_id else pieces_from(channel, *group.last_id.next())
-        new = (MessageId(piece.ms, piece.seq + at) for piece in pieces for at in range(piece.skip, piece.count))
+        new = (id_ for piece in pieces for id_ in piece.ids())
         return [*[entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)], *islice(new, most)]
     if after is None or after == ID_MAX or consumer is None or not consumer.pending:
         return []

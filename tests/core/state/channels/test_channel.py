@@ -9,13 +9,12 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import Run
+from riverbus._native import Run, summarize
 from riverbus.core.state.channels.channel import Channel, check_invariants
-from riverbus.core.state.channels.chunks import summarize
-from riverbus.core.state.channels.history import pieces_from
+from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.rules import ChannelRule
-from riverbus.messages import SEQ_MAX, MessageId
+from riverbus.messages import ID_MAX, SEQ_MAX, MessageId
 from tests.core.state.batches import packed
 
 # Nodes of two releases compare the memory that they count, so these never change.
@@ -41,8 +40,8 @@ def test_a_large_run_is_a_chunk_of_its_own_without_a_trailer() -> None:
     append(channel, 1, [b"x" * 100] * 256)
     [chunk] = sealed(channel)
     assert channel.tail == b""
-    assert summarize(chunk).end == len(chunk)
-    assert (summarize(chunk).count, summarize(chunk).last_seq) == (256, 255)
+    assert chunk.endswith(b"x" * 100)
+    assert summarize(chunk) == ((1, 255), 256, 25_600)
 
 
 def test_small_messages_are_gathered() -> None:
@@ -58,7 +57,7 @@ def test_messages_of_some_kilobytes_share_chunks_too() -> None:
     for ms in range(1, 50):
         append(channel, ms, [b"x" * 3000])
     assert all(len(chunk) < CHUNK_FEW_BYTES + 3100 for chunk in sealed(channel))
-    assert all(summarize(chunk).count >= CHUNK_FEW for chunk in sealed(channel))
+    assert all(summarize(chunk)[1] >= CHUNK_FEW for chunk in sealed(channel))
 
 
 def test_a_long_channel_has_larger_chunks() -> None:
@@ -103,7 +102,7 @@ def test_dropped_chunks_are_handed_over_to_be_freed_later() -> None:
     garbage: list[bytes | None] = []
     channel.drop_messages(280, garbage)
     assert garbage == chunks[: len(garbage)]
-    assert len(garbage) == 280 // summarize(chunks[0]).count
+    assert len(garbage) == 280 // summarize(chunks[0])[1]
     assert channel.chunks is not None
     assert len(channel.chunks) < len(chunks)
     check_invariants(channel)
@@ -136,7 +135,7 @@ def test_a_read_finds_all_retained_messages_from_its_id_on(
         channel.append(first, 0, count, run.body_bytes, packed(run.payloads()))
     channel.drop_messages(dropped, [])
     retained = [(first[0], first[1] + at) for first in sorted(firsts) for at in range(count)][dropped:]
-    found = [(each.ms, each.seq + at) for each in pieces_from(channel, ms, seq) for at in range(each.skip, each.count)]
+    found = [id_ for each in pieces_from(channel, ms, seq) for id_ in each.ids()]
     assert found == [id_ for id_ in retained if id_ >= (ms, seq)]
     assert channel.first_id == min(retained, default=(0, 0))
 
@@ -150,7 +149,7 @@ def test_no_damage_makes_the_native_code_panic(at: int, junk: bytes, is_sealed: 
     if is_sealed:
         channel.chunks = [channel.tail]
     acts: list[Callable[[Channel], object]] = [
-        lambda each: (each.seek(ms, 0), each.first_id, each.key()),
+        lambda each: (read_range(each, -1, (ms, 1), ID_MAX, count, is_sealed), each.first_id, each.key()),
         lambda each: each.drop_messages(count, []),
         lambda each: each.drop_bytes(40 * count, []),
         lambda each: each.drop_older(ms, [], 9),
@@ -178,4 +177,4 @@ def test_a_tail_that_grows_in_place_has_the_same_bytes_and_its_readers_keep_thei
     assert held == channel.memory()
     for copy, expected in copies:
         check_invariants(copy)
-        assert [each for piece in pieces_from(copy, 0, 0) for each in piece.payloads()] == expected
+        assert [each.body for each in read_range(copy, -1, (0, 0), ID_MAX, None)] == expected

@@ -14,7 +14,7 @@ The class is native (native/src/channel.rs, decision 32), and _native.pyi lists 
 from __future__ import annotations
 
 from riverbus._native import CHANNEL_COST, Channel, Head
-from riverbus.core.state.channels.chunks import summarize, walk
+from riverbus.core.state.channels.history import pieces_from
 from riverbus.messages import MessageId
 
 __all__ = ["CHANNEL_COST", "Channel", "Head", "check_invariants", "last_id_without_key"]
@@ -31,28 +31,14 @@ def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:
 
 
 def check_invariants(channel: Channel) -> None:
-    count = size = 0
     previous = (-1, 0) if channel.is_explicit else (channel.dropped_ms, channel.dropped_seq)  # see streams/done.py
-    head = channel.head or Head(0, 0, 0, 0)
-    chunks = [chunk for chunk in (channel.chunks or ())[channel.base :] if chunk is not None]
     assert all(chunk is None for chunk in (channel.chunks or ())[: channel.base])
-    assert channel.chunks is None or chunks
-    spans = [(chunk, summarize(chunk).end) for chunk in chunks] + [(channel.tail, len(channel.tail))]
-    for index, (chunk, end) in enumerate(spans):
-        pieces = list(walk(chunk, 0, 0, end))
-        whole = sum(piece.count for piece in pieces), sum(piece.body_bytes for piece in pieces)
-        if index < len(chunks):
-            summary = summarize(chunk)
-            assert whole == (summary.count, summary.bytes)
-            assert pieces[-1].next_offset == end
-            assert (pieces[-1].ms, pieces[-1].last_seq) == (summary.last_ms, summary.last_seq)
-        else:
-            assert whole == (channel.tail_count, channel.tail_bytes)
-        for piece in walk(chunk, head.offset, head.skip, end) if index == 0 else pieces:
-            assert previous < (piece.ms, piece.seq + piece.skip) <= (piece.ms, piece.last_seq)
-            previous = (piece.ms, piece.last_seq)
-            count += piece.count - piece.skip
-            size += sum(piece.lengths())
+    assert channel.chunks is None or channel.base < len(channel.chunks)
+    assert channel.is_sound()
+    count = size = 0
+    for piece in pieces_from(channel, 0, 0):
+        assert previous < (piece.ms, piece.seq)
+        previous, count, size = piece.last_id, count + piece.length, size + piece.body_bytes
     assert (count, size) == (channel.length, channel.retained_bytes)
     assert previous <= (channel.last_ms, channel.last_seq)
     assert channel.is_explicit == (channel.stream is not None)

@@ -12,8 +12,7 @@ from xxhash import xxh3_128_digest
 from riverbus._native import Channel, Run
 from riverbus.commands import Trim, XAdd, XAddCapped
 from riverbus.core.state import replies
-from riverbus.core.state.channels.deletion import Id
-from riverbus.core.state.channels.history import visible_length
+from riverbus.core.state.channels.history import Id, visible_length
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import STREAM_ORIGINS

@@ -12,12 +12,12 @@ the channel's dropped id, where subscribers find a gap, and its groups still fin
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from riverbus.commands import BusAck
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.chunks import Piece, Summary
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -28,6 +28,12 @@ from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
 from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
 
 LEFT_BEHIND_LOOKED_AT = 256  # a command without ids looks at so many messages
+
+
+class Summary(NamedTuple):
+    last: history.Id
+    length: int
+    bytes: int
 
 
 def bus_ack(space: Keyspace, noun: BusAck) -> Reply:
@@ -62,50 +68,34 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
     cut_ms = store.tears.cut_ms(space.time_ms, window.age_ms)
     behind = channel.count_below(channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:
-        oldest = _summary_of(_next_chunk(channel)) if behind else _summary_of_oldest(channel)
-        last = MessageId(oldest.last_ms, oldest.last_seq)
+        oldest = _summary_of(_next_chunk(channel)) if behind else Summary(*channel.oldest())
+        last = oldest.last
         reason = _reason_to_drop(store, window, cut_ms, channel, oldest, behind)
         if reason is None or any(last > group.last_id for group in key.groups.values()):
             break
         first = channel.dropped_id.next()
         if not behind and not any(next(group.pending.entries(first, last), None) for group in key.groups.values()):
-            drop(space, channel, oldest.count)
+            drop(space, channel, oldest.length)
         else:
-            ids = [id_ for piece in _next_chunk(channel) for id_ in _ids_of(piece)]
+            ids = [id_ for piece in _next_chunk(channel) for id_ in piece.ids()]
             behind += len(ids) - len(delete(space, found, unreferenced(key, ids)))
             store.preserve(channel)
             channel.dropped_ms, channel.dropped_seq = last
-        setattr(cut, reason, getattr(cut, reason) + oldest.count)
+        setattr(cut, reason, getattr(cut, reason) + oldest.length)
         if reason == "memory":
-            cut.memory_ms = max(cut.memory_ms, oldest.last_ms)
+            cut.memory_ms = max(cut.memory_ms, oldest.last[0])
         chunks_max -= 1
     if channel.length < length:
         space.changed(key)
         space.event("t", "xtrim", key.name)
 
 
-def _next_chunk(channel: Channel) -> list[Piece]:
-    """The channel's pieces in the first chunk above its dropped id."""
-    found: list[Piece] = []
-    for piece in history.pieces_from(channel, *channel.dropped_id.next()):
-        if found and piece.chunk is not found[0].chunk:
-            break
-        found.append(piece)
-    return found
+def _next_chunk(channel: Channel) -> list[history.Piece]:
+    return list(history.chunk_from(channel, channel.dropped_id.next()))
 
 
-def _ids_of(piece: Piece) -> Iterator[MessageId]:
-    return (MessageId(piece.ms, seq) for seq in range(piece.seq + piece.skip, piece.last_seq + 1))
-
-
-def _summary_of_oldest(channel: Channel) -> Summary:
-    last, count, size = channel.oldest()
-    return Summary(*last, count, size, end=0)
-
-
-def _summary_of(pieces: Sequence[Piece]) -> Summary:
-    count, size = sum(piece.count - piece.skip for piece in pieces), sum(sum(piece.lengths()) for piece in pieces)
-    return Summary(pieces[-1].ms, pieces[-1].last_seq, count, size, end=0)
+def _summary_of(pieces: Sequence[history.Piece]) -> Summary:
+    return Summary(pieces[-1].last_id, sum(each.length for each in pieces), sum(each.body_bytes for each in pieces))
 
 
 def _reason_to_drop(
@@ -115,9 +105,9 @@ def _reason_to_drop(
 
     `behind` is the number of messages that were left behind before. The rule applies only to the others.
     """
-    if oldest.last_ms <= cut_ms:
+    if oldest.last[0] <= cut_ms:
         return "age"
-    if channel.length - behind - oldest.count >= window.count:
+    if channel.length - behind - oldest.length >= window.count:
         return "count"
     if channel.retained_bytes * (channel.length - behind) // channel.length - oldest.bytes >= window.bytes:
         return "bytes"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from riverbus.commands import Erase
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.deletion import delete_messages
 from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -45,7 +44,8 @@ def _erase(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
 
 def _erase_messages(store: Store, channel: Channel, ids: tuple[MessageId, ...]) -> int:
     """Erases messages of a channel that is not a stream. Its oldest chunk may then end earlier than the heap says."""
-    gone = delete_messages(store, channel, ids)
+    store.preserve(channel)
+    gone = store.delete(channel, ids)
     window = channel.home
     if window is not None and channel.key() < channel.queued:
         heap = window.heap

@@ -83,11 +83,10 @@ def _messages(
     channel: Channel, cut_ms: int, first: MessageId, last: MessageId, limit: int | None, is_reverse: bool
 ) -> Iterator[Message]:
     """Reads a page at a time."""
-    read = history.read_range_down if is_reverse else history.read_range
     left = limit
     while first <= last and (left is None or left > 0):
         wanted = _PAGE if left is None else min(_PAGE, left)
-        page = read(channel, cut_ms, first, last, wanted)
+        page = history.read_range(channel, cut_ms, first, last, wanted, is_reverse)
         yield from page
         if len(page) < wanted:
             return

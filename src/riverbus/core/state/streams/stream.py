@@ -8,19 +8,18 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from riverbus._native import CHUNK_COST
+from riverbus._native import CHUNK_COST, CHUNK_FRAMING_BYTES
 from riverbus.commands import XCfgSet, XSetId
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
-from riverbus.core.state.channels.chunks import PIECE_BYTES, TRAILER
-from riverbus.core.state.channels.history import read_range_down
+from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import STREAM_ORIGINS
 from riverbus.messages import ID_MIN, OK, ErrorReply, Reply
 
 # Memory that a run may take beyond its own bytes:
-COST_MAX = CHANNEL_COST + CHUNK_COST + PIECE_BYTES + TRAILER.size + KEY_COST + STREAM_COST
+COST_MAX = CHANNEL_COST + CHUNK_COST + CHUNK_FRAMING_BYTES + KEY_COST + STREAM_COST
 
 
 class Found(NamedTuple):
@@ -69,7 +68,7 @@ def xsetid(space: Keyspace, noun: XSetId) -> Reply:
     if noun.last_id < key.max_deleted:
         return replies.SETID_BELOW_DELETED
     if channel.length:
-        [top] = read_range_down(channel, -1, ID_MIN, channel.last_id, 1)
+        [top] = read_range(channel, -1, ID_MIN, channel.last_id, 1, reverse=True)
         if noun.last_id < top.id:
             return replies.SETID_BELOW_TOP
         if noun.entries_added is not None and channel.length > noun.entries_added:

@@ -13,7 +13,6 @@ from itertools import islice
 from riverbus.commands import Trim, XDel, XDelEx, XTrim
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.deletion import delete_messages
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import PENDING_COST
@@ -46,7 +45,8 @@ def drop(space: Keyspace, channel: Channel, count: int) -> None:
 def delete(space: Keyspace, found: Found, ids: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     """Deletes messages. Returns the ids that existed."""
     key, channel = found
-    gone = delete_messages(space.store, channel, ids)
+    space.store.preserve(channel)
+    gone = space.store.delete(channel, ids)
     if gone:
         space.changed(key)
         key.max_deleted = max(key.max_deleted, MessageId(*gone[-1]))
