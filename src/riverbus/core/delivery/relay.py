@@ -16,7 +16,7 @@ from riverbus import limits
 from riverbus._native import Run
 from riverbus.commands import Command
 from riverbus.core.counters import RELAY_DROPPED
-from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, encode_batch
+from riverbus.core.state.entries import CODEC, DamagedEntry, UnknownEntry, decode_batch
 from riverbus.core.writes import Write, hand_out
 from riverbus.messages import Kind, Repeated, Reply, Several
 from riverbus.peer_messages import Relay
@@ -67,7 +67,7 @@ class Relayer:
         """Sends the gathered messages, at the end of a turn. It is cheap when there are none."""
         if not self._messages:
             return
-        frame, self._gathered, self._bytes = Relay(encode_batch(0, 0, self._gathered)), [], 0
+        frame, self._gathered, self._bytes = Relay(CODEC.encode(0, 0, self._gathered, 0)), [], 0
         for peer in self._members.peers:
             if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
                 self._links.send(peer, frame)
