@@ -307,6 +307,12 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     *(Messages(name, int(Kind.PUBLISH), [bytes(520)] * 4) for name in (b"flood:1", b"flood:2") * 3),
     MemoryShare(28_000),
     *(Messages(name, int(Kind.PUBLISH), [bytes(520)] * 4) for name in (b"flood:1", b"same:1")),
+    MemoryShare(1_000_000),
+    Messages(b"wide", int(Kind.XADD), [encode_fields([b"f", bytes(1500)])] * 7),
+    XTrim(b"wide", Trim(4, is_approximate=True)),
+    LevelSet(7),
+    XTrim(b"wide", Trim(4, is_approximate=True)),
+    XAdd(b"wide", _X, trim=Trim(1, is_approximate=True)),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
