@@ -86,7 +86,6 @@ RECEIVERS_PER_TURN = 256  # subscribers whose sockets are written in one turn, 8
 RECEIVERS_BYTES_PER_TURN = 8 * MIB  # a turn writes to no more subscribers after so many bytes: 2 ms
 PATTERN_BYTES_PER_TURN = 64 * MIB  # each pattern that matches gets a copy of a message; further ones get a cursor
 PATTERN_CACHE_CHANNELS_MAX = 65_536  # channels whose matching patterns are remembered (at most twice as many)
-ANSWER_NAMES_PER_STEP = 4096  # an answer about channels looks at so many names in one turn: 1 to 3 ms
 ANSWER_BYTES_MAX = 8 * MIB  # a node's answer to PUBSUB CHANNELS or NUMPAT; above it the asker gets an error
 
 # --- a trace (runtime/tracing/) ---------------------------------------------------------------------------------------

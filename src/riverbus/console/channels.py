@@ -87,14 +87,14 @@ def find(registry: Delivery, given: Given) -> Task[object]:
             ranked = [each for each in ranked if each < worst]
         best = sorted(best + ranked)[:limit]
         least = -best[-1][0] if len(best) == limit > 0 else 0
-        yield
+        yield len(channels)
     names = registry.fanout.names(shard=False)
     for part in slices(names):
         some = part if is_wanted is None else [name for name in part if is_wanted(name)]
         silent = [(0, name) for name in some if not _length(registry, name)]
         count += len(silent)
         best = sorted(best + silent)[:limit]
-        yield
+        yield len(part)
     return {"count": count, "channels": [_found(registry, name) for _, name in sorted(best)]}
 
 

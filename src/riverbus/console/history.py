@@ -20,6 +20,7 @@ from riverbus.limits import (
     CHUNKS_COUNTED_MAX,
     HISTORY_LOOKED_MAX,
     HISTORY_SHOWN_MAX,
+    QUANTUM_US,
     TEXT_SHOWN_BYTES,
     TEXT_WHOLE_BYTES,
 )
@@ -50,7 +51,7 @@ def read(registry: Delivery, given: Given) -> Task[object]:
     while len(found) <= limit and looked < HISTORY_LOOKED_MAX:  # one too many: so there are more
         view = registry.backend.machine(name).view(name)  # entries may be applied between two steps
         count = 1 if view is None else entries_per_quantum(view.body_bytes)
-        count = count if text else min(count, limit + 1 - len(found))
+        count = min(count, HISTORY_LOOKED_MAX - looked if text else limit + 1 - len(found))
         page = [] if view is None or first > last else view.range(first, last, count, reverse=True)
         looked += len(page)
         found += filter(is_wanted, page)
@@ -58,7 +59,7 @@ def read(registry: Delivery, given: Given) -> Task[object]:
             has_more = False
             break
         last = page[-1].id.previous()
-        yield
+        yield QUANTUM_US
     if len(found) > limit:
         following: MessageId | None = found[limit - 1].id if limit else None
     else:

@@ -19,12 +19,12 @@ class RunQueue:
 
     def __init__(self) -> None:
         self.left = limits.TURN_BUDGET_US
-        self._new: deque[Task[None]] = deque()
-        self._preempted: deque[Task[None]] = deque()
-        self.add = self._new.append  # the task begins at the next `run`
+        self.new: deque[Task[None]] = deque()
+        self.preempted: deque[Task[None]] = deque()
+        self.add = self.new.append  # the task begins at the next `run`
 
     def __len__(self) -> int:
-        return len(self._new) + len(self._preempted)
+        return len(self.new) + len(self.preempted)
 
     def spend(self, cost_us: int) -> None:
         self.left -= cost_us
@@ -34,7 +34,7 @@ class RunQueue:
         rest, self.left = self.left - limits.QUANTUM_US, limits.QUANTUM_US
         has_ended = True
         for cost in task:
-            self.left = min(self.left, 0) if cost is None else self.left - cost
+            self.left -= cost
             if self.left <= 0:
                 has_ended = False
                 break
@@ -42,15 +42,12 @@ class RunQueue:
         return has_ended
 
     def run(self) -> bool:
-        """Ends a turn: runs tasks for one budget, and renews it for the next turn's input. True if tasks remain."""
-        new, preempted = self._new, self._preempted
-        if new or preempted:
-            self.left = limits.TURN_BUDGET_US
-            for tasks, count in ((new, len(new)), (preempted, len(preempted))):
-                for _ in range(count):
-                    if not self.advance(task := tasks.popleft()):
-                        preempted.append(task)
-                    if self.left <= 0:
-                        break
+        """Runs tasks for one budget. True if some remain."""
         self.left = limits.TURN_BUDGET_US
-        return bool(new or preempted)
+        for tasks, count in ((self.new, len(self.new)), (self.preempted, len(self.preempted))):
+            for _ in range(count):
+                if not self.advance(task := tasks.popleft()):
+                    self.preempted.append(task)
+                if self.left <= 0:
+                    break
+        return len(self) > 0

@@ -1,12 +1,12 @@
 """Long work is a generator, so that the run queue (run_queue.py) can serve others in between.
 
 It yields what its last step cost, in microseconds. That is an estimate, because the core has no clock and the simulator
-must be deterministic. A bare `yield` gives up the rest of the task's quantum.
+must be deterministic.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import TypeAlias, TypeVar
 
@@ -16,7 +16,7 @@ from riverbus.messages import Reply
 NOTHING = object()  # in place of a reply: there is none yet, or none at all
 
 Made = TypeVar("Made")
-Task: TypeAlias = Generator[int | None, None, Made]
+Task: TypeAlias = Generator[int, None, Made]
 Steps: TypeAlias = Task[Reply]
 
 
@@ -32,26 +32,11 @@ def entries_per_quantum(size: int) -> int:
     return max(1, QUANTUM_US // (2 + size // BYTES_PER_US))
 
 
-def in_steps(make: Callable[[], Task[Made]]) -> Callable[[], Made]:
-    """A `produce` that runs for a quantum each time it is called: NOTHING, until what it makes is whole."""
-    steps: Task[Made] | None = None
-
-    def produce() -> Made:
-        nonlocal steps
-        steps, left = steps or make(), QUANTUM_US
-        try:
-            while left > 0 and (cost := next(steps)) is not None:
-                left -= cost
-        except StopIteration as end:
-            made: Made = end.value
-            return made
-        return NOTHING  # type: ignore[return-value]  # it stands for any reply
-
-    return produce
-
-
-def whole(produce: Callable[[], Reply]) -> Reply:
-    """The reply, now."""
-    while (reply := produce()) is NOTHING:
-        pass
-    return reply
+def whole(task: Task[Made]) -> Made:
+    """Runs a task to its end, now."""
+    try:
+        while True:
+            next(task)
+    except StopIteration as end:
+        made: Made = end.value
+        return made

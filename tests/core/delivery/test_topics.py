@@ -35,8 +35,8 @@ def test_a_user_whose_name_is_no_text_can_be_shown() -> None:
 def test_a_topic_may_take_steps_refuse_and_be_unknown() -> None:
     topics = Topics()
 
-    def in_steps(given: Mapping[str, str]) -> Generator[None, None, list[int]]:
-        yield
+    def in_steps(given: Mapping[str, str]) -> Generator[int, None, list[int]]:
+        yield 1
         return [int(given["from"])]
 
     topics.add("steps", in_steps)

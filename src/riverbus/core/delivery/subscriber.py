@@ -317,7 +317,7 @@ class Subscriber:
             self.is_resumable = False
             self.resume()
             if self.is_resumable:
-                yield
+                yield max(0, self.registry.queue.left)  # its output is written before it goes on
         self._has_task = False
 
     def want_turn(self) -> None:

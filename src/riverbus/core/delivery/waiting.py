@@ -16,8 +16,8 @@ from riverbus.core.steps import Task
 from riverbus.messages import Reply
 
 _EVERYONE = 2**62
-# How many consumers of each group a keyspace event wakes, if not all.
-_WOKEN_BY = {"xadd": 1, "xtrim": 0, "xdel": 0, "expire": 0, "persist": 0, "xgroup-createconsumer": 0}
+# These keyspace events concern no competing waiter. New entries are counted by `on_run`.
+_HARMLESS = frozenset(("xadd", "xtrim", "xdel", "expire", "persist", "xgroup-createconsumer"))
 
 
 class Waiting(Protocol):
@@ -79,13 +79,10 @@ class BlockedReads:
                 self._queue.add(self._wake(channel))
             self.woken[channel] = (self.woken.get(channel) or 0) + count
 
-    def on_change(self, key: bytes) -> None:
-        self.on_run(key, _EVERYONE)
-
     def on_events(self, events: Iterable[tuple[str, str, bytes]]) -> None:
         for _, name, key in events:
             if key in self.waiting:
-                self.on_run(key, _WOKEN_BY.get(name, _EVERYONE))
+                self.on_run(key, 0 if name in _HARMLESS else _EVERYONE)
 
     def wake_all(self) -> None:
         """The state was replaced: whatever they wait for may have come with it."""

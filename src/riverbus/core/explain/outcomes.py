@@ -121,7 +121,7 @@ class Subscriptions:
                     low = middle + 1
                 else:
                     high = middle
-                yield
+                yield self.take_cost()
 
     def outcomes(self, run: RunOf, moment: int) -> Iterator[tuple[MessageId, MessageId, str]]:
         """Splits a run into ranges of ids, each with the best outcome that any subscription had for it."""

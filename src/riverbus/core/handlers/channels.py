@@ -72,7 +72,7 @@ def _listed(session: Session, command: BusChannels, others: list[census.NameCoun
         if not each.is_complete:
             return ANSWER_TOO_LARGE
         subscribers.update(dict(zip(each.names, each.counts, strict=True)))
-        yield
+        yield len(each.names)
     rows: list[ChannelRow] = []
     for some in slices(_rows(session, command, subscribers)):
         rows = nsmallest(command.limit, [*rows, *filter(None, some)])

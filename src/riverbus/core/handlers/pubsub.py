@@ -7,7 +7,7 @@ asked for (core/delivery/census.py). PUBSUB NUMPAT is the number of distinct pat
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import (
     BusSubscribe,
@@ -255,7 +255,8 @@ def _ask(
 
     def gathered(answers: list[bytes]) -> Steps:
         yield from asking
-        return (yield from reply([*own, *census.decode_answers(answers, kind)]))
+        every: list[Any] = [*own, *census.decode_answers(answers, kind)]
+        return (yield from reply(every))
 
     def done(answers: list[bytes]) -> None:
         if not session.is_closed:

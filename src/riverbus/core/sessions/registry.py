@@ -131,8 +131,10 @@ class Registry(Delivery):
             self._count_delivery(*self.fanout.first_out)
         if self.admission.line:
             self.admission.wake()
-        if self.queue.run():
+        queue = self.queue
+        if (queue.new or queue.preempted) and queue.run():
             self.ask_for_turn()
+        queue.left = limits.TURN_BUDGET_US  # for the next turn's input
         self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN
 
     def _count_delivery(self, channel: bytes, first: MessageId) -> None:

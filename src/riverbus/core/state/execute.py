@@ -8,9 +8,9 @@ A transaction is one noun: nothing comes between its commands, and none of them 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from inspect import getmodule, isfunction
-from types import UnionType
+from types import GeneratorType, UnionType
 from typing import Any, get_type_hints
 
 from riverbus import limits
@@ -23,7 +23,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, Noun
 from riverbus.core.state.replies import Deferred, Outcome, together
 from riverbus.core.state.streams import append, deliveries, done, erasing, groups, inspection, stream, trimming
-from riverbus.core.steps import Steps, in_steps, whole
+from riverbus.core.steps import Steps, whole
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
@@ -53,13 +53,12 @@ def execute(space: Keyspace, noun: Noun) -> Outcome:
 
 def query(space: Keyspace, noun: Noun, now_ms: int) -> Reply:
     answer = _READS[type(noun)](space, noun, now_ms)
-    return whole(in_steps(lambda: answer)) if isinstance(answer, Generator) else answer
+    return whole(answer) if isinstance(answer, GeneratorType) else answer
 
 
-def query_in_steps(space: Keyspace, noun: Noun, now_ms: int) -> Steps:
-    """Like `query`, but in steps of some milliseconds. The reply shows the state at the first step."""
-    answer = _READS[type(noun)](space, noun, now_ms)
-    return (yield from answer) if isinstance(answer, Generator) else answer
+def query_in_steps(space: Keyspace, noun: Noun, now_ms: int) -> Any:
+    """Like `query`, but a command that may be long gives a task. Its reply shows the state at the first step."""
+    return _READS[type(noun)](space, noun, now_ms)
 
 
 def is_read(noun: Noun) -> bool:

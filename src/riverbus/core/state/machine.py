@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from struct import Struct
+from typing import Any
 
 from xxhash import xxh3_128_digest
 
@@ -43,7 +44,6 @@ from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.append import open_channel
 from riverbus.core.state.work import copied_bytes, field_counts, group_work, rehearsal_work
-from riverbus.core.steps import Steps
 from riverbus.messages import XADD, Message, MessageId, Reply
 
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
@@ -143,8 +143,8 @@ class StateMachine:
         """
         return query(self.keyspace, noun, max(now_ms, self.time_ms))
 
-    def query_in_steps(self, noun: Noun, now_ms: int) -> Steps:
-        """Like `query`, but in several steps. Entries may be applied between them."""
+    def query_in_steps(self, noun: Noun, now_ms: int) -> Any:
+        """Like `query`, but a command that may be long gives a task. Entries may be applied between its steps."""
         return query_in_steps(self.keyspace, noun, max(now_ms, self.time_ms))
 
     def refusal_of(self, noun: Transaction) -> Reply:

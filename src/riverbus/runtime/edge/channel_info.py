@@ -7,7 +7,7 @@ that they hold up nobody.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
@@ -20,8 +20,8 @@ from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.engine import Engine
 from riverbus.core.glob import literal
 from riverbus.core.state.roster import name_of
+from riverbus.core.steps import Task, slices
 from riverbus.edge_messages import CHANNEL_NAME, App
-from riverbus.limits import ANSWER_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from riverbus.runtime.turn import Turn
 from riverbus.wire.pusher.encoder import read_event, text_of
@@ -60,8 +60,8 @@ class ChannelInfo:
         if names is None:
             return None
         found: dict[str, Attributes] = {}
-        for at in range(0, len(names), ANSWER_NAMES_PER_STEP):
-            some = [name[len(app.prefix) :].decode(errors="replace") for name in names[at : at + ANSWER_NAMES_PER_STEP]]
+        for part in slices(names):
+            some = [name[len(app.prefix) :].decode(errors="replace") for name in part]
             found |= await self.look_at(app, list(filter(CHANNEL_NAME.fullmatch, some)), attributes)
             await asyncio.sleep(0)
         return found
@@ -125,7 +125,7 @@ class ChannelInfo:
         return answers + census.decode_answers(others, kind)
 
 
-async def _in_turns(steps: Generator[None, None, Made]) -> Made:
+async def _in_turns(steps: Task[Made]) -> Made:
     while True:
         try:
             next(steps)

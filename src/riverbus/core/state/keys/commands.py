@@ -43,13 +43,12 @@ from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key, StreamKey, St
 from riverbus.core.state.keys.keyspace import PARTITIONS, Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit, move
 from riverbus.core.state.levels import AT_HOME
-from riverbus.core.steps import Steps
+from riverbus.core.steps import Steps, slices
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-_KEYS_PER_STEP = 8192  # KEYS looks at so many keys in 2 ms
 
 
 def _type_of(key: Key) -> str:
@@ -74,14 +73,13 @@ def keys(space: Keyspace, noun: Keys, now_ms: int) -> Steps:
     for partition in space.partitions:
         held += partition.values()
     found: list[Reply] = []
-    for at in range(0, len(held), _KEYS_PER_STEP):
-        if at:
-            yield
-        page = space.of(noun.database, held[at : at + _KEYS_PER_STEP])
+    for some in slices(held):
+        page = space.of(noun.database, some)
         names = [key.name for key in page if not NO_EXPIRY < key.expire_ms <= now_ms]
         if noun.database:
             names = list(map(plain_name, names))
         found += [name for name in names if matches(name)]
+        yield len(some) // 3
     return found
 
 

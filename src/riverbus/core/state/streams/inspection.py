@@ -23,11 +23,10 @@ from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
 from riverbus.core.steps import Steps
-from riverbus.limits import OUTBOX_REPLIES_BYTES_MAX
+from riverbus.limits import BYTES_PER_US, OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, ErrorReply, Message, MessageId, Reply
 
-_PAGE = 1000  # messages that are read at a time, and items that a step adds to a reply
-_ITEM_BYTES = 256  # a larger entry counts as several items of its step: it may have a field in each 5 bytes
+_PAGE = 1000  # messages that are read at a time
 
 Map = dict[Reply, Reply]
 
@@ -37,26 +36,17 @@ class _TooLarge(Exception):
 
 
 class _Room:
-    """How many bytes a reply may still take, and how many items its present step may still take."""
+    """How many bytes a reply may still take."""
 
-    __slots__ = ("_step", "bytes")
+    __slots__ = ("bytes",)
 
     def __init__(self) -> None:
         self.bytes = OUTBOX_REPLIES_BYTES_MAX
-        self._step = _PAGE
 
     def take(self, size: int) -> None:
-        self._step -= 1 + size // _ITEM_BYTES
         self.bytes -= size
         if self.bytes < 0:
             raise _TooLarge
-
-    def is_step_over(self) -> bool:
-        """Is the step over? If so, the next step begins."""
-        is_over = self._step <= 0
-        if is_over:
-            self._step = _PAGE
-        return is_over
 
 
 def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
@@ -171,8 +161,7 @@ def xpending(space: Keyspace, noun: XPending, now_ms: int) -> Steps:
             return [0, None, None, NULL_ARRAY]
         owners = [[each.name, b"%d" % each.pending] for each in _consumers(group) if each.pending]
         summary = [pending.length, pending.first_id.to_bytes(), pending.last_id.to_bytes(), owners]
-        if len(group.consumers) > _PAGE:
-            yield  # the reply may be short, but it took a whole step
+        yield 2 * len(group.consumers)
         return summary
     number = None
     if noun.consumer is not None:
@@ -194,8 +183,7 @@ def xpending(space: Keyspace, noun: XPending, now_ms: int) -> Steps:
             return REPLY_TOO_LARGE
         idle_ms = max(0, now_ms - entry.time_ms) if entry.consumer != NOBODY else -1
         found.append([entry.id.to_bytes(), owner, idle_ms, entry.deliveries])
-        if room.is_step_over():
-            yield
+        yield 3
     return found
 
 
@@ -328,8 +316,7 @@ def _stream_full(space: Keyspace, noun: XInfoStream, channel: Channel) -> Steps:
     entries: list[Reply] = []
     for message in _messages(channel.frozen(), cut_ms, ID_MIN, ID_MAX, limit, False):
         entries += _entries(iter((message,)), room)
-        if room.is_step_over():
-            yield
+        yield 3 + len(message.body) // BYTES_PER_US
     reply[b"entries"] = entries
     described: list[Reply] = []
     for group in groups:
@@ -356,22 +343,19 @@ class _GroupThen:
         for entry in islice(self._pending.entries(ID_MIN, ID_MAX), limit):
             room.take(ENTRY_BYTES)
             pending.append([entry.id.to_bytes(), names[entry.consumer], max(0, entry.time_ms), entry.deliveries])
-            if room.is_step_over():
-                yield
+            yield 3
         consumers: list[Reply] = []
         for name, number, seen_ms, active_ms, count in self._consumers:
             held: list[Reply] = []
             for entry in islice(self._pending.entries(ID_MIN, ID_MAX, number), limit) if count else ():
                 room.take(ENTRY_BYTES)
                 held.append([entry.id.to_bytes(), entry.time_ms, entry.deliveries])
-                if room.is_step_over():
-                    yield
+                yield 3
             room.take(ENTRY_BYTES)
             consumers.append(
                 {b"name": name, b"seen-time": seen_ms, b"active-time": active_ms, b"pel-count": count, b"pending": held}
             )
-            if room.is_step_over():
-                yield
+            yield 3
         return (
             {b"name": self._name}
             | self._head
