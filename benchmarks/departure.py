@@ -24,8 +24,8 @@ from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.signatures import sign
 from riverbus.edge_messages import App, Join
 from riverbus.limits import DEPARTED_S
+from riverbus.sim import cluster as clusters
 from riverbus.sim import node as nodes
-from riverbus.sim import world as worlds
 from riverbus.sim.clock import Clock
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import ObservedEngine
@@ -133,7 +133,7 @@ def run(members: int = MEMBERS) -> dict[str, float]:
 
     gc.disable()  # as in a node (runtime/collector.py)
     with (
-        patch.object(worlds, "Clock", lambda: clock),
+        patch.object(clusters, "Clock", lambda: clock),
         patch.object(nodes, "_TURNS_PER_CHECK", 10**9),
         patch.object(ObservedEngine, "begin_turn", begin),
         patch.object(ObservedEngine, "end_turn", end),

@@ -128,7 +128,8 @@ class FastStore:
             return None
         builder.add_run(CHANNEL, int(Kind.PUBLISH), payloads)
         applied = self._bus.apply(self._bus.applied_index + 1, encode_entry(self._now_ms, [builder.finish(1)]))
-        return applied.results[0].runs[0].first
+        [(_, _, first, _)] = applied.results[0].appended.select()
+        return first
 
     def entries_since(self, after: MessageId, count: int | None = None) -> list[Entry]:
         read = self._bus.read_after(CHANNEL, after, count, None, None)

@@ -1,7 +1,7 @@
 """Backups of a simulated cluster, and what another cluster begins with that is made of one.
 
 `save` does what runtime/disk/online_backup.py does, but reads all slices of a shard at once. `restore` fills a disk as
-runtime/disk/restore.py fills a directory. World.restored in world.py lets the new cluster live, and checks M9.
+runtime/disk/restore.py fills a directory. world.py lets the new cluster live, and checks M9.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from riverbus.sim.workload import Listener, value_of
 
 if TYPE_CHECKING:
     from riverbus.core.state.machine import StateMachine
-    from riverbus.sim.world import World
+    from riverbus.sim.cluster import SimCluster
 
 
 class DurableSubscriber(Listener):
@@ -22,7 +22,7 @@ class DurableSubscriber(Listener):
     connection: what it missed in between, the other one may have (C22).
     """
 
-    def __init__(self, world: World, name: str, channel: str, has_pattern: bool, twin: int | None) -> None:
+    def __init__(self, world: SimCluster, name: str, channel: str, has_pattern: bool, twin: int | None) -> None:
         self._twin = twin
         self._has_pattern = has_pattern
         self._opened_ms: int | None = None  # time of the log when its subscription was last confirmed

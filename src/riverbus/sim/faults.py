@@ -18,8 +18,8 @@ from riverbus.sim.network import Way, ways_between
 from riverbus.sim.swarm import Weather
 
 if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
     from riverbus.sim.node import SimNode
-    from riverbus.sim.world import World
 
 
 _MINUTE_MS = 60_000
@@ -32,13 +32,12 @@ _WRONG_MS = (-3 * _DAY_MS, -60 * _MINUTE_MS, -_MINUTE_MS, -500, 500, _MINUTE_MS,
 
 
 class Faults:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: SimCluster) -> None:
         self._world = world
         self._random = Random(world.random.getrandbits(64))
         self._kinds: list[Callable[[Random], str]] = [getattr(self, f"_{kind}") for kind in world.swarm.fault_kinds]
         self._until = 0.0
         self._drawn = 0
-        self.casualties: set[int] = set()  # wiped or damaged; the node may not have noticed yet
         self._wrong_until: dict[int, float] = {}  # by peer: when the others know that its clock is right again
         self._whole_from = 0.0  # by then all nodes have had time to recover what a restart made them forget
         self.backup: Saved | None = None  # the last one that was taken
@@ -99,15 +98,15 @@ class Faults:
         node = self._pick(random)
         if node.is_former:
             return None
-        if node.id not in self.casualties:
+        if node.id not in self._world.casualties:
             operator = self._world.operator
             if operator is None:
-                can_spare = len(self.casualties) < (len(self._world.nodes) - 1) // 2
+                can_spare = len(self._world.casualties) < (len(self._world.nodes) - 1) // 2
             else:
-                can_spare = operator.can_spare({*self.casualties, node.id})
+                can_spare = operator.can_spare({*self._world.casualties, node.id})
             if not can_spare:
                 return None
-            self.casualties.add(node.id)
+            self._world.casualties.add(node.id)
         return node
 
     def _start(self, node: SimNode) -> None:

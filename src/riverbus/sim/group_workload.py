@@ -10,29 +10,26 @@ does so by BUS.ACK, which takes old entries out of the stream. Sometimes it forg
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import hiredis
 
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation
-from riverbus.sim.reconnecting import PATIENCE_S
-from riverbus.sim.workload import Client, parse_id, value_of
-
-if TYPE_CHECKING:
-    from riverbus.sim.world import World
+from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.sim.workload import parse_id, value_of
 
 GROUP = "workers"
 _HELD_MAX = 64  # entries that a member works on at once
 _DEATH_S = (2.0, 12.0)
 
 
-class Asking(Client):
+class Asking(Reconnecting):
     """Asks one question at a time and records it as an event. `_then` gets the answer."""
 
-    def __init__(self, world: World, name: str, stream: str) -> None:
+    def __init__(self, world: SimCluster, name: str, stream: str) -> None:
         self.stream = stream
         self.member = name
         self._asked = 0
@@ -130,7 +127,7 @@ def _entries_of(reply: list[list[bytes | list[bytes]]]) -> Entries:
 class Member(Asking):
     """`held` has the entries that it got and has not acknowledged, as far as it knows."""
 
-    def __init__(self, world: World, name: str, stream: str) -> None:
+    def __init__(self, world: SimCluster, name: str, stream: str) -> None:
         self._has_group = False
         self._dead_until = 0.0
         self._is_looking_back = True
@@ -251,7 +248,7 @@ class Member(Asking):
 class Drainer(Member):
     """At the end it reads new entries, claims pending ones and acknowledges all, until nothing is left."""
 
-    def __init__(self, world: World, name: str, stream: str) -> None:
+    def __init__(self, world: SimCluster, name: str, stream: str) -> None:
         self.is_done = False
         super().__init__(world, name, stream)
 

@@ -266,8 +266,7 @@ class SimNode:
         if not self.is_alive:
             return
         if self.is_paused:
-            life = self.life
-            self._missed.append(lambda: self.while_running(event) if self.life == life else None)
+            self._missed.append(self._in_this_life(event))
             return
         try:
             event()
@@ -279,15 +278,8 @@ class SimNode:
         life = self.life
 
         def happen() -> None:
-            if self.life != life:
-                return
-            if self.is_paused or not self.is_alive:
+            if self.life == life:
                 self.while_running(event)
-                return
-            try:
-                event()
-            except (LogError, RaftError) as error:
-                self._on_fault(error)
 
         return happen
 
@@ -417,13 +409,7 @@ class SimNode:
             return
         if self.runs.high < ROSTER and any(type(each) is Health and (each.stage or each.linked) for each in messages):
             self._observer.on_newer(self.id, "a stage of a node's life, or its links,")
-        if self.is_paused or not self.is_alive:
-            self.while_running(lambda: self.input().on_messages(peer, messages))
-            return
-        try:
-            self.input().on_messages(peer, messages)
-        except (LogError, RaftError) as error:
-            self._on_fault(error)
+        self.while_running(lambda: self.input().on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:
         self.while_running(lambda: self.input().on_peer_up(peer))

@@ -84,7 +84,6 @@ class Observer:
         self.violations: list[Violation] = []
         self.members = MemberChecker(self.violations)
         self.elections = 0
-        self.entries = 0
         self.snapshots_installed = 0
         self.tears: set[MessageId] = set()
         # (shard, index) -> hash, term, the node that had it first
@@ -121,7 +120,6 @@ class Observer:
         self, node: int, shard: int, index: int, term: int | None, digest: bytes, applied: AppliedEntry
     ) -> None:
         """`term` is None if the log no longer has the entry itself, but only its effect."""
-        self.entries += 1
         self.trace.add((node, shard, index, digest))
         known = self._entries.get((shard, index))
         was_early = term is not None and self.uncommitted.pop((shard, index, term), None) is not None

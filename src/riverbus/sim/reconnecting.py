@@ -3,28 +3,18 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Protocol
 
 from riverbus.sim.clients import SimConnection
-from riverbus.sim.clock import Clock
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.node import SimNode
 
 PATIENCE_S = 4.0  # without an answer a client goes elsewhere; below the 5 s of redis-py
 
 
-class Surroundings(Protocol):
-    """The part of a `World` that a client needs to connect."""
-
-    era: str
-    random: Random
-    clock: Clock
-    nodes: list[SimNode]
-
-
 class Reconnecting:
     """Keeps a connection to a running node."""
 
-    def __init__(self, world: Surroundings, name: str) -> None:
+    def __init__(self, world: SimCluster, name: str) -> None:
         self.world = world
         self.name = f"{world.era}{name}"
         self.random = Random(world.random.getrandbits(64))

@@ -15,7 +15,8 @@ import hiredis
 from riverbus.core.state.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
-from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting, Surroundings
+from riverbus.sim.cluster import SimCluster
+from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
 from riverbus.sim.transaction_checker import Audit
 
 _PAUSE_S = 0.2
@@ -36,11 +37,10 @@ class Rival(Reconnecting):
 
 
 class Transactor(Reconnecting):
-    def __init__(self, world: Surroundings, name: str, audits: list[Audit], is_memory_short: bool) -> None:
+    def __init__(self, world: SimCluster, name: str) -> None:
         super().__init__(world, name)
         self._rival = Rival(world, f"{name}-rival")
-        self._audits = audits
-        self._value_bytes_max = _LARGE_BYTES if is_memory_short else 100
+        self._value_bytes_max = _LARGE_BYTES if world.swarm.window.is_memory_short else 100
         self._count = 0
         self._keys: list[bytes] = []  # of the operation that is not audited yet
         self._result: Result = "info"
@@ -104,7 +104,7 @@ class Transactor(Reconnecting):
 
     def _on_counted(self, reply: object) -> None:
         if isinstance(reply, int):
-            self._audits.append(Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply))
+            self.world.audits.append(Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply))
             if reply:
                 self._kept.append(self._keys)
             self._keys = []

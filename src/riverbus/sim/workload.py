@@ -12,18 +12,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 import hiredis
 
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Event, Operation, Result
 from riverbus.sim.clients import command
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
 from riverbus.wire.redis.parsing import GAP_CHANNEL
-
-if TYPE_CHECKING:
-    from riverbus.sim.world import World
 
 _TAIL_COUNT = 30
 _new = tuple.__new__  # makes an id, or an event, in half the time
@@ -40,16 +37,12 @@ def value_of(payload: bytes) -> str:
     return (payload if end < 0 else payload[:end]).decode()
 
 
-class Client(Reconnecting):
-    """A client that writes the world's history."""
-
-    world: World
-
-
-class Publisher(Client):
+class Publisher(Reconnecting):
     """Publishes unique values to some channels, `in_flight` at once. It may ask for ids."""
 
-    def __init__(self, world: World, name: str, channels: list[str], rate: float, stream: str | None = None) -> None:
+    def __init__(
+        self, world: SimCluster, name: str, channels: list[str], rate: float, stream: str | None = None
+    ) -> None:
         swarm = world.swarm
         self._channels = channels
         self._stream = stream
@@ -185,10 +178,10 @@ class Publisher(Client):
         self.world.record(_new(Event, event))
 
 
-class Listener(Client):
+class Listener(Reconnecting):
     """Plain SUBSCRIBE, as any Redis client uses it: no ids, nothing from before, nothing missing while it is there."""
 
-    def __init__(self, world: World, name: str, channel: str) -> None:
+    def __init__(self, world: SimCluster, name: str, channel: str) -> None:
         self.channel = channel
         self.last_value: str | None = None
         super().__init__(world, name)
@@ -238,7 +231,7 @@ class Listener(Client):
 class Follower(Listener):
     """Follows a channel from its start. Only the channel's window may cause a gap, whatever happens to the nodes."""
 
-    def __init__(self, world: World, name: str, channel: str, is_lazy: bool) -> None:
+    def __init__(self, world: SimCluster, name: str, channel: str, is_lazy: bool) -> None:
         self.last = world.seen.get(channel, ID_MIN)
         super().__init__(world, name, channel)
         if is_lazy:
@@ -276,10 +269,10 @@ class Follower(Listener):
         # else the confirmation, and HELLO's reply
 
 
-class Reader(Client):
+class Reader(Reconnecting):
     """Reads a channel, all of it by XRANGE or its newest part by XREVRANGE. Then it goes to another node."""
 
-    def __init__(self, world: World, name: str, channels: list[str], period_s: float) -> None:
+    def __init__(self, world: SimCluster, name: str, channels: list[str], period_s: float) -> None:
         self._channels = channels
         self._period_s = period_s
         self._reads = 0

@@ -9,33 +9,27 @@ The trace of a seed is the same in every process.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from random import Random
 
 from riverbus import limits
-from riverbus.core.slots import ShardMap
-from riverbus.core.state.rules import MEMORY, QUORUM
-from riverbus.messages import ID_MAX, MessageId
 from riverbus.sim.backups import Saved, inherited, restore, reused
 from riverbus.sim.browsers import Pages
-from riverbus.sim.checkers import Event, Violation, check
-from riverbus.sim.clients import SimConnection
+from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
+from riverbus.sim.cluster import ANSWER_S, SimCluster
+from riverbus.sim.cluster import Options as Options
 from riverbus.sim.durable_workload import DurableSubscriber
 from riverbus.sim.excuses import count_unread, without_excused, without_lost
 from riverbus.sim.faults import Faults
-from riverbus.sim.group_checkers import GroupEvent, check_groups
+from riverbus.sim.group_checkers import check_groups
 from riverbus.sim.group_workload import Drainer, Member
 from riverbus.sim.listeners import Listeners
-from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
-from riverbus.sim.observer import Observer
-from riverbus.sim.operator import Operator
 from riverbus.sim.reconnecting import Reconnecting
-from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw, for_restored
-from riverbus.sim.time_checker import TimeChecker
-from riverbus.sim.transaction_checker import Audit, check_transactions
+from riverbus.sim.swarm import for_restored
+from riverbus.sim.transaction_checker import check_transactions
 from riverbus.sim.transaction_workload import Transactor
 from riverbus.sim.upgrader import Upgrader
 from riverbus.sim.workload import Follower, Listener, Publisher, Reader, parse_id
@@ -47,25 +41,8 @@ UNBLOCKED_S = 10.0
 CALM_S = 40.0  # time that a healed cluster has to converge; far more than it should need
 SEEN_S = 100.0  # a page that vanished is noticed by then
 SAVED_S = 1.0  # then a node has saved how far a durable subscriber has come, and a new connection has what it missed
-ANSWER_S = 1.3  # promise 4 says a second; some for the way to and fro, and for clocks that drift
-LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
-HANDOVER_S_MAX = 0.1
 RESTORED_S = 5.0  # the time of faults in a cluster that was restored from a backup
 BEHIND_MS_MAX = limits.TEAR_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
-CALM_ANSWER_S, CALM_ANSWER_TURNS = 0.03, 10  # the bound when nothing is wrong: a wait that only a tick ends is longer
-
-
-@dataclass
-class Options:
-    """The options of a run. The seed draws whatever is not given."""
-
-    seed: int
-    nodes: int | None = None
-    chaos_s: float = 60.0
-    has_faults: bool = True
-    only_faults: tuple[int, ...] | None = None  # positions in the list of faults: what shrinking keeps
-    publishes_per_s: float | None = None  # the rate that all clients together want; faults let them make fewer
-    changes: Mapping[str, object] = field(default_factory=dict)  # new values for the swarm's fields
 
 
 @dataclass
@@ -99,150 +76,24 @@ class Report:
         return self.acked + self.refused + self.reads
 
 
-class World:
+class World(SimCluster):
     """Made of options. Call `run` once. Scenarios use a world without its own clients and faults."""
 
     def __init__(self, options: Options, clock: Clock | None = None) -> None:
-        """`clock` is that of a world that has ended, if this one goes on after it."""
-        self.options = options
-        self.random = Random(options.seed)
-        self.swarm: Swarm = draw(Random(~options.seed))  # apart from what follows: a new option changes no scenario
-        if options.nodes is not None:
-            self.swarm = replace(self.swarm, nodes=options.nodes)
-        if options.publishes_per_s is not None:
-            self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
-        self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]
-        self.clock = Clock() if clock is None else clock
-        self.era = ""  # what the names of clients begin with
-        self.seen: dict[str, MessageId] = {}  # by channel: subscribers know of messages up to here
-        self.network = Network(self.clock, Random(self.random.getrandbits(64)), self.swarm.weather)
-        # With one clock or two, none is known to be wrong: a start of all nodes believes them.
-        is_timed = self.swarm.nodes >= 3
-        self.time_checker = TimeChecker(lambda: self.clock.now, self.swarm.drift) if is_timed else None
-        self.observer = Observer(self.time_checker, lambda: self.clock.now)
-        self.trace = self.observer.trace
-        self.history: list[Event] = []
-        self.group_history: list[GroupEvent] = []
-        self.audits: list[Audit] = []
-        self.handed_out = self.group_acked = 0
-        self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0
-        self.memory_losses: list[float] = []  # when a majority lost its memory at once
-        self.longest_wait_s = 0.0
-        self._has_only_leavers = self.swarm.fault_kinds == LEAVING_KINDS
-        is_calm = not options.has_faults and self.swarm.weather == Weather()
-        self._answer_s = CALM_ANSWER_S + CALM_ANSWER_TURNS * self.swarm.turn_s if is_calm else ANSWER_S
-        self.violations: list[Violation] = []
-        durability = MEMORY if self.swarm.is_memory else QUORUM
-        strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
-        if self.swarm.has_operator:
-            strays = 0  # a minority might become the majority
-        rules, stray = self.swarm.window.rules(durability), Window(count=1).rules(durability)
-
-        def make_node(number: int, random: Random) -> SimNode:
-            its_rules = stray if number <= strays else rules
-            return SimNode(number, self.swarm, its_rules, self.clock, self.network, self.observer, random)
-
-        numbers = range(1, self.swarm.nodes + 1)
-        self.nodes = [make_node(number, Random(self.random.getrandbits(64))) for number in numbers]
-        for node in self.nodes:
-            self.network.add(node)
-            node.others = {other.id: other for other in self.nodes}
+        super().__init__(options, clock)
         self.faults = Faults(self)
-        self.operator: Operator | None = None
-        if self.swarm.has_operator:
-            random = Random(options.seed * 2 + 1)  # apart, so that a seed without an operator stays what it was
-            self.operator = Operator(self.nodes, self.network, self.faults.casualties, self.clock, random, make_node)
         self.upgrader: Upgrader | None = None
         if self.swarm.has_upgrade:
             random = Random(options.seed * 3 + 1)  # apart, as the operator's
             self.upgrader = Upgrader(self.nodes, self.clock, random, self.faults.restart)
-        self.channels = [f"channel-{number}" for number in range(self.swarm.channels)]
-        self._map = ShardMap(self.swarm.shards)
-        streams = max(self.swarm.streams, self.swarm.members > 0)
-        self.streams = [f"stream-{number}" for number in range(streams)]
-        # They acknowledge by BUS.ACK, which takes entries out of streams.
-        self.has_acknowledged = self.swarm.members > 0
         self.clients: list[Reconnecting] = []
         random = Random(options.seed * 2)  # apart, as the operator's
         self.pages = Pages(self.clock, random, self.network, self.nodes, self.swarm.browsers)
         self.observer.on_members = self.pages.checker.on_changes
-        has_names = is_timed and self.upgrader is None
+        has_names = self.time_checker is not None and self.upgrader is None
         random = Random(options.seed * 2 + 3)
         known = self.pages, random, self.observer, self.on_gap
         self.listeners = Listeners(*known, count=self.swarm.browsers, has_names=has_names)
-
-    # --- clients tell -----------------------------------------------------------------------------------------------
-
-    def record(self, event: Event) -> None:
-        self.history.append(event)
-        self.trace.add(event)
-        self.reads += event.operation == "read_all"
-        if self._has_only_leavers and event.operation == "publish" and event.node:
-            self._judge_write(event)
-
-    def _judge_write(self, event: Event) -> None:
-        """P5: while nodes are told to stop, and nothing else happens, no write fails or waits for an election."""
-        waited, began = event.done - event.invoked, self.nodes[event.node - 1].resumed_at
-        if event.invoked >= began + LINKED_S and (event.result != "ok" or waited > HANDOVER_S_MAX):
-            outcome = f"{event.result} after {waited:.2f} s"
-            text = f"{event.value!r}, sent at {event.invoked:.3f} to node {event.node}: {outcome}"
-            self.violations.append(Violation("P5", event.channel, text))
-
-    def record_read(self, events: list[Event]) -> None:
-        """The messages of one read."""
-        self.history += events
-        self.trace.add_all(events)
-
-    def record_group(self, event: GroupEvent) -> None:
-        self.group_history.append(event)
-        self.trace.add(event)
-
-    def log_ms(self, channel: str) -> int:
-        """The time of the newest entry that anyone has applied in the channel's shard."""
-        return self.observer.time_ms.get(self._map.shard_of(channel.encode()), 0)
-
-    def on_answered(self, connection: SimConnection | None, invoked: float, blocks_s: float = 0.0) -> None:
-        """Promise 4: a node that was not paused itself answers everything within a second.
-
-        A command that blocks may take `blocks_s` more.
-        """
-        waited = max(0.0, self.clock.now - invoked - blocks_s)
-        if connection is not None and connection.node.resumed_at < invoked:
-            self.longest_wait_s = max(self.longest_wait_s, waited)
-            if waited > self._answer_s:
-                text = f"a command sent at {invoked:.3f} to node {connection.node.id} was answered after {waited:.2f} s"
-                self.violations.append(Violation("P4", "", text))
-
-    def on_gap(self, channel: str, until: MessageId) -> None:
-        """A gap may name only messages outside the window, never the channel's newest ones."""
-        self.gaps += 1
-        window = self.swarm.window
-        if until in self.observer.tears:
-            return
-        if window.is_memory_short or window.age_ms is not None:
-            return
-        kept = 10**6 if window.count is None else window.count
-        if (newer := self.observer.newer_than(channel.encode(), until, kept)) < kept:
-            text = f"a gap up to {until} was told with {newer} messages behind it and a window of {kept}"
-            self.violations.append(Violation("C6", channel, text))
-
-    def trimmed_until(self, channel: str, found: Sequence[MessageId]) -> MessageId | None:
-        """A read found these messages. Up to which id may the window lack some?"""
-        window, count, first = self.swarm.window, len(found), found[0] if found else None
-        if channel in self.streams and not self.has_acknowledged:
-            return None
-        if channel in self.streams and found:  # BUS.ACK leaves behind what somebody has not acknowledged
-            first = found[-1] if window.is_memory_short else found[-min(count, window.count or count)]
-        if window.is_memory_short:
-            return ID_MAX if first is None else first.previous()
-        if window.count is not None and first is not None and count >= window.count:
-            return first.previous()
-        if window.age_ms is not None:
-            now_ms = max(
-                shard.replica.machine.time_ms for node in self.nodes if node.engine for shard in node.engine.shards
-            )
-            return MessageId(max(0, now_ms - window.age_ms), 2**64 - 1)
-        return None
 
     # --- the run ----------------------------------------------------------------------------------------------------
 
@@ -370,7 +221,7 @@ class World:
             channel, twin = self.channels[number % len(self.channels)], at if numbers.count(number) == 2 else None
             self.clients.append(DurableSubscriber(self, f"d{number}", channel, number % 2 == 1, twin))
         for number in range(swarm.transactors):
-            self.clients.append(Transactor(self, f"t{number}", self.audits, swarm.window.is_memory_short))
+            self.clients.append(Transactor(self, f"t{number}"))
         self.pages.begin()
         self.listeners.begin()
 
@@ -388,7 +239,7 @@ class World:
             self.operator.stop()
         elif not self.swarm.heals_all_at_once and may_leave_some:
             majority = len(self.nodes) // 2 + 1
-            fit.sort(key=lambda node: node.id in self.faults.casualties)  # damage may show only at the start
+            fit.sort(key=lambda node: node.id in self.casualties)  # damage may show only at the start
             for node in fit[majority:]:
                 if node.is_alive:
                     node.crash()
@@ -431,22 +282,9 @@ class World:
             publisher.urge(healed_at)
         self._demand(UNBLOCKED_S, lambda: all(p.last_ok >= healed_at for p in publishers), "a publisher stayed blocked")
 
-    def _demand(self, within_s: float, is_done: object, text: str) -> None:
-        assert callable(is_done)
+    def _demand(self, within_s: float, is_done: Callable[[], bool], text: str) -> None:
         if not self.clock.run_until(self.clock.now + within_s, is_done):
             self.violations.append(Violation("C15", "", f"{text} within {within_s} s of healing: {self.describe()}"))
-
-    def is_led(self, nodes: list[SimNode]) -> bool:
-        return all(self.leader_of(shard, nodes) is not None for shard in range(self.swarm.shards))
-
-    def leader_of(self, shard: int, nodes: list[SimNode]) -> SimNode | None:
-        """The node that leads and has committed an entry in its term."""
-        for node in nodes:
-            if node.is_serving and node.engine is not None:
-                replica = node.engine.shards[shard].replica
-                if replica.is_leader and replica.has_committed_in_term:
-                    return node
-        return None
 
     def _serving(self) -> list[SimNode]:
         return [node for node in self.nodes if node.is_serving]
