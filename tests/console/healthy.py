@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from riverbus.console.facts import Facts, Held, Machine, Pace
-from riverbus.core.delivery.groups import GroupTold
+from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, BusyChannel, ClientTold, GapTold, Lateness
 
 change = msgspec.structs.replace

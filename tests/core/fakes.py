@@ -17,17 +17,18 @@ import hiredis
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
-from riverbus.core.delivery.relay import Relayer
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import data_status, sessions_status
+from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState
 from riverbus.core.ports import Done, NodeAddress, Topology
+from riverbus.core.relay import Relayer
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.batches import results_of
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import NONE, ChannelRule, Rules
+from riverbus.core.state.rules import NONE, Rules
 from riverbus.core.status import Status
 from riverbus.core.writes import Write, hand_out, split, split_by_shard
 from riverbus.messages import BusError, Kind, NotAccepted
@@ -158,7 +159,8 @@ class FakeNode:
         self.nodes = [NodeAddress(1, "127.0.0.1", 6380)]
         self.leaders = [1] * shards
         self.has_erased_on_disk = False
-        self.registry = Registry(self, HANDLERS)
+        self.registry = Registry(self, HANDLERS, self.local)
+        self.registry.topics.add("groups", Groups(self, self.local).tell)
 
     machines = property(lambda self: self.local.machines, lambda self, machines: self.local.attach(machines))
 
@@ -175,17 +177,7 @@ class FakeNode:
             for shard, part in split_by_shard(write, self.shard_of).items():
                 self.queues[shard] += split(part, range(len(part.commands))).values()
 
-    @property
-    def has_special_rules(self) -> bool:
-        return any(machine.has_special_rules for machine in self.machines)
-
-    def rule_of(self, channel: bytes) -> ChannelRule:
-        return self.machine(channel).rule_of(channel)
-
     def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
-        self.fresh((), done)
-
-    def fresh(self, channels: Sequence[bytes], done: Done) -> None:
         if self.refusal is not None:
             done(self.refusal)
         else:

@@ -150,10 +150,15 @@ def resume_off_by_one() -> Iterator[None]:
 def read_without_barrier() -> Iterator[None]:
     """A read is served from whatever the local replica has."""
 
-    def at_once(engine: Engine, channels: Sequence[bytes], done: Callable[[None], None]) -> None:
-        done(None)
+    fresh_shards = Engine.fresh_shards
 
-    with patch.object(Engine, "fresh", at_once):
+    def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None]) -> None:
+        if getattr(done, "__module__", "").startswith("riverbus.core.handlers"):
+            done(None)
+        else:
+            fresh_shards(engine, shards, done)
+
+    with patch.object(Engine, "fresh_shards", at_once):
         yield
 
 

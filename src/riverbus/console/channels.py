@@ -15,13 +15,15 @@ import msgspec
 from riverbus.commands import OTHERS, XInfoGroups
 from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
 from riverbus.core.glob import Glob
+from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.store import PARTITIONS
 from riverbus.core.steps import Task, slices
 from riverbus.limits import CHANNELS_FOUND_MAX, DATABASES, SUBSCRIBERS_SHOWN_MAX
 
 if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery, Subscriber
+    from riverbus.core.delivery.subscriber import Subscriber
+    from riverbus.core.sessions.registry import Registry
 
 _SPECIAL = frozenset(b"*?[\\")
 _OTHERS = range(1, DATABASES)  # whose keys are in the same store
@@ -64,7 +66,7 @@ def number_of(given: Given, name: str, default: int, most: int) -> int:
 # --- a search ---------------------------------------------------------------------------------------------------------
 
 
-def find(registry: Delivery, given: Given) -> Task[object]:
+def find(registry: Registry, given: Given) -> Task[object]:
     """`match`: a part of the name, or a pattern with `*`, `?` or `[`; `order`: a key of _RANKS; `limit`.
 
     `count` is of all that match and keep messages, or have a subscriber here.
@@ -73,7 +75,7 @@ def find(registry: Delivery, given: Given) -> Task[object]:
     rank = _RANKS[order]
     best: list[tuple[int, bytes]] = []  # lower is better
     count = least = 0
-    has_others = any(machine.key_counts(database)[0] for machine in registry.backend.machines for database in _OTHERS)
+    has_others = any(machine.keyspace.sizes(database)[0] for machine in machines_of(registry) for database in _OTHERS)
     for channels in _parts(registry):  # a hot path: there may be millions
         found = [each for each in channels if each.length]
         if is_wanted is not None:
@@ -98,9 +100,9 @@ def find(registry: Delivery, given: Given) -> Task[object]:
     return {"count": count, "channels": [_found(registry, name) for _, name in sorted(best)]}
 
 
-def _parts(registry: Delivery) -> Iterator[list[Channel]]:
+def _parts(registry: Registry) -> Iterator[list[Channel]]:
     """All channels, some at a time. Partitions change between the parts."""
-    machines = registry.backend.machines
+    machines = machines_of(registry)
     return slices(chain.from_iterable(list(each.partition(at)) for each in machines for at in range(PARTITIONS)))
 
 
@@ -119,14 +121,14 @@ def _order_of(given: Given) -> str:
     return order
 
 
-def _length(registry: Delivery, name: bytes) -> int:
-    channel = registry.backend.machine(name).channel(name)
+def _length(registry: Registry, name: bytes) -> int:
+    channel = machine_of(registry, name).channel(name)
     return 0 if channel is None else channel.length
 
 
-def _found(registry: Delivery, name: bytes) -> FoundChannel:
+def _found(registry: Registry, name: bytes) -> FoundChannel:
     backend = registry.backend
-    machine, subscribers = backend.machine(name), registry.fanout.subscriber_count(name, shard=False)
+    machine, subscribers = machine_of(registry, name), registry.fanout.subscriber_count(name, shard=False)
     channel = machine.channel(name)
     if channel is None or not channel.length:
         return FoundChannel(text_of(name), 0, 0, 0, 0.0, subscribers)
@@ -151,10 +153,10 @@ def joined_channels(answers: list[Any], given: Given) -> object:
 # --- one channel ------------------------------------------------------------------------------------------------------
 
 
-def describe(registry: Delivery, given: Given) -> object:
+def describe(registry: Registry, given: Given) -> object:
     """`channel`: its name. What this node has of it, and who listens to it here."""
     backend, name = registry.backend, name_of_text(given.get("channel", ""))
-    machine, rule = backend.machine(name), backend.view.rule_of(name)
+    machine, rule = machine_of(registry, name), backend.view.rule_of(name)
     channel, now_ms = machine.channel(name), backend.time_ms(backend.shard_of(name))
     groups = machine.query(XInfoGroups(name), now_ms)
     subscribers: list[object] = []

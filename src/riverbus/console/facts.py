@@ -1,14 +1,14 @@
 """What whoever looks after a cluster is told of it: the facts that `riverbus doctor` judges and `riverbus top` shows.
 
 Each node tells its own part, by topics (core/delivery/topics.py). Topics that are not here stand beside what they tell:
-`clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/delivery/groups.py.
+`clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/local/groups.py.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from riverbus.core.delivery.groups import GroupTold
+from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
 
 

@@ -9,18 +9,19 @@ from riverbus.commands.databases import stored_name
 from riverbus.console.channels import number_of, worded
 from riverbus.console.history import id_of
 from riverbus.core.delivery.topics import Given, name_of_text
+from riverbus.core.local.state import machine_of
 from riverbus.core.steps import Task
 from riverbus.limits import DATABASES, PENDING_SHOWN_MAX
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply
 
 if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery
+    from riverbus.core.sessions.registry import Registry
 
 
-def describe(registry: Delivery, given: Given) -> Task[object]:
+def describe(registry: Registry, given: Given) -> Task[object]:
     """`stream`, `database`, `group`: its consumers as in XINFO CONSUMERS, and the oldest pending entries."""
     backend, (name, group) = registry.backend, _group_of(given)
-    machine, now_ms = backend.machine(name), backend.time_ms(backend.shard_of(name))
+    machine, now_ms = machine_of(registry, name), backend.time_ms(backend.shard_of(name))
     consumers: Any = machine.query(XInfoConsumers(name, group), now_ms)
     if isinstance(consumers, ErrorReply):
         raise ValueError(consumers.text.partition(" ")[2])

@@ -14,6 +14,7 @@ import msgspec
 from riverbus.commands.fields import decode_fields
 from riverbus.console.channels import number_of
 from riverbus.core.delivery.topics import Given, name_of_text, text_of
+from riverbus.core.local.state import machine_of
 from riverbus.core.state.channels.history import View, pieces_from, summarize
 from riverbus.core.steps import Task, entries_per_quantum
 from riverbus.limits import (
@@ -27,14 +28,14 @@ from riverbus.limits import (
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId
 
 if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery
+    from riverbus.core.sessions.registry import Registry
 
 _SLOTS_MAX = 200
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
 
-def read(registry: Delivery, given: Given) -> Task[object]:
+def read(registry: Registry, given: Given) -> Task[object]:
     """`channel`; `before` and `after`: ids, neither of them included; `text`: only messages that have it; `limit`.
 
     `next`: there may be more `before` this id. `slots`: also how many messages came when, in so many equal times.
@@ -49,7 +50,7 @@ def read(registry: Delivery, given: Given) -> Task[object]:
     found: list[Message] = []
     looked, has_more = 0, True
     while len(found) <= limit and looked < HISTORY_LOOKED_MAX:  # one too many: so there are more
-        view = registry.backend.machine(name).view(name)  # entries may be applied between two steps
+        view = machine_of(registry, name).view(name)  # entries may be applied between two steps
         count = 1 if view is None else entries_per_quantum(view.body_bytes)
         count = min(count, HISTORY_LOOKED_MAX - looked if text else limit + 1 - len(found))
         page = [] if view is None or first > last else view.range(first, last, count, reverse=True)
@@ -64,7 +65,7 @@ def read(registry: Delivery, given: Given) -> Task[object]:
         following: MessageId | None = found[limit - 1].id if limit else None
     else:
         following = last.next() if has_more else None
-    machine = registry.backend.machine(name)
+    machine = machine_of(registry, name)
     channel, view = machine.channel(name), machine.view(name)
     slots = number_of(given, "slots", 0, _SLOTS_MAX)
     return {

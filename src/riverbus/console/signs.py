@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping
 from math import ceil
 
 from riverbus.console.facts import Facts, Machine
-from riverbus.core.delivery.groups import GroupTold
 from riverbus.core.delivery.topics import name_of_text
 from riverbus.core.glob import literal
+from riverbus.core.local.groups import GroupTold
 from riverbus.quoting import redis_word
 
 FLUSH_STALLED_S, FLUSH_SLOW_MS, FLUSHES_MIN = 3.0, 50.0, 0.1

@@ -9,7 +9,7 @@ come; the other nodes get their messages; the log is flushed once; and clients g
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -30,16 +30,17 @@ from riverbus.core.consensus.rounds import ShardTurns
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
-from riverbus.core.delivery.relay import Relayer
 from riverbus.core.edge.edge import Edge
 from riverbus.core.explain.explain import Explain
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.leaving import Leaving
-from riverbus.core.local.state import LocalState
+from riverbus.core.local.groups import Groups
+from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.places import Places
 from riverbus.core.ports import Done, Links, Snapshots, Topology
 from riverbus.core.regrouping import Regrouping
+from riverbus.core.relay import Relayer
 from riverbus.core.results import AppliedEntry
 from riverbus.core.rows import Rows
 from riverbus.core.sessions.registry import Registry
@@ -48,7 +49,7 @@ from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.roster import Roster, name_of
-from riverbus.core.state.rules import NONE, ChannelRule, Rules
+from riverbus.core.state.rules import NONE, Rules
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
@@ -102,7 +103,8 @@ class Engine:
         self.members = settings.members
         self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
         self.query, self.view = self.local.query, self.local.view
-        self.registry = Registry(self, HANDLERS)
+        self.registry = Registry(self, HANDLERS, self.local)
+        self.registry.topics.add("groups", Groups(self, self.local).tell)
         self.edge = Edge(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
@@ -120,7 +122,7 @@ class Engine:
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
         self.relayer = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `relayer` has something to send
-        self._attach_machines()
+        self.local.attach(self.machines)
         # Shards with a rule of durability `memory`, now or a short time ago. The end of every turn works for them.
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
         self._flush_delay = FlushDelay([shard.early for shard in self.shards], self.timers, touch)
@@ -140,7 +142,6 @@ class Engine:
         self.rows = Rows(self.members, self.shards[ROSTER_SHARD], self.upkeep.agreement, self.change_members)
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
         self.registry.topics.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
-        self.full_shards = self.view.full_shards
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
 
     # --- inputs -----------------------------------------------------------------------------------------------------
@@ -305,8 +306,8 @@ class Engine:
             self.flushed_batch = self.log.flush()
         if self._has_relayed:
             self._send_relayed()
-        if self.full_shards:
-            self.full_shards.difference_update([n for n in self.full_shards if not self.shards[n].route.is_full])
+        if full := self.view.full_shards:
+            full.difference_update([n for n in full if not self.shards[n].route.is_full])
         self.registry.end_turn()
         if self._has_relayed:
             self._send_relayed()  # by commands that had to wait for something
@@ -338,7 +339,8 @@ class Engine:
         shard = self.shards[replica.shard]
         origin = self.settings.origin
         self.applied_entries += 1
-        self.local.push_view(replica.shard)
+        if applied.has_new_view:
+            self.local.push_view(replica.shard)
         is_early = index > replica.applied_index
         if self._journal.is_on:
             term = replica.term if is_early else replica.applied_term
@@ -375,21 +377,16 @@ class Engine:
         if shard.barriers.known:
             shard.barriers.on_applied()
         if applied.has_new_rules:
-            self.has_special_rules = self.view.has_special_rules
             self.upkeep.on_rules(shard)
             self._on_memory_rules(shard)
 
     def on_rewound(self, replica: Replica, old: StateMachine) -> None:
-        self._attach_machines()
+        self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.abort()
-        self.registry.on_state_replaced(replica.shard, old, replica.machine)
+        report_replacement(self.registry, replica.shard, old, replica.machine)
         shard.install.free(old)
         self.mark(shard.number)
-
-    def _attach_machines(self) -> None:
-        self.local.attach([shard.replica.machine for shard in self.shards])
-        self.has_special_rules = self.view.has_special_rules
 
     def _look_who_belongs(self) -> None:
         """Shard 0 may have another roster."""
@@ -426,14 +423,14 @@ class Engine:
         self.mark(replica.shard)
 
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
-        self._attach_machines()
+        self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(replica.applied_index)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
         self._look_who_belongs()
         self._on_memory_rules(shard)
-        self.registry.on_state_replaced(replica.shard, old, replica.machine)
+        report_replacement(self.registry, replica.shard, old, replica.machine)
         shard.install.free(old)
 
     # --- sessions ask (Backend) -------------------------------------------------------------------------------------
@@ -451,35 +448,23 @@ class Engine:
             if not shard.route.submit(part, self.timers.now + limits.COMMAND_DEADLINE_S):
                 continue
             if shard.route.pending_bytes >= shard.route.room_bytes:
-                self.full_shards.add(number)
+                self.view.full_shards.add(number)
             if shard.replica.is_leader:
                 self.turns.rounds.on_arrival(len(part.commands))
             if number not in self.turns.dirty:
                 self.mark(number)
 
-    def rule_of(self, channel: bytes) -> ChannelRule:
-        return self.view.rule_of(channel)
-
-    def fresh(self, channels: Sequence[bytes], done: Done) -> None:
-        self.fresh_shards(sorted(set(map(self.shard_of, channels))), done)
-
-    def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
+    def fresh_shards(self, numbers: Iterable[int], done: Done) -> None:
         """See `Barriers`. `done` is told once: None when all the shards are fresh, or the first error."""
+        numbers = sorted(set(numbers))
         one_done = done if len(numbers) == 1 else last_of(len(numbers), done)
         for number in numbers:
             self.shards[number].barriers.add(one_done, self.timers.now + limits.COMMAND_DEADLINE_S)
             if number not in self.turns.dirty:
                 self.mark(number)
 
-    def machine(self, channel: bytes) -> StateMachine:
-        return self.shards[self.shard_of(channel)].replica.machine
-
     def leads(self, shard: int) -> bool:
         return self.shards[shard].replica.is_leader
-
-    @property
-    def machines(self) -> list[StateMachine]:
-        return [shard.replica.machine for shard in self.shards]
 
     def topology(self) -> Topology:
         return self._places.now()
@@ -511,6 +496,15 @@ class Engine:
     def status(self) -> Status:
         return node_status(self)
 
+    # --- the world around the engine asks -----------------------------------------------------------------------------
+
+    def machine(self, channel: bytes) -> StateMachine:
+        return self.shards[self.shard_of(channel)].replica.machine
+
+    @property
+    def machines(self) -> list[StateMachine]:
+        return [shard.replica.machine for shard in self.shards]
+
     def unready(self) -> list[str]:
         """Why this node cannot serve writes now; empty when it can."""
         rules, is_fitted = self.upkeep.agreement.expected_rules, self.upkeep.agreement.is_budget_fitted
@@ -535,3 +529,5 @@ class Engine:
     def invariants(self) -> None:
         for shard in self.shards:
             shard.invariants()
+        assert self.local.machines == self.machines
+        self.local.invariants()

@@ -20,7 +20,6 @@ from riverbus.core.state.roster import name_of
 from riverbus.core.state.rules import Rules
 from riverbus.core.status import DataStatus, SessionsStatus, ShardStatus, Status
 from riverbus.core.upkeep import Upkeep
-from riverbus.limits import DATABASES
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
@@ -104,8 +103,8 @@ def sessions_status(registry: Registry) -> SessionsStatus:
 
 def data_status(machines: Sequence[StateMachine]) -> DataStatus:
     data = DataStatus(sum(each.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines))
-    for database in range(DATABASES):
-        keys, expiring = map(sum, zip(*[each.key_counts(database) for each in machines], strict=True))
+    for database in sorted({0}.union(*[each.keyspace.others for each in machines])):
+        keys, expiring = map(sum, zip(*[each.keyspace.sizes(database) for each in machines], strict=True))
         if keys:
             data.keys[database] = keys, expiring
     return data

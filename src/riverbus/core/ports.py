@@ -5,7 +5,7 @@ Each has two users, the real world and the simulated one, or is the seam between
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
 
 from riverbus.commands import Command
@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from riverbus.core.access.users import Access
     from riverbus.core.history import History
     from riverbus.core.queries import Answer, Query
-    from riverbus.core.state.machine import StateMachine
-    from riverbus.core.state.rules import ChannelRule
     from riverbus.core.view import ClusterView
 
 
@@ -177,74 +175,7 @@ class Cancellable(Protocol):
     def cancel(self) -> None: ...
 
 
-class Backend(Protocol):
-    """What a session asks of the node it is on. `core/engine.py` is the real one, `tests/core/fakes.py` has another.
-
-    Whatever calls back may do so before the method returns; each `done` and each waiter is told exactly once.
-    """
-
-    def submit(self, write: Write) -> None:
-        """The one way into the log, and to the subscribers of a channel of durability none."""
-        ...
-
-    @property
-    def full_shards(self) -> Collection[int]:
-        """Shards with as many writes of this node under way as they can commit in time: see core/sessions/admission.py.
-
-        Always the same object.
-        """
-        ...
-
-    @property
-    def has_special_rules(self) -> bool:
-        """Some channels are of another durability, or have a limit for payloads: see `rule_of` before a publish."""
-        ...
-
-    def rule_of(self, channel: bytes) -> ChannelRule:
-        """The rule that holds for a channel, as this node's replica knows it."""
-        ...
-
-    def fresh(self, channels: Sequence[bytes], done: Done) -> None:
-        """`done(None)` once this node's replicas hold all that was acknowledged, by any node, before this call."""
-        ...
-
-    def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
-        """Like `fresh`, for whole shards."""
-        ...
-
-    @overload
-    def query(self, shard: int, query: Query[Answer]) -> Answer: ...
-
-    @overload
-    def query(self, shard: int, query: Command) -> Reply: ...
-
-    @property
-    def history(self) -> History: ...
-
-    @property
-    def view(self) -> ClusterView: ...
-
-    def machine(self, channel: bytes) -> StateMachine:
-        """The local replica's state of the shard that the channel belongs to."""
-        ...
-
-    def shard_of(self, channel: bytes, /) -> int: ...
-
-    @property
-    def machines(self) -> Sequence[StateMachine]:
-        """The local replicas' states of all shards, by number."""
-        ...
-
-    def leads(self, shard: int) -> bool:
-        """Does this node lead the shard?"""
-        ...
-
-    def topology(self) -> Topology: ...
-
-    def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
-        """The answers of the other nodes that are in reach, in any order."""
-        ...
-
+class Clock(Protocol):
     def time(self) -> float:
         """Monotonic seconds, the same for the whole turn."""
         ...
@@ -259,6 +190,43 @@ class Backend(Protocol):
 
     def schedule(self, at: float, callback: Callable[[], None]) -> Cancellable:
         """Run `callback` in the first turn at or after `at`; when that is now, in the next turn."""
+        ...
+
+
+class Backend(Clock, Protocol):
+    """All that sessions, delivery and the edge see of their node. No state machine passes through it.
+
+    A callback may be called before the method returns.
+    """
+
+    def submit(self, write: Write) -> None:
+        """The one way into the log, and to the subscribers of a channel of durability none."""
+        ...
+
+    def fresh_shards(self, numbers: Iterable[int], done: Done) -> None:
+        """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
+        ...
+
+    @overload
+    def query(self, shard: int, query: Query[Answer]) -> Answer: ...
+
+    @overload
+    def query(self, shard: int, query: Command) -> Reply: ...
+
+    @property
+    def history(self) -> History: ...
+
+    @property
+    def view(self) -> ClusterView: ...
+
+    def shard_of(self, channel: bytes, /) -> int: ...
+
+    def leads(self, shard: int) -> bool: ...
+
+    def topology(self) -> Topology: ...
+
+    def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
+        """The answers of the other nodes that are in reach, in any order."""
         ...
 
     def status(self) -> Status: ...

@@ -42,6 +42,10 @@ class KeyVersion(Query[int]):
     key: bytes
 
 
+class KeyBytes(Query[int | None]):
+    key: bytes
+
+
 class KeyCount(Query[int]):
     database: int
 
@@ -53,7 +57,7 @@ class LatestRules(Query[Rules]):
 class CursorCount(Query[int]):
     """How many cursors a durable name has."""
 
-    owner: bytes
+    owner: tuple[bytes, bytes]
 
 
 class ResumePosition(Query[PagePlace | None]):

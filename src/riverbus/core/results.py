@@ -31,3 +31,4 @@ class AppliedEntry(msgspec.Struct):
     work: int = 0  # operations, and the commands and keys inside them
     has_flushed: bool = False
     has_new_rules: bool = False  # other channel rules hold from now on
+    has_new_view: bool = False  # rules, level or settings have changed

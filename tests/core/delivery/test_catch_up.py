@@ -12,6 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Command, Hello, Subscribe, Unsubscribe
+from riverbus.core.local.state import report_replacement
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.restore import Restore
@@ -208,7 +209,7 @@ class SlowSubscribers(RuleBasedStateMachine):
                 builder.add_run(channel, Kind.PUBLISH, self._payloads(channel, Kind.PUBLISH, count))
         new.apply(new.applied_index + 1, encode_entry(self.node.wall_ms(), [builder.finish(1)]))
         self.node.machines[shard] = new
-        self.node.registry.on_state_replaced(shard, old, new)
+        report_replacement(self.node.registry, shard, old, new)
 
     @invariant()
     def arrivals_are_right(self) -> None:
@@ -369,7 +370,7 @@ def test_what_a_snapshot_does_not_even_remember_is_a_gap(make_node, monkeypatch:
         other.now += 2
     assert not {b"a", b"b"} & {*other.machines[0].names(), *dict(other.machines[0].forgotten_after(ID_MIN))}
     old, node.machines[0] = node.machines[0], other.machines[0]
-    node.registry.on_state_replaced(0, old, node.machines[0])
+    report_replacement(node.registry, 0, old, node.machines[0])
     node.settle()
     assert sorted(item[-1].split(b" ")[0] for item in client.read()) == [b"a", b"a", b"a*"]
     assert client.session.outbox.inbox is client.session.outbox.unsent

@@ -15,6 +15,7 @@ from riverbus.commands import Attend, Attendee, Publish
 from riverbus.core.edge.edge import Edge
 from riverbus.core.edge.member_info import read_member
 from riverbus.core.edge.members import ADDED, REMOVED, members_of
+from riverbus.core.local.state import report_replacement
 from riverbus.core.state import attendance
 from riverbus.core.writes import submit_one
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
@@ -223,7 +224,7 @@ def test_after_a_snapshot_from_another_node_pages_get_the_list_again(make_node, 
     shard, other = node.shard_of(CHANNEL), make_node()
     edge_of(other)
     old, node.machines[shard] = node.machines[shard], other.machines[0]
-    node.registry.on_state_replaced(shard, old, node.machines[shard])
+    report_replacement(node.registry, shard, old, node.machines[shard])
     node.settle()
     told = [event for event, _ in ann.take()]
     assert told == [LISTED]
@@ -313,7 +314,7 @@ def test_the_signature_covers_who_the_member_is(node: FakeNode, edge: Edge) -> N
     page.join(ROOM, "ann")
     node.settle()
     wanted = [Attendee(CHANNEL, *read_member('{"user_id":"ann","user_info":null}'))]
-    members = node.machine(CHANNEL).attendance.members(CHANNEL)
+    members = node.machine(CHANNEL).keyspace.attendance.members(CHANNEL)
     assert [(member, present.info) for member, present in members.items()] == [each[1:3] for each in wanted]
 
 

@@ -141,7 +141,7 @@ def test_a_setting_of_a_newer_node_is_passed_over() -> None:
 @oldest_level
 def test_a_setting_is_the_nodes_own_until_the_upgrade_is_finished(node: FakeNode, client: FakeClient) -> None:
     assert ask(client, "CONFIG SET notify-keyspace-events KEA") == b"OK"
-    assert not node.machines[0].settings
+    assert not node.machines[0].keyspace.settings
     assert node.registry.settings.event_flags
 
 

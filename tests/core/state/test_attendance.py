@@ -44,8 +44,8 @@ def test_a_member_comes_with_its_first_node_and_goes_with_its_last(shard: Shard)
     assert told(shard, go(1, ANN)) == []
     assert told(shard, go(2, ANN)) == [MemberChange(*ANN[:3], False)]
     assert told(shard, go(1, BOB)) == [MemberChange(*BOB[:3], False)]
-    assert not shard.machine.attendance.rooms
-    assert not shard.machine.attendance.memory
+    assert not shard.machine.keyspace.attendance.rooms
+    assert not shard.machine.keyspace.attendance.memory
 
 
 def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -53,7 +53,7 @@ def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.Monk
     shard = Shard()
     told(shard, come(1, ANN))
     assert told(shard, come(1, BOB)) == []
-    assert not shard.machine.attendance.is_held(1, (b"c", b"bob"))
+    assert not shard.machine.keyspace.attendance.is_held(1, (b"c", b"bob"))
     assert told(shard, Attend(1, (BOB,), ((b"c", b"ann"),))) == [
         MemberChange(*ANN[:3], False),
         MemberChange(*BOB[:3], True),
@@ -66,7 +66,7 @@ def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Sh
     shard.do(come(2, ANN, Attendee(b"e", b"cleo")))
     shard.do(go(1, ANN, BOB, nobody))
     shard.do(go(2, ANN))
-    hooks = [(hook.name, hook.channel, hook.more) for hook in shard.machine.hooks.waiting.values()]
+    hooks = [(hook.name, hook.channel, hook.more) for hook in shard.machine.keyspace.hooks.waiting.values()]
     ann, bob = b'{"user_id":"ann"}', b'{"user_id":"bob"}'
     assert hooks == [
         ("channel_occupied", b"c", b"{}"),
@@ -79,16 +79,16 @@ def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Sh
         ("channel_vacated", b"c", b"{}"),
     ]
     assert shard.do(HooksSent((1, 3, 3, 99))) == 2
-    assert list(shard.machine.hooks.waiting) == [2, 4, 5, 6, 7, 8]
+    assert list(shard.machine.keyspace.hooks.waiting) == [2, 4, 5, 6, 7, 8]
 
 
 def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hook_queue, "HOOKS_MAX", 2)
     shard = Shard()
     assert shard.do(QueueHooks(tuple(Hook(name, b"c") for name in "abc"))) == 2
-    assert [hook.name for _, hook in shard.machine.hooks.after(0)] == ["b", "c"]
-    assert [hook.name for _, hook in shard.machine.hooks.after(2)] == ["c"]
-    assert shard.machine.hooks.dropped == 1
+    assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(0)] == ["b", "c"]
+    assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(2)] == ["c"]
+    assert shard.machine.keyspace.hooks.dropped == 1
 
 
 def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
@@ -109,9 +109,14 @@ nouns = st.builds(
 
 
 def seen(machine: StateMachine) -> object:
-    rooms = machine.attendance.rooms
+    rooms = machine.keyspace.attendance.rooms
     members = {channel: (list(room.members.items()), room.hooks) for channel, room in rooms.items()}
-    return members, list(machine.hooks.waiting.items()), machine.hooks.next_number, machine.memory_bytes
+    return (
+        members,
+        list(machine.keyspace.hooks.waiting.items()),
+        machine.keyspace.hooks.next_number,
+        machine.memory_bytes,
+    )
 
 
 @settings(max_examples=100, deadline=None)

@@ -194,4 +194,4 @@ def test_a_cursor_of_the_level_before_goes_on_with_one_place() -> None:
         shard.do(save(token, C, at(ms)))
     shard.do(LevelSet(LEVEL))
     shard.do(save(1, C, at(55)))
-    assert shard.machine.cursors.names[b"default", b"n"][C].places == {1: at(70)}
+    assert shard.machine.keyspace.cursors.names[b"default", b"n"][C].places == {1: at(70)}

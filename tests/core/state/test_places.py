@@ -76,7 +76,7 @@ def test_a_page_is_forgotten_after_some_time_but_not_while_it_is_connected(shard
     shard.tick(PAGE_AWAY_MS)
     shard.do(PageLeft(b"here", b"2", (8, 8), (1,)))  # its node was only cut off
     assert opened(shard, b"here", b"3").mark == (8, 8)
-    assert list(shard.machine.pages.places) == [b"here"]
+    assert list(shard.machine.keyspace.pages.places) == [b"here"]
 
 
 def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,7 +86,7 @@ def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch:
         opened(shard, page, b"1")
         shard.do(PageLeft(page, b"1", (2, 2), ()))
     opened(shard, b"c", b"1")
-    assert list(shard.machine.pages.places) == [b"b", b"c"]
+    assert list(shard.machine.keyspace.pages.places) == [b"b", b"c"]
     opened(shard, b"d", b"1")
     assert shard.do(PageOpen(b"e", b"1", 1, (1, 1))) is None
     assert shard.do(PageLeft(b"e", b"1", (1, 1), ())) == 0
@@ -102,7 +102,7 @@ def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room
     assert shard.do(HooksSeen(1, 2, hooks)) == 0
     assert shard.do(HooksSeen(2, 1, hooks[:1])) == 1
     assert shard.do(HooksSeen(1, 1, hooks)) == 0
-    assert (len(shard.machine.hooks.waiting), shard.machine.hooks.dropped) == (3, 2)
+    assert (len(shard.machine.keyspace.hooks.waiting), shard.machine.keyspace.hooks.dropped) == (3, 2)
 
 
 def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page_has_gone(shard: Shard) -> None:
@@ -111,7 +111,7 @@ def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page
         shard.do(CountSubscribers(((b"c", count), (b"d", count))))
     shard.do(Attend(1, gone=((b"c", b""), (b"d", b""))))
     assert shard.do(CountSubscribers(((b"c", 1),))) == 0
-    assert [(hook.name, hook.channel, hook.more) for hook in shard.machine.hooks.waiting.values()] == [
+    assert [(hook.name, hook.channel, hook.more) for hook in shard.machine.keyspace.hooks.waiting.values()] == [
         ("subscription_count", b"c", b'{"subscription_count":%d}' % count) for count in (3, 0, 5, 0)
     ]
 
@@ -131,7 +131,7 @@ nouns = (
 
 
 def seen(shard: Shard) -> object:
-    pages, hooks = shard.machine.pages, shard.machine.hooks
+    pages, hooks = shard.machine.keyspace.pages, shard.machine.keyspace.hooks
     state = (
         list(pages.places.items()),
         list(pages.away),
@@ -139,7 +139,7 @@ def seen(shard: Shard) -> object:
         pages.opened,
         list(hooks.sequences.items()),
     )
-    return *state, dict(shard.machine.attendance.counted), shard.machine.memory_bytes
+    return *state, dict(shard.machine.keyspace.attendance.counted), shard.machine.memory_bytes
 
 
 @settings(max_examples=100, deadline=None)

@@ -33,7 +33,7 @@ class Departed:
     def look(self, shard: Shard, living: Collection[int], now: float) -> None:
         """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
         self._ending.pop(shard.number, None)
-        members, pages = shard.replica.machine.attendance.origins, shard.replica.machine.pages.held
+        members, pages = shard.replica.machine.keyspace.attendance.origins, shard.replica.machine.keyspace.pages.held
         held = {*members, *pages}
         for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
             if origin in living or origin not in held:
@@ -50,7 +50,7 @@ class Departed:
         """Call it every tick, where nothing that this leader proposed is under way."""
         if (origin := self._ending.get(shard.number)) is None:
             return
-        attendance, pages = shard.replica.machine.attendance, shard.replica.machine.pages
+        attendance, pages = shard.replica.machine.keyspace.attendance, shard.replica.machine.keyspace.pages
         gone, told = [], 0
         for pair in islice(attendance.origins.get(origin, ()), ATTEND_MAX):
             gone.append(pair)

@@ -20,7 +20,8 @@ from riverbus.commands import MemoryShare
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.budget import fitted_budget
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.state.channels.store import PARTITIONS, RANKED_FROM
+from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.channels.store import RANKED_FROM
 from riverbus.core.state.levels import FITTED_BUDGET, LARGEST_FIRST
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.rules import UNLIMITED, Rules

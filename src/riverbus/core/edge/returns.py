@@ -214,15 +214,14 @@ class Returns(Checkpoints[NamedSession]):
         if (place := self._place_of(session)) is not None:
             session.take_place(place)
             self._early.append(session)
-        elif self._backend.query(self._backend.shard_of(session.page), ResumePosition(session.page)) is not None:
+        elif self._backend.query(session.shard, ResumePosition(session.page)) is not None:
             self._try_again(session, greet)  # an earlier connection of the page came to the log later than this one
             return
         greet()
 
     def _place_of(self, session: NamedSession) -> PagePlace | None:
         """The page's place as the log has it now. None if the log had no room, or the page is somewhere else by now."""
-        shard = self._backend.shard_of(session.page)
-        place = self._backend.query(shard, ResumePosition(session.page))
+        place = self._backend.query(session.shard, ResumePosition(session.page))
         if place is None or place.sockets[-1] != session.socket_id.encode():
             return None
         self._numbers[session.shard] = max(place.number, self._numbers.get(session.shard, 0))

@@ -33,6 +33,7 @@ from riverbus.core.glob import Glob
 from riverbus.core.journal.journal import WAITS, ms_of
 from riverbus.core.journal.notes import Party, WasRefused
 from riverbus.core.journal.pages import EntryOf, EntryPage, RunOf
+from riverbus.core.local.state import machine_of
 from riverbus.core.state.roster import name_of
 from riverbus.core.steps import Task
 from riverbus.limits import EXPLAINED_MAX
@@ -185,7 +186,7 @@ class Explain:
 
     def _brief(self, channel: bytes, page: EntryPage, run: RunOf, id_: MessageId) -> Brief:
         sent = self._sent(page, run, id_)
-        kept = self._backend.machine(channel).range(channel, id_, id_)
+        kept = machine_of(self._registry, channel).range(channel, id_, id_)
         text = text_of(kept[0].body[:_SHOWN_BYTES]) if kept and kept[0].kind != Kind.XADD else ""
         at_ms = self._wall_ms(page.entry_of(run.at).moment)
         return Brief(str(id_), at_ms, run.bytes // run.length, None if sent is None else sent.who, text)

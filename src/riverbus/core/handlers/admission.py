@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Answered, Command, MSet, Rename, Transaction, keys_of
+from riverbus.core.local.state import machines_of
 from riverbus.core.refusals import CROSS_SHARD
 from riverbus.core.state.levels import ALL_OR_NOTHING
 from riverbus.core.writes import ack_of
@@ -44,6 +45,6 @@ def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply |
 def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> ErrorReply | None:
     """Why a shard would refuse its part, by the state of this node's replica."""
     for shard, noun in parts:
-        if isinstance(error := session.backend.machines[shard].refusal_of(noun), ErrorReply):
+        if isinstance(error := machines_of(session.registry)[shard].refusal_of(noun), ErrorReply):
             return error
     return None

@@ -23,6 +23,7 @@ from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import by_shard
 from riverbus.core.handlers.streams import starts_of
 from riverbus.core.handlers.workload import Workload
+from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
@@ -129,9 +130,8 @@ def _admitted(session: Session, operations: list[Operation]) -> list[Operation] 
 
 def _publishes_to_streams(session: Session, queued: Sequence[Command]) -> list[Operation] | ErrorReply | None:
     """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
-    backend = session.backend
     names = {command.channel for command in queued if type(command) is Publish}
-    channels = (backend.machine(name).channel(name) for name in names)
+    channels = (machine_of(session.registry, name).channel(name) for name in names)
     if not any(channel is not None and channel.is_explicit for channel in channels):
         return None
     if sum(map(command_bytes, queued)) <= TRANSACTION_BYTES_MAX and (operation := _of_plain_writes(session, queued)):

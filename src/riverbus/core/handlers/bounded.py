@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import XAdd, XAutoClaim, XClaim, XReadGroup, XTrim
+from riverbus.core.local.state import machine_of
 from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.work import copied_keys, taken_apart
 from riverbus.limits import (
@@ -46,7 +47,7 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
 
 def ids_to_ask_about(session: Session, key: bytes) -> int:
     """How many ids one operation may have, if every group of the stream is asked about each."""
-    return min(WRITE_ITEMS_MAX, GROUPS_ASKED_MAX // max(1, session.backend.machine(key).group_count(key)))
+    return min(WRITE_ITEMS_MAX, GROUPS_ASKED_MAX // max(1, machine_of(session.registry, key).group_count(key)))
 
 
 def claims_of(session: Session, command: XClaim) -> Iterator[XClaim]:
@@ -70,7 +71,7 @@ def _of_few_fields(session: Session, command: Any, among: int) -> Any:
 
 
 def _field_counts(session: Session, command: Any, name: bytes) -> list[int]:
-    counts = session.backend.machine(name).field_counts(command, name)
+    counts = machine_of(session.registry, name).field_counts(command, name)
     session.registry.queue.spend(5 * len(counts))  # the entries are looked up again when the write is weighed
     return counts
 

@@ -11,10 +11,11 @@ from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order, stor
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
+from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.queries import AppliedIndex
 from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.state.channels.store import PARTITIONS
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.steps import NOTHING, Steps, slices
 from riverbus.limits import CHANNELS_LISTED_MAX
 from riverbus.messages import BusError, ErrorReply, Reply
@@ -86,7 +87,7 @@ def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -
     """The rows of all channels with messages or subscribers. It yields None for a channel that it passes over."""
     matches = (lambda _: True) if command.pattern is None else Glob(command.pattern).matches
     backend = session.backend
-    for shard, machine in enumerate(backend.machines):
+    for shard, machine in enumerate(machines_of(session.registry)):
         now_ms = backend.time_ms(shard)
         for number in range(PARTITIONS):
             for channel in list(machine.partition(number)):
@@ -96,7 +97,8 @@ def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -
                 else:
                     yield None
     for name, count in subscribers.items():
-        yield _row(command.order, name, 0, 0, 0.0, count) if not backend.machine(name).length(name) else None
+        has_messages = machine_of(session.registry, name).length(name)
+        yield None if has_messages else _row(command.order, name, 0, 0, 0.0, count)
 
 
 def _row(order: str, name: bytes, messages: int, size: int, rate: float, subscribers: int) -> ChannelRow:
@@ -112,7 +114,7 @@ def erase(session: Session, command: Erase) -> Reply:
 def own_stream_first(session: Session, command: Erase) -> Erase:
     """A stream of the session's database goes before the channel of that name, which all databases share."""
     stream = stored_name(command.channels[0], session.database)
-    return command._replace(channels=(stream,)) if session.backend.machine(stream).length(stream) else command
+    return command._replace(channels=(stream,)) if machine_of(session.registry, stream).length(stream) else command
 
 
 def erased(session: Session, _: BusErased) -> Reply:

@@ -64,7 +64,7 @@ class GroupRead(BlockingCommand):
         if len(self._parts) == 1:
             self._submit(self._parts)
         else:
-            self._session.backend.fresh(self.channels, self._on_fresh)
+            self._session.backend.fresh_shards(map(self._session.backend.shard_of, self.channels), self._on_fresh)
 
     def _on_fresh(self, error: BusError | None) -> None:
         if error is not None:

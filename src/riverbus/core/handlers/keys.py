@@ -34,6 +34,7 @@ from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
 from riverbus.core.handlers.parts import by_shard, in_turn, joined, parts_of, put_together, together
 from riverbus.core.handlers.reads import read_fresh, read_shards
+from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
@@ -62,7 +63,7 @@ def write(session: Session, command: Any) -> Reply:
 def write_entries(session: Session, command: Any) -> Reply:
     """Carries out a write that names entries by their ids."""
     for name in copied_keys(command):
-        if session.backend.machine(name).copied_bytes(command, name) > READ_GROUP_BYTES_MAX:
+        if machine_of(session.registry, name).copied_bytes(command, name) > READ_GROUP_BYTES_MAX:
             return CLAIM_TOO_LARGE
         if session.pipeline.execution is None and command.ids:
             return _claim(session, command)
@@ -198,7 +199,7 @@ def keys(session: Session, command: Keys) -> Reply:
     def steps() -> Steps:
         found: list[Reply] = []
         room = session.pipeline.room_bytes
-        for shard, machine in enumerate(session.backend.machines):
+        for shard, machine in enumerate(machines_of(session.registry)):
             some = yield from machine.query_in_steps(command, session.backend.time_ms(shard))
             assert isinstance(some, list)
             room -= sum(map(len, some)) + _KEY_BYTES * len(some)

@@ -36,7 +36,7 @@ def answer_by_task(session: Session, make: Callable[[], Steps], *, is_alone: boo
 def read_fresh(session: Session, keys: Sequence[bytes], produce: Callable[[], Reply]) -> Reply:
     """Answer with `produce()` once the local replicas of these keys' shards are fresh."""
     done = _expect(session, produce)
-    session.backend.fresh(keys, done)
+    session.backend.fresh_shards(map(session.backend.shard_of, keys), done)
     return NOTHING
 
 

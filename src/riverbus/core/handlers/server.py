@@ -31,7 +31,7 @@ from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import read_fresh
-from riverbus.core.queries import AppliedIndex
+from riverbus.core.queries import AppliedIndex, KeyBytes
 from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
 from riverbus.core.sessions.settings import SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
@@ -144,9 +144,7 @@ def histogram(session: Session, command: LatencyHistogram) -> Reply:
 
 def memory_usage(session: Session, command: MemoryUsage) -> Reply:
     backend, key = session.backend, command.key
-    return read_fresh(
-        session, (key,), lambda: backend.machine(key).key_bytes(key, backend.time_ms(backend.shard_of(key)))
-    )
+    return read_fresh(session, (key,), lambda: backend.query(backend.shard_of(key), KeyBytes(key)))
 
 
 def memory_stats(session: Session, _: MemoryStats) -> Reply:

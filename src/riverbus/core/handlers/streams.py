@@ -19,6 +19,7 @@ from riverbus.commands import NEWEST, Order, Pairs, Type, XLen, XRange, XRead
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_fresh
+from riverbus.core.local.state import machine_of
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, LazyArray, streamed
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.replies import WRONG_TYPE
@@ -63,7 +64,7 @@ def _chunks(view: View, first: MessageId, last: MessageId, limit: int, reverse: 
 
 def _history(session: Session, name: bytes) -> View | ErrorReply | None:
     """The messages of a name; None if it has none, and an error if its key has another type."""
-    view = session.backend.machine(name).view(name)
+    view = machine_of(session.registry, name).view(name)
     if view is not None and view.channel.is_explicit and view.cut_ms < 0:  # only a flushed stream has a cut
         return view
     if query(session, name, Type(name)) != NO_KEY:
@@ -101,7 +102,9 @@ def xlen(session: Session, command: XLen) -> Reply:
 def xread(session: Session, command: XRead) -> Reply:
     if command.block_ms is None or session.pipeline.execution is not None:
         return read_fresh(session, command.channels, lambda: _read(session, command, starts_of(session, command)))
-    session.backend.fresh(command.channels, TailReader(session, command).on_read_index)
+    session.backend.fresh_shards(
+        map(session.backend.shard_of, command.channels), TailReader(session, command).on_read_index
+    )
     return NOTHING
 
 
@@ -113,7 +116,7 @@ def starts_of(session: Session, command: XRead) -> tuple[MessageId, ...]:
 
 
 def _start_of(session: Session, name: bytes, after: MessageId | None) -> MessageId:
-    machine = session.backend.machine(name)
+    machine = machine_of(session.registry, name)
     if after is None:
         # A stream that is made anew may get any ids, even lower ones than it had before.
         return machine.last_id(name) if machine.is_stream(name) or machine.length(name) else ID_MIN

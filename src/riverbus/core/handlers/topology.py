@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Keys, Role, Sentinel
 from riverbus.core.handlers.reads import read_shards
+from riverbus.core.local.state import machines_of
 from riverbus.core.ports import NodeAddress, Topology
 from riverbus.core.slots import slot_of, slots_of
 from riverbus.core.steps import Steps
@@ -150,7 +151,7 @@ def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
     shard = command.slot * len(session.backend.view.shards) // SLOTS
 
     def steps() -> Steps:
-        machine = session.backend.machines[shard]
+        machine = machines_of(session.registry)[shard]
         names = yield from machine.query_in_steps(Keys(b"*"), session.backend.time_ms(shard))
         assert isinstance(names, list)
         found: list[Reply] = [name for name in names if isinstance(name, bytes) and slot_of(name) == command.slot]

@@ -8,6 +8,7 @@ from typing import Any
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.history import ReadResult
 from riverbus.core.local.answers import ANSWERS
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.view import ClusterView
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
@@ -29,7 +30,7 @@ class LocalState:
             self.push_view(shard)
 
     def push_view(self, shard: int) -> None:
-        """Call it after each entry, before any session hears of that."""
+        """Call it after an entry that changes the view, before any session hears of that entry."""
         view, keyspace = self.view, self.machines[shard].keyspace
         view.levels[shard] = keyspace.store.level
         if keyspace.store.rules is not view.rules[shard]:
@@ -55,3 +56,32 @@ class LocalState:
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         machine = self.machines[self.shard_of(channel)]
         return machine.is_xadd_stream(channel) if of_xadd else machine.is_stream(channel)
+
+    def invariants(self) -> None:
+        view, first = self.view, self.machines[USERS_SHARD].keyspace
+        assert view.levels == [machine.level for machine in self.machines]
+        assert view.rules == [machine.keyspace.store.rules for machine in self.machines]
+        assert (view.users, view.settings) == (first.users, first.settings)
+
+
+def machine_of(registry: Registry, name: bytes) -> StateMachine:
+    """The way past the port, for weighing, rehearsals and scans. A worker without replicas can't run its callers."""
+    assert isinstance(registry.replicas, LocalState)
+    return registry.replicas.machines[registry.replicas.shard_of(name)]
+
+
+def machines_of(registry: Registry) -> list[StateMachine]:
+    """Like `machine_of`, for all shards."""
+    assert isinstance(registry.replicas, LocalState)
+    return registry.replicas.machines
+
+
+def report_replacement(registry: Registry, shard: int, old: StateMachine, new: StateMachine) -> None:
+    """Tells the sessions which messages a snapshot has brought."""
+    known = max(ID_MIN, MessageId(old.time_ms, 0).previous())  # every message published since then has a higher id
+    # If a channel's messages came and grew too old meanwhile, only its last id is left: that is a gap.
+    names = [*new.names(), *(name for name, _ in new.forgotten_after(known))]
+    if new.forgotten_until > known:
+        names += registry.on_channels_forgotten(shard, known, new.forgotten_until)
+    missed = {name: after for name in names if new.last_id(name) > (after := old.last_id(name))}
+    registry.on_state_replaced(shard, missed)

@@ -19,7 +19,6 @@ from riverbus.core.access.users import Users
 from riverbus.core.counters import CLIENTS_MEMORY
 from riverbus.core.delivery import census
 from riverbus.core.delivery.durable.names import DurableNames
-from riverbus.core.delivery.groups import Groups
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.delivery.topics import Told
 from riverbus.core.refusals import CLIENTS_MEMORY_FULL
@@ -36,20 +35,20 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.slowlog import Slowlog
 from riverbus.core.steps import Task
-from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.ports import Backend, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
-    from riverbus.core.state.machine import StateMachine
 
 
 class Registry(Delivery):
     """See the header of this file. `by_id` is in order of arrival."""
 
-    def __init__(self, backend: Backend, handlers: Mapping[type, Handler]) -> None:
+    def __init__(self, backend: Backend, handlers: Mapping[type, Handler], replicas: object = None) -> None:
         super().__init__(backend)
         self.handlers = handlers  # core/handlers/table.py
+        self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
         self.masters = Masters(backend, self.fanout, self.settings)
@@ -73,7 +72,6 @@ class Registry(Delivery):
         clients = Clients(self, lambda: [*self.by_id.values(), *self.pages.values()])
         self.topics.add("clients", clients.tell)
         self.topics.add("busiest", clients.tell_busiest)
-        self.topics.add("groups", Groups(backend).tell)
         self.topics.add("gaps", clients.tell_gaps)
 
     def open(
@@ -219,25 +217,15 @@ class Registry(Delivery):
         reply((yield from census.answer_bytes(self, question)))
         yield 5
 
-    def on_state_replaced(self, shard: int, old: StateMachine, new: StateMachine) -> None:
-        """A snapshot has replaced `old`.
-
-        Its new messages were never fanned out, so subscribers read them by cursors.
-        """
+    def on_state_replaced(self, shard: int, missed: Mapping[bytes, MessageId]) -> None:
+        """A snapshot has brought messages that were never fanned out: those after these ids. Subscribers catch up."""
         self.users.is_stale = True
         self.fanout.spill()
-        # If a channel's messages came and grew too old meanwhile, only its last id is left: that is a gap.
-        known = max(ID_MIN, MessageId(old.time_ms, 0).previous())  # every message published since then has a higher id
-        names = [*new.names(), *(name for name, _ in new.forgotten_after(known))]
-        if new.forgotten_until > known:
-            names += self._tell_of_forgotten(shard, known, new.forgotten_until)
-        changed = [name for name in names if new.last_id(name) > old.last_id(name)]
-        for key, members in self.fanout.receiving(changed):
-            after = old.last_id(key[1])
+        for key, members in self.fanout.receiving(list(missed)):
             for outbox in members:
                 session = outbox.session
                 if not session.is_closed:
-                    session.need_catch_up().fall_behind(key, after)
+                    session.need_catch_up().fall_behind(key, missed[key[1]])
                     session.want_turn()
         self.blocked.wake_all()
         self.durable.on_state_replaced()
@@ -245,8 +233,9 @@ class Registry(Delivery):
             self.applied.pages.on_state_replaced(shard)
         self.ask_for_turn()
 
-    def _tell_of_forgotten(self, shard: int, after: MessageId, until: MessageId) -> list[bytes]:
+    def on_channels_forgotten(self, shard: int, after: MessageId, until: MessageId) -> list[bytes]:
         """Reports a gap to patterns, as the last ids of some channels are lost. Returns the subscribed channels."""
+        self.fanout.spill()
         for pattern, members in self.fanout.receiving_patterns():
             for outbox in members:
                 outbox.session.need_catch_up().tell_of_forgotten(pattern, shard, after, until)

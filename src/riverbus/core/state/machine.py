@@ -10,7 +10,7 @@ stops.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from struct import Struct
 from typing import Any
 
@@ -18,25 +18,20 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Cut, apply_batch
 from riverbus.commands import Transaction
-from riverbus.core.access.replicated import AclState
 from riverbus.core.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole, needs_rehearsal, refusal_of
-from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import ReadResult, View
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
-from riverbus.core.state.cursors import Cursors
 from riverbus.core.state.entries import decode_entry
 from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
-from riverbus.core.state.hook_queue import HookQueue
-from riverbus.core.state.keys.key import Key, StreamKey
+from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.state.operations import Noun
-from riverbus.core.state.places import PagePlaces
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.roster import Roster
 from riverbus.core.state.rules import ChannelRule, Rules
@@ -86,6 +81,7 @@ class StateMachine:
         store, keyspace = self._store, self.keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
         generation, flushes, memory_before = store.generation, store.flushes, store.memory_bytes
+        view = generation, store.level, keyspace.settings
         keyspace.index, keyspace.wants_events = index, wants_events
         keyspace.events, keyspace.changes, keyspace.expired, keyspace.work = {}, [], 0, 0
         hashed, results = [self.running_hash, data], []
@@ -116,6 +112,7 @@ class StateMachine:
             keyspace.work,
             store.flushes != flushes,
             store.generation != generation,
+            (store.generation, store.level, keyspace.settings) != view,
         )
 
     @property
@@ -197,35 +194,6 @@ class StateMachine:
         return key.memory + (channel.memory() if channel is not None else 0)
 
     @property
-    def users(self) -> AclState:
-        return self.keyspace.users
-
-    @property
-    def settings(self) -> Mapping[bytes, bytes]:
-        """The settings that CONFIG SET has changed for all nodes. Only shard 0 has them."""
-        return self.keyspace.settings
-
-    @property
-    def attendance(self) -> Attendance:
-        """Which members are present in the shard's channels."""
-        return self.keyspace.attendance
-
-    @property
-    def hooks(self) -> HookQueue:
-        """The hooks of the shard's channels that wait to be posted to webhooks."""
-        return self.keyspace.hooks
-
-    @property
-    def pages(self) -> PagePlaces:
-        """The places of the pages that resume by a name which belongs to this shard."""
-        return self.keyspace.pages
-
-    @property
-    def cursors(self) -> Cursors:
-        """The places of subscribers with a durable name."""
-        return self.keyspace.cursors
-
-    @property
     def roster(self) -> Roster | None:
         """The roster, which only shard 0 has. None while the founders are the members."""
         return self.keyspace.roster
@@ -244,25 +212,12 @@ class StateMachine:
     def key_count(self) -> int:
         return self.keyspace.count
 
-    def keys_of_partition(self, number: int) -> Collection[Key]:
-        """The keys whose `crc32(name) % PARTITIONS` is this number, also those that have expired."""
-        return self.keyspace.partitions[number].values()
-
-    def key_counts(self, database: int) -> tuple[int, int]:
-        """How many keys the database has, and how many of them expire."""
-        return self.keyspace.sizes(database)
-
     # --- figures ------------------------------------------------------------------------------------------------------
 
     @property
     def rules(self) -> Rules:
         """The latest rules. They may still wait until all channels have moved to the rules before them."""
         return self._store.latest_rules
-
-    @property
-    def has_special_rules(self) -> bool:
-        """Is there a durability other than quorum, or a limit for payloads? Then each publish has to be checked."""
-        return self._store.is_special
 
     @property
     def has_memory_rules(self) -> bool:

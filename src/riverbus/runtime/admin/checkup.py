@@ -10,7 +10,7 @@ import msgspec
 
 from riverbus.console.doctor import Finding, examine
 from riverbus.console.facts import Facts, Machine
-from riverbus.core.delivery.groups import GroupTold
+from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
 
 About = Callable[[str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]

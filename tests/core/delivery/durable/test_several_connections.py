@@ -6,6 +6,7 @@ import pytest
 
 from riverbus.commands import ClientSetName, DurableCursor, DurableSave, DurableTarget, Subscribe, Unsubscribe
 from riverbus.core.handlers.table import HANDLERS
+from riverbus.core.local.state import report_replacement
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import encode_entry
 from riverbus.limits import DURABLE_LEAVE_S
@@ -89,7 +90,7 @@ def test_a_save_that_is_due_is_not_put_off_by_a_connection_that_ends(node: FakeN
     for _ in range(4):
         node.advance(0.1)
         node.settle()
-    node.registry = Registry(node, HANDLERS)  # the node was killed, and is started again
+    node.registry = Registry(node, HANDLERS, node.local)  # the node was killed, and is started again
     publisher = node.connect()
     publisher.do(publish(b"c", b"1"))
     again = node.connect()
@@ -158,10 +159,10 @@ def give_up_untold(node: FakeNode, client: FakeClient, target: DurableTarget) ->
 def test_a_subscription_that_was_given_up_in_a_snapshot_is_remembered_for_who_still_has_it(node: FakeNode) -> None:
     client = come_back(node, Subscribe("channel", (b"c",)))
     give_up_untold(node, client, DurableTarget("channel", b"c"))
-    node.registry.on_state_replaced(node.shard_of(b"c"), node.machine(b"c"), node.machine(b"c"))
+    report_replacement(node.registry, node.shard_of(b"c"), node.machine(b"c"), node.machine(b"c"))
     node.advance(1)
     node.settle()
-    node.registry = Registry(node, HANDLERS)  # the node was killed, and is started again
+    node.registry = Registry(node, HANDLERS, node.local)  # the node was killed, and is started again
     node.connect().do(publish(b"c", b"1"))
     assert missed(node, b"c", b"d") == [b"1"]
 
@@ -174,14 +175,14 @@ def test_a_pattern_that_one_shard_does_not_know_begins_there_with_the_others_how
     node.advance(1)
     give_up_untold(node, client, DurableTarget("pattern", b"*"))
     client.session.durable = None  # it dies with its node
-    node.registry = Registry(node, HANDLERS)
+    node.registry = Registry(node, HANDLERS, node.local)
     node.connect().do(publish(b"c", b"1"))
     node.advance(1)
     for _ in range(2):
         client = come_back(node)
         client.output.is_silent = True  # nothing arrives
         assert messages(client.do(Subscribe("pattern", (b"*",)))) == [b"1"]
-        node.registry = Registry(node, HANDLERS)
+        node.registry = Registry(node, HANDLERS, node.local)
 
 
 def test_connections_that_subscribe_at_once_all_succeed_in_whatever_order_they_are_applied(node: FakeNode) -> None:

@@ -32,7 +32,7 @@ def wait(node: FakeNode) -> None:
 
 
 def cursors(node: FakeNode) -> int:
-    return sum(machine.cursors.count for machine in node.machines)
+    return sum(machine.keyspace.cursors.count for machine in node.machines)
 
 
 @pytest.mark.parametrize("space", ["channel", "pattern", "shard"])
@@ -65,7 +65,7 @@ def test_a_connection_that_subscribes_again_keeps_its_place(node: FakeNode, betw
     node.settle()
     node.registry.durable.save_ms = 10**9  # else it would tell the log once more where it is
     wait(node)
-    node.registry = Registry(node, HANDLERS)  # the node was killed, and is started again
+    node.registry = Registry(node, HANDLERS, node.local)  # the node was killed, and is started again
     node.connect().do(publish(b"c", b"2"))
     assert messages(come_back(node).do(SUBSCRIBE)) == [b"2"]
 

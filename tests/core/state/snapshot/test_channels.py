@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels import store
-from riverbus.core.state.channels.store import PARTITIONS
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes

@@ -117,7 +117,9 @@ class Attempt:
         session, kind = self._session, type(command)
         if session.is_closed:
             answer(self._refuse(refusals.NO_SCRIPT_RUNS))
-        elif (kind in CHECKED or session.backend.has_special_rules) and (error := first_refusal(session, [command])):
+        elif (kind in CHECKED or session.backend.view.has_special_rules) and (
+            error := first_refusal(session, [command])
+        ):
             answer(self._refuse(error))
         elif kind in _REHEARSED:
             self._rehearse_fresh(command, answer)

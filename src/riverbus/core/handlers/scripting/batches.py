@@ -17,6 +17,7 @@ from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, release
 from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
 from riverbus.core.handlers.workload import Workload
+from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
@@ -118,9 +119,9 @@ class Batch:
 
     def rehearse(self, attempt: Attempt, command: Command, names: Sequence[bytes]) -> Outcome:
         if self._rehearsal is None:
-            backend = self._session.backend
-            time_ms = max(backend.time_ms(attempt.used[names[0]]), backend.machine(names[0]).time_ms)
-            self._rehearsal = Rehearsal(lambda name: backend.machine(name).keyspace, time_ms)
+            backend, registry = self._session.backend, self._session.registry
+            time_ms = max(backend.time_ms(attempt.used[names[0]]), machine_of(registry, names[0]).time_ms)
+            self._rehearsal = Rehearsal(lambda name: machine_of(registry, name).keyspace, time_ms)
         for name in names:
             if self._last_user.get(name, 0) > attempt.at:
                 self.expel(attempt)

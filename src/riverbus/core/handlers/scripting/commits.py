@@ -17,6 +17,7 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.parts import by_shard
 from riverbus.core.handlers.scripting.jobs import Job
+from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.state.admission import ANY_RESULT, digest_of
 from riverbus.core.state.execute import ON_STREAMS
@@ -90,7 +91,7 @@ class Commit:
         backend = session.backend
         for effect in effects:
             command = effect.command
-            if backend.has_special_rules and ack_of(command, backend.rule_of) == NONE:
+            if backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE:
                 self._ephemeral.append(command)
                 continue
             for shard, piece in by_shard(session, command).items():
@@ -139,7 +140,7 @@ class Commit:
             transaction = Transaction(watched, writes, expected, False, tuple(stamps), time_ms)
         elif self._is_current():
             versions = [
-                (name, session.backend.machine(name).version(name, self._rehearsal.time_ms)) for name, _ in stamps
+                (name, machine_of(session.registry, name).version(name, self._rehearsal.time_ms)) for name, _ in stamps
             ]
             transaction = Transaction((*watched, *versions), writes, self._digests(effects))
         else:

@@ -19,17 +19,17 @@ from zlib import crc32
 
 from riverbus._native import CHUNK_COST, ChannelStore
 from riverbus.core.glob_index import GlobIndex
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.levels import LARGEST_FIRST, SHARED_TOMBSTONES
-from riverbus.core.state.rules import MEMORY, QUORUM, UNLIMITED, Rules
-from riverbus.limits import MESSAGE_BYTES_MAX, RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
+from riverbus.core.state.rules import MEMORY, UNLIMITED, Rules
+from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
-PARTITIONS = 1024  # so many that it takes no noticeable time to grow one, or to copy it for a snapshot
 SWEEP_STEPS = 256  # channels that one entry looks at
 EVICT_STEPS = 512  # chunks that one entry drops for lack of memory, besides those that make up for what it added
 SHARE_STEPS = 4096  # in place of EVICT_STEPS when an entry takes memory from the shard: frees tens of MB in some ms
@@ -86,7 +86,6 @@ class Store(ChannelStore):
         self._patterns = GlobIndex(self._window_of)
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
         in_order = rules.in_order
-        self.is_special = any(rule.durability != QUORUM or rule.payload < MESSAGE_BYTES_MAX for rule in in_order)
         self.has_memory_rules = any(rule.durability == MEMORY for rule in in_order)
 
     @property

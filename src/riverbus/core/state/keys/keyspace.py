@@ -41,6 +41,7 @@ from riverbus.commands import (
 )
 from riverbus.core.access.replicated import AclState
 from riverbus.core.results import Event
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
@@ -58,7 +59,6 @@ from riverbus.core.state.roster import Roster
 from riverbus.limits import DATABASES
 from riverbus.messages import OK, MessageId, Reply
 
-PARTITIONS = 1024  # as in the store
 EXPIRE_STEPS = 256  # keys freed at the end of one entry
 FLUSH_STEPS = 4096  # flushed keys that one entry takes; it always takes whole partitions
 FLUSH_STREAM_STEPS = 5  # a stream counts as so many keys

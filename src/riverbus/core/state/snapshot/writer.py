@@ -20,8 +20,8 @@ from zlib import crc32
 
 from xxhash import xxh3_64_intdigest, xxh3_128
 
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.store import PARTITIONS
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace

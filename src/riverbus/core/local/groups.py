@@ -14,9 +14,10 @@ import msgspec
 
 from riverbus.commands import XInfoGroups, split_name
 from riverbus.core.delivery.topics import Given, limit_of, text_of
+from riverbus.core.local.state import LocalState
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.keys.key import StreamKey
-from riverbus.core.state.keys.keyspace import PARTITIONS
 from riverbus.core.steps import Task
 
 if TYPE_CHECKING:
@@ -45,7 +46,8 @@ class GroupTold(msgspec.Struct, frozen=True):
 
 
 class Groups:
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, local: LocalState) -> None:
+        self._local = local
         self._backend = backend
         self._streams: list[tuple[int, bytes]] = []  # the shard and name of each stream that has groups
         self._look_at = float("-inf")
@@ -66,9 +68,9 @@ class Groups:
     def _look(self) -> Task[None]:
         streams: list[tuple[int, bytes]] = []
         looked_at = 0
-        for shard, machine in enumerate(self._backend.machines):
+        for shard, machine in enumerate(self._local.machines):
             for number in range(PARTITIONS):
-                keys = machine.keys_of_partition(number)
+                keys = machine.keyspace.partitions[number].values()
                 streams += [(shard, key.name) for key in keys if isinstance(key, StreamKey) and key.groups]
                 looked_at += len(keys)
                 yield 1 + len(keys)
@@ -76,7 +78,7 @@ class Groups:
         self._look_at = self._backend.time() + looked_at / LOOKED_AT_PER_S
 
     def _groups_of(self, shard: int, name: bytes) -> Iterator[GroupTold]:
-        machine, now_ms = self._backend.machines[shard], self._backend.time_ms(shard)
+        machine, now_ms = self._local.machines[shard], self._backend.time_ms(shard)
         heads = machine.query(XInfoGroups(name), now_ms)
         channel = machine.channel(name)
         if not isinstance(heads, list) or channel is None or not isinstance(channel.stream, StreamKey):

@@ -10,7 +10,7 @@ from riverbus import limits
 from riverbus.commands import Del, Publish, Subscribe
 from riverbus.core.consensus.members import Members
 from riverbus.core.counters import RELAY_DROPPED
-from riverbus.core.delivery.relay import Relayer
+from riverbus.core.relay import Relayer
 from riverbus.core.state.entries import DamagedEntry, decode_batch
 from riverbus.core.state.rules import Rules, rules_to_bytes
 from riverbus.core.writes import Write

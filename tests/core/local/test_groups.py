@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.commands import XGroupCreate, XReadGroup
-from riverbus.core.delivery.groups import GroupTold
+from riverbus.core.local.groups import GroupTold
 from riverbus.messages import ID_MIN
 from tests.core.fakes import FakeNode, ask, xadd
 from tests.core.topics import told
