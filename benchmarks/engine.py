@@ -15,8 +15,8 @@ from riverbus.commands import Command, Publish
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.sessions.session import Session
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import Kind
 from riverbus.runtime.embedded.node import ForgottenSnapshots, NoLinks
 from riverbus.sim.open_access import OpenAccess

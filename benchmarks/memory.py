@@ -15,9 +15,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from riverbus.commands import Publish
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 
 START_MS = 1_700_000_000_000
 FLOOR_BYTES = 80  # the table

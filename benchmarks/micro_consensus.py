@@ -18,7 +18,7 @@ from riverbus.commands import Publish
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import Kind
 from riverbus.peer_messages import PeerMessage
 from riverbus.runtime.embedded.node import ForgottenSnapshots

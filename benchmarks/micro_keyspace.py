@@ -12,11 +12,11 @@ from collections.abc import Sequence
 
 from riverbus.commands import Publish, SetString, Trim, XAck, XAdd, XDel, XGroupCreate, XReadGroup
 from riverbus.commands.fields import encode_fields
+from riverbus.core.rules import UNLIMITED, Rules
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.replies import Deferred
-from riverbus.core.state.rules import UNLIMITED, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 
 MESSAGES = 100_000

@@ -8,17 +8,18 @@ Each figure is the best of several rounds, so that a busy machine disturbs it li
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 
 from riverbus._native import Run, Runs
 from riverbus.commands import Publish, Subscribe
 from riverbus.core.access.users import Access
 from riverbus.core.handlers.table import HANDLERS
+from riverbus.core.local.state import LocalState
 from riverbus.core.ports import Cancellable, Done, NodeAddress, Topology
+from riverbus.core.rules import Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer
 from riverbus.core.writes import Write, hand_out
@@ -54,27 +55,15 @@ class Waiting:
 
     def __init__(self) -> None:
         self.waiters: list[Write] = []
-        self.machines: Sequence[StateMachine] = [StateMachine(Rules())]
-        self.full_shards: set[int] = set()
-
-    @property
-    def has_special_rules(self) -> bool:
-        return False
-
-    def rule_of(self, channel: bytes) -> ChannelRule:
-        return ChannelRule()
+        self.history = local = LocalState(1, self.shard_of, self.time_ms)
+        local.attach([StateMachine(Rules())])
+        self.query, self.view = local.query, local.view
 
     def submit(self, write: Write) -> None:
         self.waiters.append(write)
 
-    def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
+    def fresh_shards(self, numbers: Iterable[int], done: Done) -> None:
         done(None)
-
-    def fresh(self, channels: Sequence[bytes], done: Done) -> None:
-        done(None)
-
-    def machine(self, channel: bytes) -> StateMachine:
-        raise NotImplementedError
 
     def shard_of(self, channel: bytes) -> int:
         return 0

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Sequence
 
 from riverbus.commands import Publish
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import decode_entry, encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import Kind
 
 ROUNDS = 7  # the best one counts, so that a busy machine disturbs it little

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from riverbus.cli.admin_client import ask
 from riverbus.cli.main import app
-from riverbus.core.state.roster import peer_of
+from riverbus.core.roster import peer_of
 from tests.kit.processes import DEADLINE_S, node
 
 

@@ -10,8 +10,8 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.ports import SnapshotFile
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.sessions.session import Session
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.limits import MIB, TICK_S
 from riverbus.sim.open_access import OpenAccess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder

@@ -19,16 +19,16 @@ from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import data_status, sessions_status
+from riverbus.core.levels import LEVEL
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState
 from riverbus.core.ports import Done, NodeAddress, Topology
 from riverbus.core.relay import Relayer
+from riverbus.core.rules import NONE, Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.batches import results_of
 from riverbus.core.state.entries import encode_batch, encode_entry
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import NONE, Rules
 from riverbus.core.status import Status
 from riverbus.core.writes import Write, hand_out, split, split_by_shard
 from riverbus.messages import BusError, Kind, NotAccepted

@@ -41,10 +41,10 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.commands.fields import encode_fields
+from riverbus.core.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import StringKey
-from riverbus.core.state.levels import LEVEL
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import FakeClient, FakeNode

@@ -5,8 +5,8 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from riverbus.core.changes import Change
-from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.roster import founded
+from riverbus.core.levels import LEVEL
+from riverbus.core.roster import founded
 from riverbus.limits import CHANGE_DEADLINE_S
 from riverbus.messages import NotAccepted, OutcomeUnknown
 

@@ -8,11 +8,11 @@ from collections import Counter
 
 import pytest
 
+from riverbus.core.rules import Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
 from tests.core.churn import Churn, Node
 from tests.faults.tables import table_sizes
 

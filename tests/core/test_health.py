@@ -11,8 +11,8 @@ from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.reach import leader_fault
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.health import unready_reasons
-from riverbus.core.state.roster import NodeFacts, peer_of
-from riverbus.core.state.rules import Rules
+from riverbus.core.roster import NodeFacts, peer_of
+from riverbus.core.rules import Rules
 from tests.core.delivery.links import FakeLinks
 
 

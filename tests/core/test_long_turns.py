@@ -21,7 +21,7 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
-from riverbus.core.state.levels import LEVEL, LEVEL_MIN
+from riverbus.core.levels import LEVEL, LEVEL_MIN
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from tests.core.heavy import CHANNELS, ENTRY, TURNS, many_keys
 from tests.core.meters import Lines

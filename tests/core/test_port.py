@@ -10,12 +10,12 @@ import pytest
 from riverbus.commands import Attend, Publish
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.history import ReadResult
+from riverbus.core.levels import LEVEL
 from riverbus.core.ports import NodeAddress, Topology
 from riverbus.core.presence import Present
 from riverbus.core.queries import IsPresenceFull, LongRead, PresenceMembers
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.view import ClusterView
 from riverbus.core.writes import hand_out
 from riverbus.edge_messages import Quit

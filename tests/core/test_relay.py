@@ -11,8 +11,8 @@ from riverbus.commands import Del, Publish, Subscribe
 from riverbus.core.consensus.members import Members
 from riverbus.core.counters import RELAY_DROPPED
 from riverbus.core.relay import Relayer
+from riverbus.core.rules import Rules, rules_to_bytes
 from riverbus.core.state.entries import DamagedEntry, decode_batch
-from riverbus.core.state.rules import Rules, rules_to_bytes
 from riverbus.core.writes import Write
 from riverbus.messages import Kind
 from riverbus.peer_messages import Relay

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.core.engine import Engine
-from riverbus.core.state.roster import NodeFacts, Roster
+from riverbus.core.roster import NodeFacts, Roster
 from riverbus.sim.swarm import Weather
 from riverbus.sim.world import Options, World
 

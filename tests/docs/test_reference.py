@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from typer.main import get_command
 
 from riverbus.cli.main import app
-from riverbus.core.state.levels import RELEASES
+from riverbus.core.levels import RELEASES
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.config.config import Config
 from riverbus.wire.redis.table import ROWS

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from riverbus.commands import Tear
+from riverbus.core.rules import Rules, rules_to_bytes
 from riverbus.core.state.backup import BackupWriter, Header, Section
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import Rules, rules_to_bytes
 from riverbus.wire.peers.frames import encode
 from tests.core.state.batches import BatchBuilder
 from tests.golden.story import ENTRIES, FRAMES, LAST, START_MS, STEP_MS, Messages

@@ -16,14 +16,14 @@ import pytest
 import riverbus
 from riverbus._native import Run
 from riverbus.commands import Transaction
+from riverbus.core.levels import KNOWN_GUARDS
+from riverbus.core.rules import Rules
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.core.state.entries import decode_entry
-from riverbus.core.state.levels import KNOWN_GUARDS
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import TYPES
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import Rules
 from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in

@@ -14,7 +14,7 @@ from websockets.uri import parse_uri
 
 from riverbus.core.consensus.members import Members
 from riverbus.core.edge.edge import Edge
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.edge_messages import App
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.turn import Turn

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any
 
 from riverbus.core.changes import Edit
-from riverbus.core.state.roster import NodeFacts, Refusal
+from riverbus.core.roster import NodeFacts, Refusal
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.server import AdminServer

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, cast
 
-from riverbus.core.state.roster import Roster, founded, to_bytes
+from riverbus.core.roster import Roster, founded, to_bytes
 from riverbus.peer_messages import (
     Answer,
     Ask,

@@ -11,8 +11,8 @@ import pytest
 
 from riverbus import limits
 from riverbus.core.engine import Engine
-from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.roster import Refusal, Roster, founded, name_of
+from riverbus.core.levels import LEVEL
+from riverbus.core.roster import Refusal, Roster, founded, name_of
 from riverbus.runtime import place
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address

@@ -15,8 +15,8 @@ from riverbus.core.consensus.membership import ConfChange, RaftGroup, Ripeness, 
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.core.leaving import Leaving
+from riverbus.core.roster import Roster, from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.roster import Roster, from_bytes
 from riverbus.peer_messages import PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.network import SimLinks

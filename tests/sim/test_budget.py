@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.budget import Capacity, fitted_budget
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.sim.scenario import Story
 from tests.sim.test_retention import engines, length, publish
 

@@ -6,7 +6,7 @@ import pytest
 
 from riverbus.core.consensus.retention import fair_level
 from riverbus.core.engine import Engine
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.sim.scenario import Story
 
 SHARDS = 4

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core import changes, leaving, upkeep
-from riverbus.core.state.roster import Roster
+from riverbus.core.roster import Roster
 from tests.sim.mutants import Mutant
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from importlib import metadata
 
-from riverbus.core.state import levels
+from riverbus.core import levels
 
 RELEASE = "0.99.0"
 

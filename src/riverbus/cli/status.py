@@ -15,7 +15,7 @@ from rich.text import Text
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Credentials, Place, ask, credential_options, reasons_of
 from riverbus.cli.options import with_options
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.status import ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
 

@@ -21,7 +21,7 @@ class RosterSet(NamedTuple):
 
 @command("", log=95)
 class LevelSet(NamedTuple):
-    """What this shard's log may hold from now on (core/state/levels.py). A level never falls. Reply: the level."""
+    """What this shard's log may hold from now on (core/levels.py). A level never falls. Reply: the level."""
 
     level: Count
 

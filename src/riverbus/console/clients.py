@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus.core.delivery.topics import Given
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry

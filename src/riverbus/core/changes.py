@@ -1,6 +1,6 @@
 """Carries out a change of the cluster's members, on any node, as one step.
 
-A change is a function from one roster to the next (core/state/roster.py). It begins with the newest roster, behind a
+A change is a function from one roster to the next (core/roster.py). It begins with the newest roster, behind a
 read barrier, and its result replaces that one or nothing: if another change came first, it is made again of the new
 one. So a change that was refused has changed nothing, and one whose outcome is unknown may be repeated.
 """
@@ -15,9 +15,9 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import RosterSet
 from riverbus.core.consensus.members import Members
+from riverbus.core.levels import ROSTER
 from riverbus.core.ports import Backend
-from riverbus.core.state.levels import ROSTER
-from riverbus.core.state.roster import Refusal, Roster, to_bytes
+from riverbus.core.roster import Refusal, Roster, to_bytes
 from riverbus.core.writes import Result, submit_one
 from riverbus.messages import BusError, NotAccepted, OutcomeUnknown
 

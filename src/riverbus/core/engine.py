@@ -42,14 +42,14 @@ from riverbus.core.ports import Done, Links, Snapshots, Topology
 from riverbus.core.regrouping import Regrouping
 from riverbus.core.relay import Relayer
 from riverbus.core.results import AppliedEntry
+from riverbus.core.roster import Roster, name_of
 from riverbus.core.rows import Rows
+from riverbus.core.rules import NONE, Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.slots import ShardMap
 from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.roster import Roster, name_of
-from riverbus.core.state.rules import NONE, Rules
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep

@@ -14,10 +14,10 @@ from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.counters import PUBLISHES
 from riverbus.core.edge.edge import Edge
 from riverbus.core.ports import Links
+from riverbus.core.roster import name_of
+from riverbus.core.rules import Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.roster import name_of
-from riverbus.core.state.rules import Rules
 from riverbus.core.status import DataStatus, SessionsStatus, ShardStatus, Status
 from riverbus.core.upkeep import Upkeep
 

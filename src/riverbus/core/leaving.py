@@ -17,8 +17,8 @@ from collections.abc import Callable, Sequence
 from riverbus.core.changes import Changed, Edit
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.state.levels import ROSTER
-from riverbus.core.state.roster import Refusal, Roster, name_of
+from riverbus.core.levels import ROSTER
+from riverbus.core.roster import Refusal, Roster, name_of
 from riverbus.core.upkeep import Upkeep
 from riverbus.messages import BusError
 from riverbus.peer_messages import Stage

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.leaving import Leaving
 from riverbus.core.ports import NodeAddress, Topology
-from riverbus.core.state.roster import NodeFacts
+from riverbus.core.roster import NodeFacts
 from riverbus.core.upkeep import Upkeep
 from riverbus.peer_messages import Stage
 

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from riverbus.commands import Command, Hook
 from riverbus.core.presence import PagePlace, Present
-from riverbus.core.state.rules import Rules
+from riverbus.core.rules import Rules
 from riverbus.messages import MessageId, Reply
 
 Answer = TypeVar("Answer")

@@ -13,8 +13,8 @@ from riverbus.core.changes import Changed, Edit
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.state.levels import ROSTER
-from riverbus.core.state.roster import Roster
+from riverbus.core.levels import ROSTER
+from riverbus.core.roster import Roster
 
 _PERIOD_S = 1.0
 

@@ -3,7 +3,7 @@
 - A shard's leader hands over to the preferred node when that one has caught up: one shard a second, so that clients
   don't notice. If its own disk is full or its clock is wrong, it hands over to any node that is fit. It also does so if
   another node reaches more of the shard's members (successors.py).
-- The level of each shard's log follows the one that is in force for the cluster (core/state/levels.py).
+- The level of each shard's log follows the one that is in force for the cluster (core/levels.py).
 - Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
   ask for (agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
 - Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
@@ -27,10 +27,10 @@ from riverbus.core.consensus.reclaiming import Reclaiming
 from riverbus.core.consensus.retention import Retention
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.consensus.successors import SETTLED_S, Successors
+from riverbus.core.levels import LINKS, ROSTER
 from riverbus.core.ports import Links
+from riverbus.core.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.state.entries import encode_batch
-from riverbus.core.state.levels import LINKS, ROSTER
-from riverbus.core.state.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.timers import Timers
 from riverbus.peer_messages import Health, Stage
 

@@ -8,8 +8,8 @@ from functools import lru_cache
 from riverbus.core.access.replicated import AclState
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
-from riverbus.core.state.levels import LEVEL_MIN
-from riverbus.core.state.rules import QUORUM, ChannelRule, Rules
+from riverbus.core.levels import LEVEL_MIN
+from riverbus.core.rules import QUORUM, ChannelRule, Rules
 from riverbus.limits import MESSAGE_BYTES_MAX, RULE_MEMO_MAX
 
 

@@ -15,7 +15,7 @@ import msgspec
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Command, Publish, PublishOnce, PublishRun, ShardOf, XAdd, count_of
 from riverbus.core.counters import Counters
-from riverbus.core.state.rules import MEMORY, NONE, QUORUM, ChannelRule
+from riverbus.core.rules import MEMORY, NONE, QUORUM, ChannelRule
 from riverbus.messages import XADD, BusError, ErrorReply, Reply
 
 NO_KEYS = ErrorReply("NOKEYS this channel has durability none: it remembers no keys. Publish without one")

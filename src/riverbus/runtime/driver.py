@@ -21,9 +21,9 @@ from riverbus._native import Log, LogError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
+from riverbus.core.levels import LEVEL
 from riverbus.core.ports import Links, Snapshots
-from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.roster import NodeFacts
+from riverbus.core.roster import NodeFacts
 from riverbus.peer_messages import PeerMessage
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer

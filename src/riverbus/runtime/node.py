@@ -33,8 +33,8 @@ from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.delivery.topics import Told, joined
 from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
-from riverbus.core.state.levels import KNOWN_GUARDS
-from riverbus.core.state.roster import NodeFacts, Roster
+from riverbus.core.levels import KNOWN_GUARDS
+from riverbus.core.roster import NodeFacts, Roster
 from riverbus.core.status import BasicStatus, Status
 from riverbus.core.writes import submit_one
 from riverbus.messages import ErrorReply, MessageId, NotAccepted

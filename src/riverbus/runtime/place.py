@@ -19,8 +19,8 @@ import structlog
 
 from riverbus._native import Log
 from riverbus.core.engine import Engine
-from riverbus.core.state.levels import ROSTER, Levels
-from riverbus.core.state.roster import NodeFacts, Refusal, Roster, founded, node_of, to_bytes
+from riverbus.core.levels import ROSTER, Levels
+from riverbus.core.roster import NodeFacts, Refusal, Roster, founded, node_of, to_bytes
 from riverbus.messages import BusError
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address, parse_address

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
 
+from riverbus.core.rules import MEMORY, QUORUM
 from riverbus.core.slots import ShardMap
-from riverbus.core.state.rules import MEMORY, QUORUM
 from riverbus.messages import ID_MAX, MessageId
 from riverbus.sim.checkers import Event, Violation
 from riverbus.sim.clients import SimConnection

@@ -14,7 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from riverbus._native import Log
-from riverbus.core.state.roster import Roster
+from riverbus.core.roster import Roster
 from riverbus.sim.clock import Clock
 from riverbus.sim.identity import SimIdentity
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus.core.edge.publishing import NewEvent, publish
 from riverbus.core.edge.signatures import sign
-from riverbus.core.state.levels import AT_HOME
+from riverbus.core.levels import AT_HOME
 from riverbus.edge_messages import USER_CHANNEL
 from riverbus.messages import MessageId
 from riverbus.sim.browsers import APP, OTHER_APP, Pages, PageSocket, PusherJs

@@ -19,9 +19,9 @@ from riverbus._native import LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.core.state.levels import OURS, ROSTER
-from riverbus.core.state.roster import NodeFacts
-from riverbus.core.state.rules import Rules
+from riverbus.core.levels import OURS, ROSTER
+from riverbus.core.roster import NodeFacts
+from riverbus.core.rules import Rules
 from riverbus.limits import ROUND_S, TICK_S
 from riverbus.peer_messages import Health, PeerMessage
 from riverbus.sim.clients import SimSocket

@@ -25,9 +25,9 @@ from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
+from riverbus.core.levels import ROSTER
 from riverbus.core.ports import Links, Snapshots
 from riverbus.core.results import AppliedEntry
-from riverbus.core.state.levels import ROSTER
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import Violation

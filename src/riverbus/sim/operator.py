@@ -12,7 +12,7 @@ from random import Random
 
 from riverbus.core.changes import Changed, Edit
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.state.roster import NodeFacts, Refusal, Roster, Wish, node_of
+from riverbus.core.roster import NodeFacts, Refusal, Roster, Wish, node_of
 from riverbus.limits import CHANGE_DEADLINE_S
 from riverbus.messages import BusError
 from riverbus.sim.clock import Clock

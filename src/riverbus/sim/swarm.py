@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from riverbus import limits
-from riverbus.core.state.rules import QUORUM, UNLIMITED, ChannelRule, Rules
+from riverbus.core.rules import QUORUM, UNLIMITED, ChannelRule, Rules
 
 FAULT_KINDS = (
     "crash",

@@ -11,10 +11,10 @@ from riverbus.commands import AclDelUser, AclSetUser
 from riverbus.core.access import replicated as acl_state
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.rules import default_user
+from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import Rules
 from riverbus.messages import ErrorReply, Status
 from tests.core.state.batches import BatchBuilder
 

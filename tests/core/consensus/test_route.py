@@ -13,10 +13,10 @@ from riverbus.commands import Append, Command, Del, Publish, SetString, Transact
 from riverbus.core.consensus.route import Route
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
+from riverbus.core.rules import MEMORY, QUORUM, Rules
 from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import MEMORY, QUORUM, Rules
 from riverbus.core.writes import Write
 from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB
 from riverbus.messages import (

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from riverbus.core.consensus import snapshot_install
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
+from riverbus.core.rules import Rules
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
 from riverbus.messages import Kind
 from riverbus.peer_messages import PeerMessage, SnapshotStatus
 from tests.golden.record import entry_of, slices_of

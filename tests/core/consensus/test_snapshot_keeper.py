@@ -8,8 +8,8 @@ import pytest
 
 from riverbus._native import Log
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.rules import Rules
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import Rules
 from riverbus.limits import GIB
 from riverbus.peer_messages import PeerMessage, RaftMessage
 from tests.core.churn import Client, Node

@@ -13,10 +13,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Command, Hello, Subscribe, Unsubscribe
 from riverbus.core.local.state import report_replacement
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.limits import BEHIND_READ_BYTES, BEHIND_VISITS_MAX
 from riverbus.messages import ID_MIN, Kind
 from riverbus.wire.redis.parsing import GAP_CHANNEL

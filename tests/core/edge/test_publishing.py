@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from riverbus import limits
 from riverbus.core.edge.publishing import BadRequest, NewEvent, publish
-from riverbus.core.state.rules import NONE, ChannelRule, Rules
+from riverbus.core.rules import NONE, ChannelRule, Rules
 from riverbus.core.writes import split
 from riverbus.edge_messages import App
 from riverbus.messages import ID_MIN, BusError, MessageId, NotAccepted, OutcomeUnknown

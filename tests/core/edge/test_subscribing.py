@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus import limits
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.edge_messages import Join, Quit
 from riverbus.messages import MessageId
 from tests.core.edge.browser import SUCCEEDED, Browser, edge_of, say

@@ -4,7 +4,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import Eval
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.messages import DiskFull
 from riverbus.sim.interpreter import SimInterpreter
 from riverbus.wire.redis.table import noun_of

@@ -25,9 +25,9 @@ from riverbus.commands import (
 from riverbus.commands.fields import encode_fields
 from riverbus.core.counters import FLEETING_UNREAD
 from riverbus.core.refusals import NO_HISTORY
+from riverbus.core.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
 from riverbus.core.writes import NO_KEYS
 from riverbus.limits import RULES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId

@@ -15,9 +15,9 @@ from riverbus.core.journal.journal import FOR_ROOM, Journal, ms_of
 from riverbus.core.journal.notes import Party, WasSubscribed
 from riverbus.core.journal.pages import RUN, SentBatch
 from riverbus.core.results import AppliedEntry, BatchResult
+from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, KIB
 from riverbus.messages import Kind, MessageId
 from tests.core.state.batches import BatchBuilder, results_in

@@ -6,8 +6,8 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Subscribe
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import MessageId
 from tests.core.fakes import START_MS, FakeNode, publish
 from tests.core.topics import told

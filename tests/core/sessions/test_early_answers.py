@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.commands import Exec, Multi, Publish, XLen
 from riverbus.core.counters import MEMORY_UNCONFIRMED
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.writes import Write, hand_out
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown, Repeated
 from tests.core.fakes import FakeClient, FakeNode, publish

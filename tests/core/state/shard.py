@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from riverbus.commands import Pairs, XAdd
 from riverbus.commands.fields import encode_fields
+from riverbus.core.levels import LEVEL
 from riverbus.core.results import AppliedEntry
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry, message_fields
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import NULL_ARRAY, Entries, ErrorReply, Kind, MessageId, Status
 from tests.core.state.batches import BatchBuilder, Result, results_in
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from riverbus.commands import MemoryShare, Publish, PublishOnce, Transaction, touched_by
-from riverbus.core.state.levels import ALL_OR_NOTHING
+from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from tests.core.seeds import seeds

@@ -7,9 +7,9 @@ from random import Random
 from xxhash import xxh3_64
 
 from riverbus.commands import Del, RuleSet, XAdd
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import SEQ_MAX, MessageId
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import body

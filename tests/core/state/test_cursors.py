@@ -15,9 +15,9 @@ from riverbus.commands import (
     further,
     whole_ms,
 )
+from riverbus.core.levels import LEVEL
 from riverbus.core.state import cursors
 from riverbus.core.state.entries import DamagedEntry
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.restore import Restore
 from riverbus.limits import DURABLE_EXACT_MAX
 from riverbus.messages import MessageId

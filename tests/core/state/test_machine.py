@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 from riverbus._native import Run
 from riverbus.commands import Append, Del, GetString, MemoryShare, RuleSet, SetString, StrLen, Transaction
 from riverbus.core.refusals import REPLY_TOO_LARGE
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.replies import OUT_OF_MEMORY
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId
 from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.model import CHANNELS, START_MS, GivenEntry, GivenRun, Model, entry_lists, rule_sets

@@ -27,11 +27,11 @@ from riverbus.commands import (
     XRange,
     XReadGroup,
 )
+from riverbus.core.levels import AT_HOME, PAGES
 from riverbus.core.state import execute
 from riverbus.core.state import operations as codes
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, encode_entry
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.levels import AT_HOME, PAGES
 from riverbus.core.state.operations import CODES, TYPES
 from riverbus.core.state.streams import deliveries
 from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply

@@ -37,9 +37,9 @@ from riverbus.commands import (
     XSetId,
     XTrim,
 )
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.replies import OUT_OF_MEMORY, effect_of
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.state.shard import NO_KEY_FOR_GROUP, TOO_SMALL, Shard, body, entries, entry, id_, ids
 

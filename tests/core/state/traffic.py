@@ -38,10 +38,10 @@ from riverbus.commands import (
     XTrim,
     stored_name,
 )
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import body, plain

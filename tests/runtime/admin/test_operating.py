@@ -15,8 +15,8 @@ from structlog.testing import capture_logs
 
 from riverbus.cli.admin_client import ask
 from riverbus.core.changes import Edit
-from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.roster import NodeFacts, founded, name_of, node_of
+from riverbus.core.levels import LEVEL
+from riverbus.core.roster import NodeFacts, founded, name_of, node_of
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin import operating
 from riverbus.runtime.admin.doors import Door

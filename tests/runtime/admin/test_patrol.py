@@ -10,8 +10,8 @@ import pytest
 
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
 from riverbus.core.delivery.topics import Told
-from riverbus.core.state.levels import LEVEL
-from riverbus.core.state.roster import OLDER, NodeFacts, founded, peer_of
+from riverbus.core.levels import LEVEL
+from riverbus.core.roster import OLDER, NodeFacts, founded, peer_of
 from riverbus.runtime.admin.patrol import Patrol, Replicas, differing
 
 DAY_S = 86_400

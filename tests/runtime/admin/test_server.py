@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from riverbus import limits
 from riverbus._native import Log
 from riverbus.core.changes import Edit
-from riverbus.core.state.roster import NodeFacts, Refusal
+from riverbus.core.roster import NodeFacts, Refusal
 from riverbus.core.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime import asgi, http_server

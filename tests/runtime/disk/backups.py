@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from riverbus.commands import AclSetUser, DurableOpen, DurableTarget, LevelSet, PublishRun
+from riverbus.core.levels import LEVEL
+from riverbus.core.rules import Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, slices_of
 from riverbus.core.state.entries import encode_entry
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import START_MS
 from tests.core.state.traffic import RULES, some_entry

@@ -12,10 +12,10 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from riverbus.core.consensus.snapshot_keeper import read_descriptor
+from riverbus.core.rules import Rules
 from riverbus.core.state.backup import BackupReader, BadBackup, Section, slices_of, state_of, states
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import Rules
 from riverbus.core.state.snapshot.writer import FRAME
 from riverbus.runtime.disk.identity import IdentityError, open_identity
 from riverbus.runtime.disk.log import open_log

@@ -14,7 +14,7 @@ from typing import Any
 
 import structlog
 
-from riverbus.core.state.roster import Roster
+from riverbus.core.roster import Roster
 from riverbus.peer_messages import PeerMessage
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.disk.identity import Identity, open_identity

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from riverbus.core.state.levels import Levels
-from riverbus.core.state.roster import NodeFacts, Roster, founded
+from riverbus.core.levels import Levels
+from riverbus.core.roster import NodeFacts, Roster, founded
 from riverbus.runtime.config.channel_rules import stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.disk.identity import Identity

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from riverbus.core.engine import Engine
-from riverbus.core.state.roster import Roster, founded, to_bytes
+from riverbus.core.roster import Roster, founded, to_bytes
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.peers.handshake import hello_of

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from riverbus import limits
-from riverbus.core.state.roster import NodeFacts
+from riverbus.core.roster import NodeFacts
 from riverbus.runtime.disk import snapshots as snapshots_module
 from riverbus.runtime.peers import snapshot_transfer as bulk_module
 from riverbus.runtime.peers.connection import PeerConnection

@@ -19,9 +19,9 @@ import msgspec
 
 from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.state.levels import FITTED_BUDGET
-from riverbus.core.state.roster import OLDER, NodeFacts, name_of
-from riverbus.core.state.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
+from riverbus.core.levels import FITTED_BUDGET
+from riverbus.core.roster import OLDER, NodeFacts, name_of
+from riverbus.core.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
 
 AskNodes = Callable[
     [Sequence[int], bytes, Callable[[list[bytes]], None]], None

@@ -20,7 +20,7 @@ import msgspec
 
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.ports import Links
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.timers import Timers
 from riverbus.limits import CLOCK_APART_MS, CLOCK_LEADER_APART_MS_MAX, TEAR_AHEAD_MS
 from riverbus.peer_messages import Ask

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import Links
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.messages import BusError, NotAccepted
 
 

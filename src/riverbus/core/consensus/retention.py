@@ -20,11 +20,11 @@ from riverbus.commands import MemoryShare
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.budget import fitted_budget
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.levels import FITTED_BUDGET, LARGEST_FIRST
+from riverbus.core.rules import UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.store import RANKED_FROM
-from riverbus.core.state.levels import FITTED_BUDGET, LARGEST_FIRST
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import UNLIMITED, Rules
 from riverbus.core.timers import Timers
 from riverbus.limits import MIB
 

@@ -26,13 +26,13 @@ from riverbus.core.consensus.weighing import Scale
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
+from riverbus.core.levels import AT_HOME
 from riverbus.core.results import BatchResult
+from riverbus.core.rules import MEMORY
 from riverbus.core.state.batches import Audience, results_of
 from riverbus.core.state.entries import IN_MEMORY, encode_batch
-from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import refusal_at
-from riverbus.core.state.rules import MEMORY
 from riverbus.core.state.work import work_of
 from riverbus.core.writes import Write, hand_out, payloads_of, split
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Repeated

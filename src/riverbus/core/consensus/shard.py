@@ -24,12 +24,12 @@ from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, 
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
 from riverbus.core.ports import Links, Snapshots
+from riverbus.core.roster import NodeFacts
+from riverbus.core.rules import Rules
 from riverbus.core.state.backup import Section
 from riverbus.core.state.batches import Audience
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, restore_all
-from riverbus.core.state.roster import NodeFacts
-from riverbus.core.state.rules import Rules
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5

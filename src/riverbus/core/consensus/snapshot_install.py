@@ -16,9 +16,9 @@ from functools import partial
 from riverbus._native import BadMessage, Raft
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import Snapshots
+from riverbus.core.rules import Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
-from riverbus.core.state.rules import Rules
 from riverbus.peer_messages import PeerMessage, SnapshotStatus
 
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.steps import Task
 from riverbus.limits import ANSWER_BYTES_MAX
 

@@ -14,8 +14,8 @@ from riverbus.commands import Hook, Publish
 from riverbus.core.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
 from riverbus.core.edge.rates import spend
 from riverbus.core.edge.wanted import wants
-from riverbus.core.state.levels import AT_HOME
-from riverbus.core.state.rules import NONE
+from riverbus.core.levels import AT_HOME
+from riverbus.core.rules import NONE
 from riverbus.core.writes import submit_one
 from riverbus.edge_messages import ClientEvent, Event, Failure
 from riverbus.messages import Kind

@@ -19,8 +19,8 @@ from riverbus.core.delivery import census
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.core.edge.writing import write
+from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import LoggedCounts
-from riverbus.core.state.levels import AT_HOME
 from riverbus.edge_messages import Told
 
 if TYPE_CHECKING:

@@ -28,9 +28,9 @@ from riverbus.core.edge import subscribing
 from riverbus.core.edge.member_info import id_of, list_of, parts_of, read_member
 from riverbus.core.edge.wanted import hooks_wanted
 from riverbus.core.edge.writing import write
+from riverbus.core.levels import AT_HOME
 from riverbus.core.presence import Present, notified_count
 from riverbus.core.queries import IsPresenceFull, PresenceMembers
-from riverbus.core.state.levels import AT_HOME
 from riverbus.core.steps import Task
 from riverbus.edge_messages import Failure, Join, Told
 from riverbus.messages import BusError, OutcomeUnknown

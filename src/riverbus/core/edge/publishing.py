@@ -15,7 +15,7 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import Command, Publish, PublishOnce
 from riverbus.core.ports import Backend
-from riverbus.core.state.rules import QUORUM
+from riverbus.core.rules import QUORUM
 from riverbus.core.writes import NO_KEYS, Write, ack_of, first_error, split
 from riverbus.edge_messages import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 from riverbus.messages import (

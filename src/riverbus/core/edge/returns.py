@@ -23,8 +23,8 @@ from riverbus.commands import Command, PageLeft, PageOpen, PagesAt, PagesLost
 from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.writing import write
+from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import AppliedTime, ResumePosition
-from riverbus.core.state.levels import AT_HOME
 from riverbus.edge_messages import Failure
 from riverbus.messages import SEQ_MAX, MessageId
 

@@ -19,7 +19,7 @@ from riverbus.core.edge.rates import NOTHING, spend
 from riverbus.core.edge.subscribing import CACHE_MISS
 from riverbus.core.edge.wanted import wants
 from riverbus.core.edge.writing import write
-from riverbus.core.state.levels import AT_HOME
+from riverbus.core.levels import AT_HOME
 from riverbus.messages import NotAccepted
 
 if TYPE_CHECKING:

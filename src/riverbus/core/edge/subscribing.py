@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.counters import MEMBERS_FULL, PAGE_UNSIGNED
 from riverbus.core.edge.signatures import is_authorized
-from riverbus.core.state.rules import NONE
+from riverbus.core.rules import NONE
 from riverbus.edge_messages import CHANNEL_NAME, USER_CHANNEL, App, Join, Quit, Told
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 

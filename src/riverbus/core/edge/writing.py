@@ -1,10 +1,10 @@
-"""How the edge writes to the log: only once every node of the cluster can read it (core/state/levels.py)."""
+"""How the edge writes to the log: only once every node of the cluster can read it (core/levels.py)."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.core.state.levels import PAGES, UPGRADE_IS_UNDER_WAY
+from riverbus.core.levels import PAGES, UPGRADE_IS_UNDER_WAY
 from riverbus.core.writes import submit_one
 from riverbus.messages import BusError, NotAccepted
 

@@ -34,7 +34,7 @@ from riverbus.core.journal.journal import WAITS, ms_of
 from riverbus.core.journal.notes import Party, WasRefused
 from riverbus.core.journal.pages import EntryOf, EntryPage, RunOf
 from riverbus.core.local.state import machine_of
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.steps import Task
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import ID_MAX, Kind, MessageId

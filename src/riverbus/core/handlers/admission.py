@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Answered, Command, MSet, Rename, Transaction, keys_of
+from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.local.state import machines_of
 from riverbus.core.refusals import CROSS_SHARD
-from riverbus.core.state.levels import ALL_OR_NOTHING
 from riverbus.core.writes import ack_of
 from riverbus.messages import ErrorReply
 

@@ -25,10 +25,10 @@ from riverbus.core.handlers.streams import starts_of
 from riverbus.core.handlers.workload import Workload
 from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
+from riverbus.core.rules import NONE
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import with_node_size
-from riverbus.core.state.rules import NONE
 from riverbus.core.state.work import work_of
 from riverbus.core.writes import ack_of
 from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX

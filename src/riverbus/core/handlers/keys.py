@@ -34,11 +34,11 @@ from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
 from riverbus.core.handlers.parts import by_shard, in_turn, joined, parts_of, put_together, together
 from riverbus.core.handlers.reads import read_fresh, read_shards
+from riverbus.core.levels import AT_HOME
 from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
-from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.work import copied_keys, searched_keys
 from riverbus.core.steps import Steps
 from riverbus.core.writes import first_error

@@ -33,8 +33,8 @@ from riverbus.core.refusals import (
     TOO_MANY_SUBSCRIPTIONS,
     TOO_MANY_TARGETS,
 )
+from riverbus.core.rules import NONE
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.state.rules import NONE
 from riverbus.core.steps import NOTHING, Steps, Task
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.queries import LatestRules
+from riverbus.core.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
 from riverbus.core.sessions.writing import Plan, write_by_plan
-from riverbus.core.state.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
 from riverbus.core.writes import first_error
 from riverbus.messages import Reply
 

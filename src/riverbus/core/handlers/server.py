@@ -31,11 +31,11 @@ from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import read_fresh
+from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import AppliedIndex, KeyBytes
 from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
 from riverbus.core.sessions.settings import SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.state.levels import AT_HOME
 from riverbus.core.steps import NOTHING
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, Reply
 

@@ -17,8 +17,8 @@ from riverbus._native import size_of
 from riverbus.commands import FACTS, Command, Order, Publish, XAdd, XTrim, count_of, in_database, keys_of, name_of
 from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.delivery.outbox import Owner, PendingReply, error_reply
+from riverbus.core.rules import MEMORY, QUORUM
 from riverbus.core.sessions.inflight import InFlight
-from riverbus.core.state.rules import MEMORY, QUORUM
 from riverbus.core.steps import NOTHING
 from riverbus.core.writes import Result, Write, ack_of
 from riverbus.messages import BusError, ErrorReply, Reply, Several

@@ -18,10 +18,10 @@ from xxhash import xxh3_64_intdigest
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, touched_by
+from riverbus.core.levels import STAMPS
 from riverbus.core.state import execute, replies
 from riverbus.core.state.keys.key import StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.levels import STAMPS
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.overlay import Overlay
 from riverbus.core.state.replies import Outcome

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Meta
 from xxhash import xxh3_128
 
-from riverbus.core.state.levels import fault_of
+from riverbus.core.levels import fault_of
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, restore_all
 from riverbus.core.state.snapshot.writer import FRAME, frame, is_intact
@@ -58,7 +58,7 @@ class Section(msgspec.Struct, frozen=True, tag="shard"):
     shard: int
     index: Annotated[int, Meta(ge=1, lt=2**62)]
     term: Annotated[int, Meta(ge=0, lt=2**62)]  # 0: not known, as only a snapshot was salvaged
-    level: int = 1  # a release must know this level to read the shard (core/state/levels.py)
+    level: int = 1  # a release must know this level to read the shard (core/levels.py)
     missing: int = 0  # entries before that one, which a salvage could not read
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.commands import LevelSet, RosterSet, Tear
-from riverbus.core.state import roster
+from riverbus.core import roster
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import Reply
 

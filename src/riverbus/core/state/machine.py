@@ -18,7 +18,10 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Cut, apply_batch
 from riverbus.commands import Transaction
+from riverbus.core.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.results import AppliedEntry, BatchResult
+from riverbus.core.roster import Roster
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.admission import execute_whole, needs_rehearsal, refusal_of
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
@@ -30,11 +33,8 @@ from riverbus.core.state.entries import decode_entry
 from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
-from riverbus.core.state.roster import Roster
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.append import open_channel

@@ -20,8 +20,8 @@ from riverbus import commands
 from riverbus._native import Ids, check_trim, check_xadd, most_fields
 from riverbus.commands import FACTS, Order, Transaction
 from riverbus.commands.bounds import Count, Name
-from riverbus.core.state import levels, roster
-from riverbus.core.state.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
+from riverbus.core import levels, roster
+from riverbus.core.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
 from riverbus.messages import XADD, NotAccepted
 
 Noun = Any  # a NamedTuple of the table below

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from riverbus.core.rules import UNLIMITED
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
@@ -22,7 +23,6 @@ from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
-from riverbus.core.state.rules import UNLIMITED
 
 _EPOCH = -1  # no shard has it, so whatever a copy shares with its original is copied before it changes
 

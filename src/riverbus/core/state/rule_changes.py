@@ -8,8 +8,8 @@ from __future__ import annotations
 import msgspec
 
 from riverbus.commands import MemoryShare, RuleDel, RulesCopy, RuleSet
+from riverbus.core.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.rules import ChannelRule, commanded_from_bytes
 from riverbus.limits import RULES_MAX
 from riverbus.messages import OK, ErrorReply, Reply
 

@@ -26,7 +26,7 @@ from riverbus.console.pulse import between
 from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.reach import margin
 from riverbus.core.engine import Engine
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.status import Status
 from riverbus.runtime.admin.members import lacking
 from riverbus.runtime.config.config import Config

@@ -13,7 +13,7 @@ import msgspec
 from riverbus.core.changes import Edit
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
-from riverbus.core.state.roster import Roster, Row, life_of, name_of, node_of
+from riverbus.core.roster import Roster, Row, life_of, name_of, node_of
 from riverbus.limits import NODES_MAX
 
 Given = Mapping[str, Any]

@@ -21,7 +21,7 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from riverbus.core.counters import Counters, Latency
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.status import BasicStatus, Status
 from riverbus.runtime.turn import Histogram
 

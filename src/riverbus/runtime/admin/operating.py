@@ -22,8 +22,8 @@ from riverbus.core.delivery.topics import name_of_text
 from riverbus.core.edge.publishing import BadRequest
 from riverbus.core.explain.following import Answers, counts_of
 from riverbus.core.explain.life import life_of
-from riverbus.core.state.roster import NodeFacts
-from riverbus.core.state.roster import Refusal as Refused
+from riverbus.core.roster import NodeFacts
+from riverbus.core.roster import Refusal as Refused
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin.checkup import examined
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
@@ -60,7 +60,7 @@ class Operated(Protocol):
     def members(self) -> dict[str, object]: ...
 
     async def change_members(self, edit: Edit) -> None:
-        """Returns when it has happened. Raises core.state.roster.Refusal, BusError."""
+        """Returns when it has happened. Raises core.roster.Refusal, BusError."""
         ...
 
     def upgrade(self) -> dict[str, object]: ...

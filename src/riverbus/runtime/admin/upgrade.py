@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.core.engine import Engine
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 
 
 def upgrade_of(engine: Engine) -> dict[str, object]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hmac
 
 from riverbus.core.glob import literal
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config

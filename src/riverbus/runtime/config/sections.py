@@ -13,7 +13,7 @@ from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
-from riverbus.core.state.rules import DURABILITIES, QUORUM
+from riverbus.core.rules import DURABILITIES, QUORUM
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.units import (
     Address,
@@ -27,7 +27,7 @@ from riverbus.runtime.config.users import ClientTls, Section, Tls, User
 from riverbus.units import parse_choice
 
 LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
-_HISTORY_MAX = 2**62  # UNLIMITED in core/state/rules.py
+_HISTORY_MAX = 2**62  # UNLIMITED in core/rules.py
 
 
 def _address(value: object) -> Address:

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from riverbus._native import Log
 from riverbus.core.consensus.shard import begin_group
+from riverbus.core.levels import LEVEL
+from riverbus.core.rules import Rules
 from riverbus.core.state.backup import BackupReader, Header, Readable, Section, slices_of, states
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
 from riverbus.limits import SNAPSHOT_BACKLOG_BYTES_MAX
 from riverbus.messages import ID_MIN
 from riverbus.runtime.disk.files import make_directory, naming_full_disk, sync_directory

@@ -19,10 +19,10 @@ from typing import BinaryIO, NamedTuple
 
 import riverbus
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, slices_of
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.limits import TEARS_MAX
 from riverbus.runtime.disk.sources import BackupSource, DirectorySource, Last, SalvageError, Source
 

@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from riverbus._native import ENTRY_CONF_CHANGE, Log, LogDamaged, Raft
+from riverbus.core.levels import LEVEL_MIN
+from riverbus.core.roster import Roster
 from riverbus.core.state.backup import BackupReader, BadBackup, state_of
-from riverbus.core.state.levels import LEVEL_MIN
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, restore_all
-from riverbus.core.state.roster import Roster
 from riverbus.limits import MIB
 from riverbus.runtime.disk.identity import (
     FILE_NAME,

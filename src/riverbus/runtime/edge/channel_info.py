@@ -19,7 +19,7 @@ from riverbus.core.edge.members import members_of
 from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.engine import Engine
 from riverbus.core.glob import literal
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.core.steps import Task, slices
 from riverbus.edge_messages import CHANNEL_NAME, App
 from riverbus.messages import ID_MAX, ID_MIN, Kind

@@ -22,7 +22,7 @@ from riverbus.core.counters import PAGE_REFUSED, PAGES_FULL
 from riverbus.core.edge import subscribing
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.engine import Engine
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.edge_messages import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short

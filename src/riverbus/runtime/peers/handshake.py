@@ -20,8 +20,8 @@ from collections.abc import Callable, Collection
 from enum import Enum, auto
 from typing import NamedTuple
 
-from riverbus.core.state.levels import OURS, RELEASES, ROSTER, Levels
-from riverbus.core.state.roster import Roster, Row, name_of, uninvited
+from riverbus.core.levels import OURS, RELEASES, ROSTER, Levels
+from riverbus.core.roster import Roster, Row, name_of, uninvited
 from riverbus.runtime.config.secret_forms import forms_of
 from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_nouns import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import structlog
 
 from riverbus import limits
-from riverbus.core.state.roster import Roster, from_bytes
+from riverbus.core.roster import Roster, from_bytes
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.peers.handshake import FATAL
 from riverbus.wire.peers.frame_nouns import Frame, Hello, Knock, Known, Refusal, Waits

@@ -10,8 +10,8 @@ from typing import Protocol
 
 import structlog
 
-from riverbus.core.state.levels import ROSTER
-from riverbus.core.state.roster import Roster
+from riverbus.core.levels import ROSTER
+from riverbus.core.roster import Roster
 from riverbus.peer_messages import PeerMessage
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.wire.peers.frame_nouns import Hello, Knock, Known, Refusal, Waits

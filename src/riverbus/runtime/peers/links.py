@@ -23,8 +23,8 @@ import structlog
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
-from riverbus.core.state.levels import LEVEL, ROSTER
-from riverbus.core.state.roster import Roster, fault_of, from_bytes, name_of, node_of, to_bytes
+from riverbus.core.levels import LEVEL, ROSTER
+from riverbus.core.roster import Roster, fault_of, from_bytes, name_of, node_of, to_bytes
 from riverbus.peer_messages import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of

@@ -23,7 +23,7 @@ import structlog
 import xxhash
 
 from riverbus import limits
-from riverbus.core.state.roster import name_of
+from riverbus.core.roster import name_of
 from riverbus.runtime.disk.snapshot_format import uncache
 from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure

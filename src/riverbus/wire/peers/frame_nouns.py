@@ -53,9 +53,9 @@ class Hello(NamedTuple):
     cluster_id: str  # empty until bootstrapped
     members: tuple[int, ...]  # of its configuration, rising, itself included; only itself if it knocks to join
     known: tuple[tuple[int, str], ...]  # incarnations of the founders, rising; empty until bootstrapped
-    oldest: int = 1  # the lowest level that the node can work at (core/state/levels.py)
+    oldest: int = 1  # the lowest level that the node can work at (core/levels.py)
     newest: int = 1  # the highest level that it can work at
-    life: int = 0  # of the node id: see core/state/roster.py
+    life: int = 0  # of the node id: see core/roster.py
     roster: int = 0  # the version of the roster that the node knows
     rest: bytes = b""  # the fields that a later version adds
 

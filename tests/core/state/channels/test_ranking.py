@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from riverbus.commands import Del, Erase, MemoryShare, PublishRuns, RuleSet
+from riverbus.core.levels import LARGEST_FIRST
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.channels.ranking import rank_of
 from riverbus.core.state.entries import encode_entry
-from riverbus.core.state.levels import LARGEST_FIRST
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.messages import Kind
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import FOREVER, Shard

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from riverbus.commands import DurableOpen, DurableTarget, Tear
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.channels.history import ReadResult
 from riverbus.core.state.channels.tears import Tears, Torn
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.limits import TEARS_MAX
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.state.shard import START_MS, Shard

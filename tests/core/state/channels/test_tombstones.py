@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import LevelSet
+from riverbus.core.levels import SHARED_TOMBSTONES
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.channels import store, tombstones
 from riverbus.core.state.channels.tombstones import Tombstones
-from riverbus.core.state.levels import SHARED_TOMBSTONES
-from riverbus.core.state.rules import ChannelRule, Rules
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE
 from riverbus.messages import ID_MIN
 from tests.core.state.shard import Shard

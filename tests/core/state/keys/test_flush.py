@@ -20,11 +20,11 @@ from riverbus.commands import (
     XLen,
     XRange,
 )
+from riverbus.core.levels import AT_HOME, LEVEL
+from riverbus.core.rules import Rules
 from riverbus.core.state.keys import keyspace
-from riverbus.core.state.levels import AT_HOME, LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.core.state.rules import Rules
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core import heavy

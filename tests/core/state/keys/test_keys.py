@@ -26,8 +26,8 @@ from riverbus.commands import (
     XAdd,
     XLen,
 )
+from riverbus.core.levels import AT_HOME, LEVEL, LEVEL_MIN
 from riverbus.core.state.keys import expiries, keyspace
-from riverbus.core.state.levels import AT_HOME, LEVEL, LEVEL_MIN
 from tests.core.state.shard import Shard, body
 
 NAMES = [b"a", b"b", b"c"]

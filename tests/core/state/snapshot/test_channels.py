@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from riverbus.core.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels import store
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
-from riverbus.core.state.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.snapshot import writer as snapshot_writer
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.state.model import CHANNELS, START_MS, GivenEntry, GivenRun, entry_lists, rule_sets

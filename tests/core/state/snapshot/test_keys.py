@@ -16,11 +16,11 @@ from riverbus.commands import (
     XGroupCreate,
     XReadGroup,
 )
+from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys import pending
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
-from riverbus.core.state.rules import Rules
 from riverbus.core.state.snapshot import records
 from riverbus.core.state.snapshot.writer import END, FRAME, HEAD, MAGIC_WITHOUT_KEYS, RECORD, RECORD_END, RECORD_HEAD
 from riverbus.messages import ID_MAX, ID_MIN

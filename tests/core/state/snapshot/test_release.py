@@ -7,10 +7,10 @@ import tracemalloc
 
 import pytest
 
+from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
-from riverbus.core.state.rules import Rules
 from tests.core.state.batches import BatchBuilder
 
 CHANNELS = 6_000

@@ -26,8 +26,8 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.commands.fields import DamagedFields, decode_fields
+from riverbus.core.rules import Rules
 from riverbus.core.state.operations import Noun
-from riverbus.core.state.rules import Rules
 from riverbus.messages import PUBLISH, SEQ_MAX, XADD, MessageId
 from tests.core.seeds import seeds
 from tests.core.state.batches import BatchBuilder, results_in

@@ -10,9 +10,9 @@ from unittest.mock import patch
 
 from xxhash import xxh3_64
 
+from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.rules import Rules
 from riverbus.core.state.streams import deliveries
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH, SEQ_MAX, XADD
 from riverbus.wire.redis.encoders import Resp2Encoder

@@ -21,8 +21,8 @@ from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress
 from riverbus.core.delivery.durable.opening import Opened, Opening
 from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import CursorCount
-from riverbus.core.state.levels import AT_HOME
 from riverbus.limits import (
     DURABLE_CURSORS_MAX,
     DURABLE_LEAVE_CURSORS_MAX,

@@ -19,14 +19,14 @@ from zlib import crc32
 
 from riverbus._native import CHUNK_COST, ChannelStore
 from riverbus.core.glob_index import GlobIndex
+from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
+from riverbus.core.rules import MEMORY, UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Window
-from riverbus.core.state.levels import LARGEST_FIRST, SHARED_TOMBSTONES
-from riverbus.core.state.rules import MEMORY, UNLIMITED, Rules
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 

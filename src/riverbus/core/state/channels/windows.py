@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from riverbus._native import Retention
 from riverbus.core.glob import Glob
-from riverbus.core.state.rules import NONE, ChannelRule
+from riverbus.core.rules import NONE, ChannelRule
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.channel import Channel

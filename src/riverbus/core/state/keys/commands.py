@@ -38,12 +38,12 @@ from riverbus.commands import (
 )
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.glob import Glob
+from riverbus.core.levels import AT_HOME
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state import replies
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit, move
-from riverbus.core.state.levels import AT_HOME
 from riverbus.core.steps import Steps, slices
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status

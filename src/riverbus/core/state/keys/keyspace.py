@@ -40,7 +40,9 @@ from riverbus.commands import (
     split_name,
 )
 from riverbus.core.access.replicated import AclState
+from riverbus.core.levels import ALL_OR_NOTHING, AT_HOME, STAMPS
 from riverbus.core.results import Event
+from riverbus.core.roster import Roster
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.attendance import Attendance
 from riverbus.core.state.channels.channel import Channel
@@ -53,9 +55,7 @@ from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.levels import ALL_OR_NOTHING, AT_HOME, STAMPS
 from riverbus.core.state.places import PagePlaces
-from riverbus.core.state.roster import Roster
 from riverbus.limits import DATABASES
 from riverbus.messages import OK, MessageId, Reply
 

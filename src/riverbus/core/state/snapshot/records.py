@@ -18,6 +18,8 @@ import msgspec
 from riverbus.commands import DurableTarget
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
+from riverbus.core.levels import LEVEL, fault_of
+from riverbus.core.roster import Roster
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
 from riverbus.core.state.idempotency import sequences
@@ -25,8 +27,6 @@ from riverbus.core.state.idempotency.producers import Producers, Used
 from riverbus.core.state.keys.key import Consumer, Group, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY, new_pending
-from riverbus.core.state.levels import LEVEL, fault_of
-from riverbus.core.state.roster import Roster
 from riverbus.core.state.snapshot import page_records
 from riverbus.core.state.snapshot.page_records import (
     ATTENDANCE,

@@ -20,12 +20,12 @@ from zlib import crc32
 
 from xxhash import xxh3_64_intdigest, xxh3_128
 
+from riverbus.core.rules import rules_to_bytes
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.rules import rules_to_bytes
 from riverbus.core.state.snapshot.records import FrozenKeyspace, records_of
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format

@@ -11,11 +11,11 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Channel, Run
 from riverbus.commands import Trim, XAdd, XAddCapped
+from riverbus.core.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id, visible_length
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.levels import STREAM_ORIGINS
 from riverbus.core.state.streams.stream import COST_MAX, create
 from riverbus.core.state.streams.trimming import trim
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply

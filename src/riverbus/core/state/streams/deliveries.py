@@ -13,13 +13,13 @@ from itertools import islice
 
 from riverbus._native import Excerpt
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup
+from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.key import Consumer
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
-from riverbus.core.state.levels import ALL_OR_NOTHING
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.streams.groups import Place, advance, consumer_of, find_group, has_room_for, touched
 from riverbus.core.state.streams.stream import Found

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
+from riverbus.core.levels import AT_HOME
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
@@ -19,7 +20,6 @@ from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY
-from riverbus.core.state.levels import AT_HOME
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
 from riverbus.core.steps import Steps

@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from riverbus._native import CHUNK_COST, CHUNK_FRAMING_BYTES
 from riverbus.commands import XCfgSet, XSetId
+from riverbus.core.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
 from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.levels import STREAM_ORIGINS
 from riverbus.messages import ID_MIN, OK, ErrorReply, Reply
 
 # Memory that a run may take beyond its own bytes:

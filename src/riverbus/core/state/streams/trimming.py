@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from itertools import islice
 
 from riverbus.commands import Trim, XDel, XDelEx, XTrim
+from riverbus.core.levels import DERIVED_NODES
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import PENDING_COST
-from riverbus.core.state.levels import DERIVED_NODES
 from riverbus.core.state.streams.stream import Found, find
 from riverbus.messages import ID_MIN, MessageId, Reply
 

@@ -16,8 +16,8 @@ from typing import Literal
 
 import msgspec
 
-from riverbus.core.state import levels
-from riverbus.core.state.levels import OURS, Levels
+from riverbus.core import levels
+from riverbus.core.levels import OURS, Levels
 from riverbus.limits import NODES_MAX
 
 NODE_BITS = 32

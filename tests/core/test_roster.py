@@ -10,11 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import LevelSet, RosterSet
-from riverbus.core.state import levels
-from riverbus.core.state.entries import UnknownEntry
-from riverbus.core.state.levels import Levels
-from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.roster import (
+from riverbus.core import levels
+from riverbus.core.levels import Levels
+from riverbus.core.roster import (
     NODE_BITS,
     NodeFacts,
     Refusal,
@@ -27,7 +25,9 @@ from riverbus.core.state.roster import (
     peer_of,
     to_bytes,
 )
-from riverbus.core.state.rules import Rules
+from riverbus.core.rules import Rules
+from riverbus.core.state.entries import UnknownEntry
+from riverbus.core.state.machine import StateMachine
 from riverbus.limits import NODES_MAX
 from tests.golden.record import entry_of
 
