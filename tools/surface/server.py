@@ -28,7 +28,7 @@ _PACKAGE = Path(riverbus.__file__).parent
 def lines() -> Iterator[str]:
     yield from _command_line("cli riverbus", get_command(app))
     yield from _settings((), _defined("runtime", "Config"))
-    for row in _defined("wire", "noun_of").__globals__["ROWS"].values():
+    for row in _defined("wire", "ROWS").values():
         yield from (f"command {each.name}" for each in (row, *row.subcommands.values()))
     for path, source in (_sources("runtime") | _sources("console")).items():
         if "from starlette" in source or "edge.routing import" in source:
@@ -43,7 +43,9 @@ def _sources(folder: str) -> dict[Path, str]:
 
 
 def _defined(folder: str, name: str) -> Any:
-    [path] = [path for path, source in _sources(folder).items() if re.search(rf"^(class|def) {name}\(", source, re.M)]
+    [path] = [
+        path for path, source in _sources(folder).items() if re.search(rf"^(class {name}\(|{name}: dict)", source, re.M)
+    ]
     return getattr(import_module(".".join(path.with_suffix("").parts)), name)
 
 
