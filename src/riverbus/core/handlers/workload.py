@@ -43,11 +43,22 @@ _PAGE = 16  # entries that are looked at together: all may be large
 class Workload:
     """The work of one transaction or script."""
 
-    __slots__ = ("_added", "_first_names", "_groups_made", "_pending", "_session", "_widest", "_written", "work")
+    __slots__ = (
+        "_added",
+        "_first_names",
+        "_groups_made",
+        "_pending",
+        "_plain",
+        "_session",
+        "_widest",
+        "_written",
+        "work",
+    )
 
     def __init__(self, session: Session, work: int = 0) -> None:
         self.work = work
         self._session = session
+        self._plain: list[Command] = []  # counted, but what they add to later commands is not noted yet
         self._added = 0  # entries
         self._widest = 1  # the work to read the largest of them
         self._written: dict[bytes, int] = {}  # the bytes that were written to each key, by its first name
@@ -59,7 +70,16 @@ class Workload:
     def is_too_much(self) -> bool:
         return self.work > TRANSACTION_WORK_MAX
 
-    def add(self, command: Any) -> None:
+    def add_plain(self, command: Command) -> bool:
+        """Like `add`, for a single plain write."""
+        self._plain.append(command)
+        self.work += 1
+        return self.work <= TRANSACTION_WORK_MAX
+
+    def add(self, command: Any) -> bool:
+        """False if the work is too much now."""
+        while self._plain:
+            self._note(self._plain.pop())
         most = min(getattr(command, "limit", None) or TRANSACTION_WORK_MAX, TRANSACTION_WORK_MAX)
         match command:
             case XRange(name, first, last, _, is_reverse):
@@ -80,6 +100,7 @@ class Workload:
                 self.work += 1 + min(most, self._pending) + (len(found) if isinstance(found, list) else 0)
             case _:
                 self._add_write(command)
+        return self.work <= TRANSACTION_WORK_MAX
 
     def _add_write(self, command: Command) -> None:
         self.work += work_of(command)
@@ -91,6 +112,9 @@ class Workload:
         if not isinstance(command, XAdd | XReadGroup | XTrim):  # these are cut down instead (bounded.py)
             for name in map(self._first_name, searched_keys(command)):
                 self.work += self._session.backend.machine(name).group_work(command, name, self._groups_made)
+        self._note(command)
+
+    def _note(self, command: Command) -> None:
         match command:
             case XGroupCreate():
                 self._groups_made += 1

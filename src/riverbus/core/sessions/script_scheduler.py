@@ -1,8 +1,11 @@
 """Decides which of a node's scripts run together.
 
 Scripts that share a key or a connection form a batch: each sees the writes of those before it, and all commit as one
-transaction. Their keys and connections are locked until then, and later scripts wait in order. Unrelated batches run
+transaction. Their keys and connections are locked until then, and later scripts wait in order. Batches run
 concurrently. The locks only avoid conflicts within this node; the log detects all others.
+
+Unrelated scripts of a shard are pooled into batches too, as that is cheaper. But one conflict repeats a whole batch. So
+the size of a pool grows by one with each success and halves with each setback, and a repeated script is not pooled.
 """
 
 from __future__ import annotations
@@ -17,7 +20,8 @@ from riverbus.core.steps import Task
 
 class Job(Protocol):
     locks: tuple[bytes | int, ...]  # the id of its connection, and the keys that it is expected to use
-    shards: set[int]
+    shards: frozenset[int]
+    may_pool: bool
     is_alone: bool  # it needs a batch of its own
 
     def start_batch(self, jobs: list[Any]) -> None:
@@ -31,6 +35,7 @@ class ScriptScheduler:
         self.interpreter: Interpreter | None = None
         self._is_due = False
         self._spawn = spawn
+        self._pool_size = 1
         self._waiting: list[Job] = []
         self._locked: set[bytes | int] = set()
 
@@ -42,6 +47,9 @@ class ScriptScheduler:
         """A batch has ended. Those of its jobs that run `again` come before all that wait."""
         for job in jobs:
             self._locked.difference_update(job.locks)
+        for job in again:
+            job.may_pool = False
+        self._pool_size = self._pool_size // 2 if again else min(self._pool_size + 1, limits.SCRIPT_BATCH_MAX)
         self._waiting[:0] = again
         if self._waiting:
             self._wake()
@@ -57,9 +65,14 @@ class ScriptScheduler:
         batches: list[list[Job]] = []
         forming: dict[bytes | int, int] = {}  # the batch that has each lock
         blocked: set[bytes | int] = set()
+        pools: dict[frozenset[int], int] = {}
         for job in waiting:
-            at, *others = {forming[lock] for lock in job.locks if lock in forming} or (len(batches),)
+            at, *others = set(map(forming.__getitem__, forming.keys() & job.locks)) or (len(batches),)
             is_free = not others and self._locked.isdisjoint(job.locks) and blocked.isdisjoint(job.locks)
+            if is_free and at == len(batches) and job.may_pool:
+                if job.shards in pools and len(batches[pools[job.shards]]) < self._pool_size:
+                    at = pools[job.shards]
+                pools[job.shards] = at
             if is_free and at == len(batches):
                 batches.append([job])
             elif is_free and _may_join(batches[at], job):

@@ -88,6 +88,7 @@ function read(data, at)
 end
 
 local function number_text(number)
+  if number % 1 == 0 and number > 0 and number < 2 ^ 31 then return format("%d", number) end
   if number == floor(number) and number > -1e17 and number < 1e17 then return format("%.0f", number) end
   for digits = 15, 16 do
     local text = format("%." .. digits .. "g", number)
@@ -304,15 +305,20 @@ local functions = {
   collectgarbage = function() return collect("count") end,
 }
 
+-- A table constructor is much faster than a loop that fills a table.
+local copiers = {}
+for name, library in next, libraries do
+  local fields = {}
+  for key in next, library do fields[#fields + 1] = key .. " = library." .. key end
+  copiers[name] = compile("local library = ... return { " .. concat(fields, ", ") .. " }")
+end
+
 -- A script gets its own copy of a library when it first uses it.
 local lazy_globals = {
   __index = function(names, name)
     local value = functions[name] or name == "cjson" and new_cjson()
     if name == "coroutine" and job.thread then error(NO_YIELD, 0) end
-    if libraries[name] then
-      value = {}
-      for key, item in next, libraries[name] do value[key] = item end
-    end
+    if libraries[name] then value = copiers[name](libraries[name]) end
     if not value then error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2) end
     names[name] = value
     return value

@@ -76,6 +76,9 @@ def parse(args: list[bytes], *, is_authenticated: bool = True) -> Command:
 
 def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:
     """The noun of what a script calls; EVAL_RO and EVALSHA_RO are read-only. A refusal becomes `Answered`, too."""
+    noun = noun_of(args)
+    if FACTS[type(noun)].is_plain and not is_read_only:
+        return noun
     row = introspection.find_for(ROWS, args)
     if row is None:
         return Answered(ErrorReply(f"ERR Unknown Redis command called from script: {_beginning_of(args)}".rstrip()))
@@ -83,7 +86,6 @@ def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:
         return Answered(_ARITY_IN_SCRIPT, row.name)
     if "noscript" in row.flags:
         return Answered(_NOT_IN_SCRIPT, row.name)
-    noun = noun_of(args)
     if is_read_only and FACTS[type(noun)].order is Order.WRITE:
         return Answered(_WRITE_IN_SCRIPT, row.name)
     return noun

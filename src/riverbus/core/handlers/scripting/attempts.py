@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from riverbus import commands, limits
+from riverbus._native import size_of
 from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, in_database, touched_by
 from riverbus.core import refusals
 from riverbus.core.delivery import census
@@ -14,10 +15,10 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import CHECKED, first_refusal
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.scripting.commits import Effect
+from riverbus.core.handlers.scripting.commits import Effect, effect_of
 from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.sources import fetch, script_of
-from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.admission import LIMIT_ERRORS
 from riverbus.core.state.replies import Deferred
 from riverbus.messages import OK, XADD, BusError, ErrorReply, Reply, reply_bytes
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
+_COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
 _WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
 
 
@@ -150,12 +152,11 @@ class Attempt:
         else:
             self.job.line.ask(command, answer)
 
-    def _count(self, command: Command) -> ErrorReply | None:
+    def _count(self, command: Command, is_plain: bool = True) -> ErrorReply | None:
         """Returns a refusal if the batch's transaction gets too long or too large."""
         batch, name = self._batch, FACTS[type(command)].name
-        batch.load.add(command)
-        batch.size += command_bytes(command)
-        if batch.load.is_too_much:
+        batch.size += size_of(command, _ITEM_BYTES) + _COMMAND_BYTES
+        if not (batch.load.add_plain if is_plain else batch.load.add)(command):
             return self._refuse(refusals.SCRIPT_TOO_LONG)
         if batch.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
             return self._refuse(refusals.SCRIPT_TOO_LARGE)
@@ -164,7 +165,7 @@ class Attempt:
 
     def _publish(self, command: Publish) -> Reply:
         self.published.add(command.channel)
-        self.effects.append(Effect(command, command))
+        self.effects.append(Effect(command, command, (command.channel,), True))
         return self._session.registry.fanout.receivers(command.channel, command.kind)
 
     def _rehearse_fresh(self, command: Command, answer: Answer) -> None:
@@ -190,16 +191,18 @@ class Attempt:
             answer(self._refuse(error_reply(error)))
 
     def _rehearse(self, command: Command, names: Sequence[bytes]) -> Reply:
-        command = prepared_for_log(self._session, command, 1)
-        if (refusal := self._count(command)) is not None:
+        is_plain = commands.is_plain(command)
+        command = with_node_size(self._session, command) if is_plain else prepared_for_log(self._session, command, 1)
+        if (refusal := self._count(command, is_plain)) is not None:
             return refusal
         outcome = self._batch.rehearse(self, command, names)
         reply = outcome.render() if isinstance(outcome, Deferred) else outcome
-        if FACTS[type(command)].order is not _WRITE:
+        if not is_plain and FACTS[type(command)].order is not _WRITE:
             is_small = reply_bytes(reply) <= limits.OUTBOX_REPLIES_BYTES_MAX
             return reply if is_small else self._refuse(refusals.REPLY_TOO_LARGE)
         if not isinstance(reply, ErrorReply):
-            self.effects.append(Effect.of(command, outcome, self.published and self.published & self.used.keys()))
+            published = self.published and self.published & self.used.keys()
+            self.effects.append(effect_of(command, names, is_plain, outcome, published))
         elif reply in LIMIT_ERRORS:
             self._refuse(reply)
         return reply

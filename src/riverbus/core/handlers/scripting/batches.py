@@ -57,9 +57,10 @@ def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[
             names += keys_of(command)
     line = pipeline.execution if isinstance(pipeline.execution, ScriptLine) else ScriptLine(session)
     pending, size = PendingReply(pipeline, Order.FREE), sum(map(command_bytes, commands))
-    locks, shards = (session.id, *names), set(map(session.backend.shard_of, names))
+    locks, shards = (session.id, *names), frozenset(map(session.backend.shard_of, names))
     is_alone = bool(watched) or len(commands) > 1 or type(commands[0]) is not Eval
-    job = Job(session, line, pending, commands, size, watched, locks, shards, Batch.start, is_alone)
+    may_pool = not is_alone and len(shards) == 1
+    job = Job(session, line, pending, commands, size, watched, locks, shards, Batch.start, is_alone, may_pool)
     line.add(job)
     scheduler.add(job)
     return NOTHING
@@ -104,9 +105,9 @@ class Batch:
     # --- running ------------------------------------------------------------------------------------------------------
 
     def _advance(self) -> None:
-        self._is_starting = True
+        self._is_starting, is_late = True, self._session.backend.time() > self._closes_at
         while (at := len(self._attempts)) < self._cut and self._busy.isdisjoint(keys := self.jobs[at].locks[1:]):
-            if at and (self._session.backend.time() > self._closes_at or self._attempts[-1].published & set(keys)):
+            if at and (is_late or not self._attempts[-1].published.isdisjoint(keys)):
                 self._cut = at
                 break
             self._busy.update(keys)
@@ -138,11 +139,11 @@ class Batch:
         self._running -= 1
         self._busy.difference_update(attempt.job.locks)
         if attempt.at:
-            self.size += reply_bytes(attempt.replies)
+            self.size += sum(map(reply_bytes, attempt.replies))
             if self.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
                 attempt.replies.clear()
                 self.expel(attempt)
-        if not self._is_starting:
+        if not self._is_starting and (not self._running or len(self._attempts) < self._cut):
             self._advance()
 
     # --- committing ---------------------------------------------------------------------------------------------------
@@ -156,11 +157,14 @@ class Batch:
             self.refused(first.refusal)
             return
         used, effects, published = dict(first.used), first.effects, first.published
+        shards = set(used.values())
         for attempt in self._attempts[1 : self._cut]:
             # The rehearsal lacks published messages. And a script of one shard must not become part of several.
-            if not published.isdisjoint(attempt.used) or {*attempt.used.values()} != {*first.used.values()}:
+            own = set(attempt.used.values())
+            if not published.isdisjoint(attempt.used) or (own != shards and len(own | shards) > 1):
                 self._cut = attempt.at
                 break
+            shards |= own
             used |= attempt.used
             effects += attempt.effects
             published |= attempt.published

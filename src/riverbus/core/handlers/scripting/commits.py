@@ -7,11 +7,12 @@ results have changed. Below the level `STAMPS`, versions and digests of results 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
 
+from riverbus._native import size_of
 from riverbus.commands import Command, Transaction, XAdd
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
@@ -27,7 +28,7 @@ from riverbus.core.state.replies import Outcome
 from riverbus.core.state.rules import NONE
 from riverbus.core.state.stamps import ALWAYS, NEVER
 from riverbus.core.writes import Result, Write, ack_of
-from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, OutcomeUnknown
+from riverbus.messages import NULL_ARRAY, BusError, DiskFull, ErrorReply, MessageId, OutcomeUnknown
 
 _DIVERGED = ErrorReply(
     "UNKNOWN all writes of the script are done, but another client came between its shards, so ids or results differ "
@@ -38,19 +39,22 @@ _DIVERGED = ErrorReply(
 class Effect(msgspec.Struct, gc=False):
     called: Command
     command: Command  # the same, but an XADD has the id that the script was told
+    names: Sequence[bytes] = ()
+    is_plain: bool = False
     outcome: Outcome = None
     is_on_stream: bool = False
     is_uncertain: bool = False  # its rehearsal lacked messages that the script had published to its own keys
 
-    @classmethod
-    def of(cls, command: Any, outcome: Outcome, published: Collection[bytes]) -> Effect:
-        if type(command) not in ON_STREAMS:
-            return cls(command, command)
-        pinned = command
-        if type(command) is XAdd and type(outcome) is bytes and command.key not in published:
-            ms, seq = outcome.split(b"-")
-            pinned = XAdd(command.key, command.body, MessageId(int(ms), int(seq)), False, *command[4:])
-        return cls(command, pinned, outcome, True, bool(published) and pinned is command)
+
+def effect_of(command: Any, names: Sequence[bytes], is_plain: bool, outcome: Outcome, published: set[bytes]) -> Effect:
+    """`published` are the script's keys to which it has published."""
+    if type(command) not in ON_STREAMS:
+        return Effect(command, command, names, is_plain)
+    pinned = command
+    if type(command) is XAdd and type(outcome) is bytes and command.key not in published:
+        id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
+        pinned = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))
+    return Effect(command, pinned, names, is_plain, outcome, True, bool(published) and pinned is command)
 
 
 class Committer(Protocol):
@@ -93,9 +97,12 @@ class Commit:
             command = effect.command
             if backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE:
                 self._ephemeral.append(command)
-                continue
-            for shard, piece in by_shard(session, command).items():
-                self._parts.setdefault(shard, []).append(effect if piece is command else Effect(piece, piece))
+            elif len(names := effect.names) == 1:
+                shard = used[names[0]] if names[0] in used else backend.shard_of(names[0])
+                self._parts.setdefault(shard, []).append(effect)
+            else:
+                for shard, piece in by_shard(session, command).items():
+                    self._parts.setdefault(shard, []).append(effect if piece is command else Effect(piece, piece))
 
     def begin(self) -> None:
         backend, watched, parts = self._session.backend, self._job.watched or {}, self._parts
@@ -148,8 +155,11 @@ class Commit:
             return
         if self._parts and (refusal := foreseen_refusal(session, self._rest(is_checked=False).items())):
             self._batch.refused(refusal)
-        else:
-            session.backend.submit(Write((transaction,), self._on_submitted, self._client, shards=(shard,)))
+            return
+        write = Write((transaction,), self._on_submitted, self._client, shards=(shard,))
+        if not transaction.expected and False not in [each.is_plain for each in effects]:
+            write.plain_count, write.size = len(writes), size_of(transaction)
+        session.backend.submit(write)
 
     def _digests(self, effects: Sequence[Effect]) -> tuple[int, ...]:
         digests = [digest_of(it.outcome) if it.is_on_stream and not it.is_uncertain else ANY_RESULT for it in effects]
@@ -167,6 +177,8 @@ class Commit:
         result = write.results[0]
         if isinstance(result, ErrorReply):
             self._batch.refused(result)
+        elif isinstance(result, DiskFull) and self._client is None:
+            self._batch.refused(error_reply(result))  # some of the scripts may only read or delete
         elif (error := _error_in(write.results)) is not None:
             self._batch.committed(error)  # of the bus; or below level 6, of a single write
         elif result is NULL_ARRAY:

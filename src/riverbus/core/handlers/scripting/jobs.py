@@ -30,9 +30,10 @@ class Job(msgspec.Struct, eq=False):
     size: int
     watched: Mapping[bytes, int] | None  # None: it is no EXEC
     locks: tuple[bytes | int, ...]
-    shards: set[int]
+    shards: frozenset[int]
     start_batch: Callable[[list[Job]], None]
     is_alone: bool
+    may_pool: bool
     is_exclusive: bool = False  # in the interpreter
     error: ErrorReply | None = None  # why it was aborted
     conflicts: int = 0
