@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from hashlib import sha1
 
@@ -374,6 +375,35 @@ def test_scripts_of_all_nodes_count_together(cluster: Cluster) -> None:
     assert sorted(counted, key=lambda reply: int(reply[1])) == [(":", b"%d" % n) for n in range(1, len(counted) + 1)]
     for wire in wires:
         wire.close()
+
+
+@pytest.mark.full
+def test_neither_scripts_nor_writers_starve_at_a_busy_stream(cluster):
+    """Every node has a client of scripts, and one that writes without pause until all scripts are done."""
+    script = b"""local length = redis.call('xlen', KEYS[1])
+        return {length, redis.call('xadd', KEYS[1], '*', 'by', 'script')}"""
+
+    def run_scripts(node):
+        with closing(Wire(node.resp_port)) as wire:
+            return [wire.ask(b"EVAL", script, b"1", b"busy") for _ in range(30)]
+
+    def write(node):
+        with closing(Wire(node.resp_port)) as wire:
+            for rounds in range(10_000):
+                if all(each.done() for each in scripts):
+                    return rounds
+                wire.send([[b"XADD", b"busy", b"*", b"by", b"client"], [b"PUBLISH", b"busy", b"news"]])
+                assert (wire.read()[0], wire.read()[0]) == ("$", ":")
+        pytest.fail("the scripts have starved")
+
+    with closing(Wire(cluster.nodes[0].resp_port)) as wire, ThreadPoolExecutor(6) as pool:
+        wire.ask(b"XADD", b"busy", b"*", b"by", b"client")
+        scripts = [pool.submit(run_scripts, node) for node in cluster.nodes]
+        assert min(pool.map(write, cluster.nodes)) > 1
+        ids = [entry[1][0] for entry in wire.ask(b"XRANGE", b"busy", b"-", b"+")[1]]
+    for kind, reply in (reply for each in scripts for reply in each.result()):
+        assert kind == "*", reply
+        assert ids[int(reply[0][1])] == reply[1]
 
 
 def test_a_script_that_was_loaded_at_one_node_runs_at_another(cluster: Cluster) -> None:

@@ -6,6 +6,7 @@ Add what is new at the end of ENTRIES and FRAMES, and never change what stands b
 
 from __future__ import annotations
 
+from struct import pack
 from typing import NamedTuple
 
 import msgspec
@@ -173,6 +174,7 @@ _ROSTER = (
 _RULES = Rules(default=ChannelRule(count=50, age_ms=100_000), shard_bytes_max=10_000_000)
 TOO_MUCH = Transaction((), (Del((b"only",)), SetString(b"large", bytes(12_000))))
 OVERTAKEN = Transaction((), (Increase(b"runs", 1), XAdd(b"raced", _X, _id(0))))
+_STAMP = pack("<5Q", 122, 1700000000840, 0, 2, 123)  # of `wide`, before its script
 _DIGESTS = (0, 2760472423071612736)  # any result, then the id `_id(9000)`
 
 ENTRIES: tuple[NamedTuple | Rules, ...] = (
@@ -313,6 +315,11 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     LevelSet(7),
     XTrim(b"wide", Trim(4, is_approximate=True)),
     XAdd(b"wide", _X, trim=Trim(1, is_approximate=True)),
+    XGroupCreate(b"wide", b"g", _id(0)),
+    XReadGroup(b"g", b"ann", (b"wide",), (None,), 1),
+    Transaction((), (Increase(b"stamped", 1),), stamps=((b"stamped", bytes(32)),)),
+    Transaction((), (Increase(b"stamped", 1),), stamps=((b"stamped", bytes(32)),)),  # a conflict
+    Transaction((), (XAutoClaim(b"wide", b"g", b"bob", 1, _id(0), 9),), stamps=((b"wide", _STAMP),), time_ms=START_MS),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

@@ -1,10 +1,15 @@
 """The checker of transactions, and its workload where memory is short."""
 
+from random import Random
+
 import pytest
 
+from riverbus.core.consensus.reservations import Reservations
+from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.transaction_checker import Audit, check_transactions
+from riverbus.sim.transaction_workload import CONTENDERS
 from riverbus.sim.world import Options, World
-from tests.sim.transaction_mutants import SHORT
+from tests.sim.transaction_mutants import ROOMY, SHORT
 
 
 @pytest.mark.parametrize(("result", "allowed"), [("ok", [3]), ("fail", [0]), ("info", [0, 3])])
@@ -17,5 +22,33 @@ def test_the_writes_that_are_found_must_match_the_reply(result, allowed):
 def test_memory_runs_out_and_nothing_is_half_done(seed):
     world = World(Options(seed, nodes=3, chaos_s=8, has_faults=False, changes=SHORT | {"has_operator": False}))
     assert world.run().violations == []
-    assert {audit.result for audit in world.audits} >= {"ok", "fail"}
+    assert {audit.result for audit in world.audits if audit.ticket is None} >= {"ok", "fail"}
     assert any(node.engine.machines[0].cut.refused for node in world.nodes)
+
+
+def contend(world, node, words, replies, depth):
+    """A client that keeps so many commands in flight for four seconds."""
+    until = world.clock.now + 4
+
+    def on_reply(reply):
+        if world.clock.now < until:
+            replies.append(reply)
+            connection.send(command(*words))
+
+    connection = SimConnection(world.clock, Random(node.id), node, "contender:1", on_reply, lambda: None)
+    connection.send(command(*words) * depth)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("reserves", [True, False])
+def test_reservations_let_all_clients_of_a_busy_key_proceed(reserves, monkeypatch):
+    if not reserves:
+        monkeypatch.setattr(Reservations, "parks", lambda *_: False)
+    changes = ROOMY | {"has_operator": False, "transactors": 0}
+    world = World(Options(1, nodes=3, chaos_s=8, has_faults=False, changes=changes))
+    clients = [(node, words, []) for node in world.nodes for words in (CONTENDERS[0], CONTENDERS[-1])]
+    world.clock.after(4, lambda: [contend(world, *client, depth=2) for client in clients])
+    assert world.run().violations == []
+    numbers = [number for *_, replies in clients for number in replies]
+    assert len(set(map(int, numbers))) == len(numbers)
+    assert all(len(replies) > 2 for *_, replies in clients) == reserves

@@ -2,6 +2,7 @@
 
 from unittest.mock import patch
 
+from riverbus.core.state import stamps
 from riverbus.core.state.execute import execute
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant
@@ -19,7 +20,14 @@ def only_versions_are_checked():
     return patch("riverbus.core.state.rehearsal.WITHOUT_GROUPS", slice(8))
 
 
+def stamps_lack_versions():
+    """Then only streams and channels conflict, and two scripts may count the same number."""
+    pack = stamps._pack
+    return patch.object(stamps, "_pack", lambda version, *rest: pack(0, *rest))
+
+
 TRANSACTION_MUTANTS = {
+    "stamps lack versions": Mutant(stamps_lack_versions, ("C23",), ROOMY | {"transactors": 6}),
     "admitted write by write": Mutant(admitted_write_by_write, ("C23",), SHORT),
     "a script checks only versions": Mutant(only_versions_are_checked, ("C23",), ROOMY),
 }

@@ -2,6 +2,7 @@
 
 Each operation makes three new keys of one shard, and then the client counts them. The second one is large, so where
 memory is short, that is where it runs out. The third is mostly a stream, to whose name a rival publishes meanwhile.
+While they count, all clients also contend for one counter, by pipelines of scripts and plain writes.
 """
 
 from __future__ import annotations
@@ -22,18 +23,20 @@ from riverbus.sim.transaction_checker import Audit
 _PAUSE_S = 0.2
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
+_COUNT = b"XADD {busy}log MAXLEN 5 * f 1\nINCR {busy}count"
+CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
 
 
 class Rival(Reconnecting):
-    """Publishes when it is told to, and ignores the replies."""
+    """Writes when it is told to, and ignores the replies."""
 
     def on_connected(self) -> None: ...
 
     def on_reply(self, reply: object) -> None: ...
 
-    def publish(self, channel: bytes) -> None:
+    def write(self, words: tuple[bytes, ...]) -> None:
         if self.connection is not None:
-            self.send(command(b"PUBLISH", channel, b"rival"))
+            self.send(command(*words))
 
 
 class Transactor(Reconnecting):
@@ -74,6 +77,9 @@ class Transactor(Reconnecting):
                 self.leave()
         elif self._keys:
             self._ask(self._on_counted, (b"EXISTS", *self._keys))
+            for words in self.random.choices(CONTENDERS, k=self.random.randrange(4)):
+                self._ask(self._on_ticket, words)
+                self._rival.write(CONTENDERS[-1])
         elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
             self._needs_room = False
             self._ask(None, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
@@ -94,13 +100,19 @@ class Transactor(Reconnecting):
             [(b"MSET", first, b"1", second, value, third, b"1")],
         ]
         self._ask(self._on_written, *self.random.choice(forms))
-        self.world.clock.after(self.random.uniform(0.0, 0.005), partial(self._rival.publish, third))
+        self.world.clock.after(
+            self.random.uniform(0.0, 0.005), partial(self._rival.write, (b"PUBLISH", third, b"rival"))
+        )
 
     def _on_written(self, reply: object) -> None:
         if not isinstance(reply, hiredis.ReplyError):
             self._result = "ok"
         elif not str(reply).startswith("UNKNOWN"):
             self._result, self._needs_room = "fail", "OOM" in str(reply)
+
+    def _on_ticket(self, reply: object) -> None:
+        if isinstance(reply, int):
+            self.world.audits.append(Audit(self.name, "ok", 1, 1, ticket=reply))
 
     def _on_counted(self, reply: object) -> None:
         if isinstance(reply, int):

@@ -6,13 +6,17 @@ import random
 
 import pytest
 
-from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, touched_by
+from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, XInfoStream, touched_by
 from riverbus.core.state.entries import encode_entry
+from riverbus.core.state.execute import query
 from riverbus.core.state.keys import pending
+from riverbus.core.state.keys.key import StreamKey
+from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.replies import Deferred
+from riverbus.core.state.stamps import stamp_of
 from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.batches import BatchBuilder, results_in
@@ -62,3 +66,16 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
         for noun in script:
             builder.add_write(noun)
         assert apply(encode_entry(at_ms, [builder.finish(1)])) == said
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_a_stream_never_changes_without_its_stamp(seed):
+    dice, machine, seen = random.Random(seed), StateMachine(RULES), {}
+    machine.keyspace.level = LEVEL
+    for index in range(1, 400):
+        machine.apply(index, some_entry(dice, machine, START_MS + index))
+        for name in traffic.NAMES:
+            if isinstance(key := machine.keyspace.see(name, machine.time_ms), StreamKey):
+                state = key.expire_ms, plain(query(machine.keyspace, XInfoStream(name, True, 1000), START_MS))
+                assert seen.setdefault((name, stamp_of(machine.keyspace, name, machine.time_ms)), state) == state
+    assert len(seen) > 20
