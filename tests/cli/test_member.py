@@ -140,6 +140,16 @@ def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.Monke
     assert f"{answer[1]}: see --token-file, or set RIVERBUS_ADMIN_OPERATOR_TOKEN" in " ".join(said.split())
 
 
+def test_status_reads_other_releases_and_refuses_what_is_no_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = {"node": 1, "ready": True, "sessions": {"connected": 2}, "shards": [{"term": 7}], "of_the_future": 1}
+    monkeypatch.setattr("riverbus.cli.status.ask", lambda *_: (200, state))
+    assert CliRunner().invoke(app, ["status"]).output.split("\t")[4] == "7"
+    assert "of_the_future" in CliRunner().invoke(app, ["status", "--json"]).output
+    state["shards"] = "many"
+    done = CliRunner().invoke(app, ["status"])
+    assert (done.exit_code, "no node's status" in done.output) == (1, True)
+
+
 def test_status_names_a_node_with_its_second_disk_as_the_list_does(monkeypatch: pytest.MonkeyPatch) -> None:
     state = {"node": peer_of(3, 1), "ready": True, "shards": [{"shard": 0, "role": "leader", "leader": peer_of(3, 1)}]}
     monkeypatch.setattr("riverbus.cli.status.ask", lambda *_: (200, state))

@@ -104,9 +104,9 @@ from riverbus.commands import (
     stored_name,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.state.levels import Levels
-from riverbus.core.state.roster import NodeFacts, founded, to_bytes
-from riverbus.core.state.rules import ChannelRule, Rules
+from riverbus.core.levels import Levels
+from riverbus.core.roster import NodeFacts, founded, to_bytes
+from riverbus.core.rules import ChannelRule, Rules
 from riverbus.messages import Kind, MessageId
 from riverbus.peer_messages import (
     Answer,

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core.consensus import clocks
-from riverbus.core.state.channels.history import ReadResult
+from riverbus.core.history import ReadResult
 from riverbus.core.state.channels.tears import Tears
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import BACKUP, Window

@@ -21,9 +21,10 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.rounds import Rounds
 from riverbus.core.consensus.route import Route, Target
 from riverbus.core.engine import Engine
+from riverbus.core.history import ReadResult
 from riverbus.core.results import BatchResult
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.channels.history import ReadResult, View
+from riverbus.core.state.channels.history import View
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.core.writes import Write

@@ -1,4 +1,4 @@
-"""One consumer group in the console: the topic `group`, and claims. core/delivery/groups.py lists all groups."""
+"""One consumer group in the console: the topic `group`, and claims. core/local/groups.py lists all groups."""
 
 from __future__ import annotations
 

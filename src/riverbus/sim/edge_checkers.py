@@ -20,7 +20,7 @@ from riverbus.limits import DEPARTED_S, PAGE_GRACE_S
 from riverbus.sim.checkers import Violation
 
 if TYPE_CHECKING:
-    from riverbus.core.state.attendance import MemberChange
+    from riverbus.core.presence import MemberChange
     from riverbus.sim.clock import Clock
     from riverbus.sim.network import Network
     from riverbus.sim.node import SimNode

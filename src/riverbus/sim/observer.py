@@ -36,7 +36,7 @@ from riverbus.sim.member_checker import MemberChecker
 from riverbus.sim.time_checker import TimeChecker
 
 if TYPE_CHECKING:
-    from riverbus.core.state.attendance import MemberChange
+    from riverbus.core.presence import MemberChange
 
 _ITEMS_PER_UPDATE = 512
 _encode = msgspec.msgpack.Encoder().encode

@@ -13,7 +13,7 @@ from functools import partial
 
 import hiredis
 
-from riverbus.core.state.levels import ALL_OR_NOTHING
+from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster

@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus.commands import MEMBERS, OCCUPANCY, Attend, Attendee, Hook, HooksSent, QueueHooks
+from riverbus.core.presence import MemberChange
 from riverbus.core.rules import Rules
 from riverbus.core.state import attendance, hook_queue
-from riverbus.core.state.attendance import MemberChange
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore

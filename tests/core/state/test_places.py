@@ -20,10 +20,10 @@ from riverbus.commands import (
     PagesAt,
     PagesLost,
 )
+from riverbus.core.presence import PagePlace
 from riverbus.core.rules import Rules
 from riverbus.core.state import hook_queue, places
 from riverbus.core.state.operations import Noun
-from riverbus.core.state.places import PagePlace
 from riverbus.core.state.restore import Restore
 from riverbus.limits import PAGE_AWAY_MS, PAGE_SOCKETS_MAX
 from tests.core.state.shard import Shard

@@ -7,11 +7,11 @@ import random
 import pytest
 
 from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, XInfoStream, touched_by
+from riverbus.core.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys import pending
 from riverbus.core.state.keys.key import StreamKey
-from riverbus.core.state.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import Noun
 from riverbus.core.state.rehearsal import Rehearsal

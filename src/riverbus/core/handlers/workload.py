@@ -29,6 +29,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import field_count
 from riverbus.core.handlers.reads import query
+from riverbus.core.local.state import machine_of
 from riverbus.core.state.work import copied_keys, searched_keys, taken_apart, work_of
 from riverbus.limits import FIELDS_OF_WRITE, KIB, TRANSACTION_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
@@ -105,13 +106,13 @@ class Workload:
     def _add_write(self, command: Command) -> None:
         self.work += work_of(command)
         for name in map(self._first_name, copied_keys(command)):
-            machine = self._session.backend.machine(name)
+            machine = machine_of(self._session.registry, name)
             self.work += (machine.copied_bytes(command, name) + self._written.get(name, 0)) // _COPIED_BYTES
             self.work += sum(machine.field_counts(command, name)) // FIELDS_OF_WRITE
             self.work += min(self._added, taken_apart(command)) * (self._widest - 1)
         if not isinstance(command, XAdd | XReadGroup | XTrim):  # these are cut down instead (bounded.py)
             for name in map(self._first_name, searched_keys(command)):
-                self.work += self._session.backend.machine(name).group_work(command, name, self._groups_made)
+                self.work += machine_of(self._session.registry, name).group_work(command, name, self._groups_made)
         self._note(command)
 
     def _note(self, command: Command) -> None:
@@ -149,7 +150,7 @@ class Workload:
     def _entries(self, name: bytes, first: MessageId, last: MessageId, most: int, is_reverse: bool) -> int:
         """Weighs a read of entries. It stops counting when there is too much work anyway."""
         name = self._first_name(name)
-        view = self._session.backend.machine(name).view(name)
+        view = machine_of(self._session.registry, name).view(name)
         work = 0
         while view is not None and most > 0 and first <= last and self.work + work <= TRANSACTION_WORK_MAX:
             page = view.range(first, last, min(most, _PAGE), is_reverse)

@@ -18,6 +18,7 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Cut, apply_batch
 from riverbus.commands import Transaction
+from riverbus.core.history import ReadResult
 from riverbus.core.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.results import AppliedEntry, BatchResult
 from riverbus.core.roster import Roster
@@ -25,7 +26,7 @@ from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.admission import execute_whole, needs_rehearsal, refusal_of
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.history import ReadResult, View
+from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack

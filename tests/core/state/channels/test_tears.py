@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from riverbus.commands import DurableOpen, DurableTarget, Tear
+from riverbus.core.history import ReadResult
 from riverbus.core.rules import ChannelRule, Rules
-from riverbus.core.state.channels.history import ReadResult
 from riverbus.core.state.channels.tears import Tears, Torn
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore

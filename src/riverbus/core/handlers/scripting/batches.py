@@ -17,11 +17,11 @@ from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, release
 from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
 from riverbus.core.handlers.workload import Workload
+from riverbus.core.levels import STAMPS
 from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
-from riverbus.core.state.levels import STAMPS
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.replies import Outcome
 from riverbus.core.steps import NOTHING

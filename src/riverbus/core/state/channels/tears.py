@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from riverbus.core.state.channels.history import ReadResult
+from riverbus.core.history import ReadResult
 from riverbus.limits import TEARS_MAX
 from riverbus.messages import ID_MIN, MessageId
 

@@ -11,9 +11,10 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus.commands import Hook
-from riverbus.core.state.attendance import FrozenRoom, Present, frozen_rooms
+from riverbus.core.presence import Mark, Present
+from riverbus.core.state.attendance import FrozenRoom, frozen_rooms
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.places import FrozenPage, Mark
+from riverbus.core.state.places import FrozenPage
 
 ATTENDANCE, HOOKS = range(28, 30)
 COUNTED, SEEN, PLACES = range(40, 43)
