@@ -2,7 +2,7 @@
 
 The world that runs the node calls `open` for a connection, the session's methods for what happens on it, and at the end
 of every turn `end_turn`, then `flush` (or, for each session in `dirty`, what `flush` does). `end_turn` comes after all
-that was applied was handed to `fanout.on_run`: only then may commands go on that had to wait, and cursors be read.
+that was applied was handed to `fanout.on_runs`: only then may the run queue resume commands and read cursors.
 
 PUBSUB's questions from other nodes come to `answer`; a state that was replaced by a snapshot, to `on_state_replaced`.
 """
