@@ -12,7 +12,15 @@ from itertools import filterfalse, takewhile
 from riverbus import limits
 from riverbus.commands import Command, Transaction, XReadGroup, is_plain
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.work import copied_keys, grown_by, regrouped_by, searched_keys
+from riverbus.core.state.work import (
+    copied_bytes,
+    copied_keys,
+    field_counts,
+    group_work,
+    grown_by,
+    regrouped_by,
+    searched_keys,
+)
 from riverbus.core.writes import Write
 
 
@@ -64,13 +72,13 @@ class Scale:
             return machine.admission_work(command) + sum([self._work_of(machine, each) for each in weighed])
         work = 0
         for name in copied_keys(command):
-            copied = machine.copied_bytes(command, name)
+            copied = copied_bytes(machine.keyspace, command, name)
             if type(command) is not XReadGroup:  # it shares new entries, and is heavy if it asks for others
                 copied += self._coming_bytes(name)
             work += copied // limits.COPIED_BYTES_OF_WRITE
-            work += sum(machine.field_counts(command, name)) // limits.FIELDS_OF_WRITE
+            work += sum(field_counts(machine.keyspace, command, name)) // limits.FIELDS_OF_WRITE
         for name in searched_keys(command):
-            work += machine.group_work(command, name, self._groups.of(name))
+            work += group_work(machine.keyspace, command, name, self._groups.of(name))
         return work
 
     def _coming_bytes(self, name: bytes) -> int:

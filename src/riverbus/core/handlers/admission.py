@@ -13,6 +13,7 @@ from riverbus.commands import Answered, Command, MSet, Rename, Transaction, keys
 from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.local.state import machines_of
 from riverbus.core.refusals import CROSS_SHARD
+from riverbus.core.state.admission import refusal_of
 from riverbus.core.writes import ack_of
 from riverbus.messages import ErrorReply
 
@@ -45,6 +46,6 @@ def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply |
 def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> ErrorReply | None:
     """Why a shard would refuse its part, by the state of this node's replica."""
     for shard, noun in parts:
-        if isinstance(error := machines_of(session.registry)[shard].refusal_of(noun), ErrorReply):
+        if isinstance(error := refusal_of(machines_of(session.registry)[shard].keyspace, noun), ErrorReply):
             return error
     return None

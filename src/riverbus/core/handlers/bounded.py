@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from riverbus.commands import XAdd, XAutoClaim, XClaim, XReadGroup, XTrim
 from riverbus.core.local.state import machine_of
 from riverbus.core.sessions.writing import with_node_size
-from riverbus.core.state.work import copied_keys, taken_apart
+from riverbus.core.state.work import copied_keys, field_counts, taken_apart
 from riverbus.limits import (
     ADD_TRIMS_MAX,
     COPIED_FIELDS_MAX,
@@ -71,7 +71,7 @@ def _of_few_fields(session: Session, command: Any, among: int) -> Any:
 
 
 def _field_counts(session: Session, command: Any, name: bytes) -> list[int]:
-    counts = machine_of(session.registry, name).field_counts(command, name)
+    counts = field_counts(machine_of(session.registry, name).keyspace, command, name)
     session.registry.queue.spend(5 * len(counts))  # the entries are looked up again when the write is weighed
     return counts
 

@@ -39,7 +39,7 @@ from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
-from riverbus.core.state.work import copied_keys, searched_keys
+from riverbus.core.state.work import copied_bytes, copied_keys, searched_keys
 from riverbus.core.steps import Steps
 from riverbus.core.writes import first_error
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
@@ -63,7 +63,7 @@ def write(session: Session, command: Any) -> Reply:
 def write_entries(session: Session, command: Any) -> Reply:
     """Carries out a write that names entries by their ids."""
     for name in copied_keys(command):
-        if machine_of(session.registry, name).copied_bytes(command, name) > READ_GROUP_BYTES_MAX:
+        if copied_bytes(machine_of(session.registry, name).keyspace, command, name) > READ_GROUP_BYTES_MAX:
             return CLAIM_TOO_LARGE
         if session.pipeline.execution is None and command.ids:
             return _claim(session, command)

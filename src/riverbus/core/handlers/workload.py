@@ -30,7 +30,15 @@ from riverbus.commands import (
 from riverbus.commands.fields import field_count
 from riverbus.core.handlers.reads import query
 from riverbus.core.local.state import machine_of
-from riverbus.core.state.work import copied_keys, searched_keys, taken_apart, work_of
+from riverbus.core.state.work import (
+    copied_bytes,
+    copied_keys,
+    field_counts,
+    group_work,
+    searched_keys,
+    taken_apart,
+    work_of,
+)
 from riverbus.limits import FIELDS_OF_WRITE, KIB, TRANSACTION_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 
@@ -107,12 +115,14 @@ class Workload:
         self.work += work_of(command)
         for name in map(self._first_name, copied_keys(command)):
             machine = machine_of(self._session.registry, name)
-            self.work += (machine.copied_bytes(command, name) + self._written.get(name, 0)) // _COPIED_BYTES
-            self.work += sum(machine.field_counts(command, name)) // FIELDS_OF_WRITE
+            self.work += (copied_bytes(machine.keyspace, command, name) + self._written.get(name, 0)) // _COPIED_BYTES
+            self.work += sum(field_counts(machine.keyspace, command, name)) // FIELDS_OF_WRITE
             self.work += min(self._added, taken_apart(command)) * (self._widest - 1)
         if not isinstance(command, XAdd | XReadGroup | XTrim):  # these are cut down instead (bounded.py)
             for name in map(self._first_name, searched_keys(command)):
-                self.work += machine_of(self._session.registry, name).group_work(command, name, self._groups_made)
+                self.work += group_work(
+                    machine_of(self._session.registry, name).keyspace, command, name, self._groups_made
+                )
         self._note(command)
 
     def _note(self, command: Command) -> None:
