@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from riverbus.commands import MemoryShare, Publish, PublishOnce, Transaction, touched_by
+from riverbus.commands import FlushAll, MemoryShare, Publish, PublishOnce, SetString, Transaction, touched_by
 from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
@@ -49,6 +49,15 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
             assert OUT_OF_MEMORY.text not in reply
             assert reply == one_by_one or OUT_OF_MEMORY.text in one_by_one
     assert 0 < refused < 60
+
+
+@pytest.mark.parametrize(("level", "is_refused"), [(6, False), (7, True)])
+def test_the_share_of_memory_holds_after_flushall_from_level_7_on(level, is_refused):
+    shard = Shard()
+    shard.machine.keyspace.level = level
+    shard.do(MemoryShare(1000))
+    reply = shard.do(Transaction((), (FlushAll(), SetString(b"k", bytes(2000)))))
+    assert (reply == OUT_OF_MEMORY.text) == is_refused
 
 
 def test_a_shard_that_streams_overfill_asks_for_no_empty_entries():

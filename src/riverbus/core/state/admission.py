@@ -79,12 +79,14 @@ def refusal_of(space: Keyspace, noun: Transaction) -> Reply:
         overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
     expected, unflushed = iter(noun.expected), {None, *range(limits.DATABASES)}
     for command in writes:
-        if isinstance(command, commands.FlushAll | commands.FlushDatabase) and unflushed:
+        if isinstance(command, commands.FlushAll | commands.FlushDatabase) and unflushed and not noun.ignores_memory:
             _count_flush(space, overlay, command, unflushed)
         elif isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
             overlay.take(command.channel)  # an expired key of that name frees its memory
         single = Transaction((), (command,)) if isinstance(command, commands.Publish) else command
         outcome, digest = execute.execute(overlay, single), next(expected, None)
+        if isinstance(command, commands.FlushAll) and command.command == "flushall" and space.level < STAMPS:
+            overlay.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
         if overlay.store.cut.refused:
             space.store.cut.refuse()
             return replies.OUT_OF_MEMORY
