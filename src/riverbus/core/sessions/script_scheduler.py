@@ -18,7 +18,7 @@ from riverbus.core.interpreter import Interpreter
 from riverbus.core.steps import Task
 
 
-class Job(Protocol):
+class Schedulable(Protocol):
     locks: tuple[bytes | int, ...]  # the id of its connection, and the keys that it is expected to use
     shards: frozenset[int]
     may_pool: bool
@@ -36,14 +36,14 @@ class ScriptScheduler:
         self._is_due = False
         self._spawn = spawn
         self._pool_size = 1
-        self._waiting: list[Job] = []
+        self._waiting: list[Schedulable] = []
         self._locked: set[bytes | int] = set()
 
-    def add(self, job: Job) -> None:
+    def add(self, job: Schedulable) -> None:
         self._waiting.append(job)
         self._wake()
 
-    def unlock(self, jobs: Sequence[Job], again: Sequence[Job]) -> None:
+    def unlock(self, jobs: Sequence[Schedulable], again: Sequence[Schedulable]) -> None:
         """A batch has ended. Those of its jobs that run `again` come before all that wait."""
         for job in jobs:
             self._locked.difference_update(job.locks)
@@ -62,7 +62,7 @@ class ScriptScheduler:
     def _dispatch(self) -> Task[None]:
         self._is_due = False
         waiting, self._waiting = self._waiting, []
-        batches: list[list[Job]] = []
+        batches: list[list[Schedulable]] = []
         forming: dict[bytes | int, int] = {}  # the batch that has each lock
         blocked: set[bytes | int] = set()
         pools: dict[frozenset[int], int] = {}
@@ -89,6 +89,6 @@ class ScriptScheduler:
             yield len(batch)
 
 
-def _may_join(batch: list[Job], job: Job) -> bool:
+def _may_join(batch: list[Schedulable], job: Schedulable) -> bool:
     first = batch[0]
     return len(batch) < limits.SCRIPT_BATCH_MAX and not (job.is_alone or first.is_alone) and job.shards == first.shards

@@ -23,6 +23,7 @@ from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.messages import MessageId
 
 _EPOCH = -1  # no shard has it, so whatever a copy shares with its original is copied before it changes
 
@@ -42,11 +43,11 @@ class _Channels(Store):
     def window_for(self, name: bytes) -> Window:
         return self.sources[name].window_for(name)
 
-    def last_id(self, name: bytes, time_ms: int) -> Any:
-        return (self.sources[name] if self.get(name) is None else super()).last_id(name, time_ms)
+    def last_id(self, name: bytes, time_ms: int) -> MessageId:
+        return Store.last_id(self.sources[name] if self.get(name) is None else self, name, time_ms)
 
     def create(self, name: bytes, time_ms: int) -> Channel:
-        window, last = self.window_for(name), self.last_id(name, time_ms)
+        window, last = self.window_for(name), self.sources[name].last_id(name, time_ms)
         return self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, _EPOCH, last))
 
     def enqueue(self, channel: Channel, window: Window) -> None:

@@ -103,7 +103,7 @@ class Sandbox:
         self._deadline = inf
 
     def serve(self, messages: list[Any]) -> None:
-        requests = []
+        requests: list[Any] = []
         flushed = now = process_time()
         for self._number, message in messages:
             if now - flushed > FLUSH_S:

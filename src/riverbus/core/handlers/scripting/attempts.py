@@ -24,7 +24,7 @@ from riverbus.core.state.replies import Deferred
 from riverbus.messages import OK, XADD, BusError, ErrorReply, Reply, reply_bytes
 
 if TYPE_CHECKING:
-    from riverbus.core.handlers.scripting.batches import Batch
+    from riverbus.core.handlers.scripting.batches import ScriptBatch
 
 _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
@@ -35,7 +35,7 @@ _WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
 class Attempt:
     """Implements `Caller`. `at` is its position in the batch."""
 
-    def __init__(self, batch: Batch, at: int, job: Job) -> None:
+    def __init__(self, batch: ScriptBatch, at: int, job: Job) -> None:
         self.at = at
         self.job = job
         self.replies: list[Reply] = []  # to the job's commands

@@ -57,16 +57,17 @@ def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[
             names += keys_of(command)
     line = pipeline.execution if isinstance(pipeline.execution, ScriptLine) else ScriptLine(session)
     pending, size = PendingReply(pipeline, Order.FREE), sum(map(command_bytes, commands))
-    locks, shards = (session.id, *names), frozenset(map(session.backend.shard_of, names))
+    locks: tuple[bytes | int, ...] = (session.id, *names)
+    shards = frozenset(map(session.backend.shard_of, names))
     is_alone = bool(watched) or len(commands) > 1 or type(commands[0]) is not Eval
     may_pool = not is_alone and len(shards) == 1
-    job = Job(session, line, pending, commands, size, watched, locks, shards, Batch.start, is_alone, may_pool)
+    job = Job(session, line, pending, commands, size, watched, locks, shards, ScriptBatch.start, is_alone, may_pool)
     line.add(job)
     scheduler.add(job)
     return NOTHING
 
 
-class Batch:
+class ScriptBatch:
     """`load` and `size` are those of all its commands. For the shards in `fresh` it has awaited a read index."""
 
     def __init__(self, jobs: list[Job]) -> None:
