@@ -70,9 +70,9 @@ class LoneEngine:
         engine.timers.fire()
         engine.end_turn()
         engine.end_turn()  # a lone publish waits for one empty turn, and no time passes
-        while engine.flushed_batch > engine.completed_batch or engine.turns.is_gathering:
+        while engine.flushed_batch > engine.completed_batch or engine.turns.dirty:
             if engine.flushed_batch == engine.completed_batch:  # a round waits for more to come
-                self._now += limits.GATHER_S
+                self._now += limits.LINGER_S
                 self._begin()
             self.log.sync()
             engine.on_log()

@@ -98,10 +98,10 @@ class Trio:
             is_over = True
             for node, engine in self.engines.items():
                 received = [(peer, post.waiting.pop(node)) for peer, post in self.posts.items() if node in post.waiting]
-                if not received and engine.flushed_batch == engine.completed_batch and not engine.turns.is_gathering:
+                if not received and engine.flushed_batch == engine.completed_batch and not engine.turns.dirty:
                     continue
                 is_over = False
-                self.now += limits.GATHER_S / len(self.engines)
+                self.now += limits.LINGER_S / len(self.engines)
                 engine.log.sync()
                 start = time.process_time()
                 engine.begin_turn(self.now, START_MS + int(self.now * 1000))

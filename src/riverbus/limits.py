@@ -127,17 +127,17 @@ EXPLAINED_MAX = 200  # subscribers that did not get a message: so many of a node
 # --- entries, snapshots and the log -----------------------------------------------------------------------------------
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
 OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys
-GATHER_S = 0.001  # publishes that keep arriving wait that long to share an entry; a lone one waits for one empty turn
-RETURN_S = 0.003  # replaces GATHER_S if all clients waited for the last round: 50 need so long to come back
-RETURN_PAUSE_S = 0.05  # after such a wait was in vain, there is no other one for so long
-RETURN_WRITES_MIN = 8  # after a round with fewer, it may be chance that nothing came while it was under way
-ROUND_BYTES = 64 * KIB  # a round with so much begins at once; each publish counts WRITE_BYTES more than its payload
-ROUND_S = 0.005  # publishes wait so long for earlier proposals to be committed; then they share another round
+LINGER_S = 0.001  # a group commit waits this long for more writes
+LONG_LINGER_S = 0.003  # or this long, if all clients waited for the last commit: 50 need that to come back
+LONG_LINGER_BACKOFF_S = 0.05  # after a futile long linger, there is no other for this long
+LONG_LINGER_WRITES_MIN = 8  # after a smaller commit, it may be chance that nothing arrived during it
+COMMIT_BYTES = 64 * KIB  # a commit of this size begins at once; each write counts WRITE_BYTES more than its payload
+COMMIT_WAIT_S = 0.005  # writes wait this long for the commit in flight; then the next one overlaps it
 RAFT_MESSAGE_BYTES_MAX = 1 * MIB  # raft-rs max_size_per_msg
 RAFT_INFLIGHT_MESSAGES_MAX = 64
 MEMORY_FLUSH_S = 0.005  # entries of durability `memory` wait so long for their flush, to share it
-# So many rounds of durability `memory` may be ahead of the disks. Further ones begin only every ROUND_S.
-EARLY_ROUNDS_MAX = RAFT_INFLIGHT_MESSAGES_MAX // 2
+# So many commits of durability `memory` may be ahead of the disks. Further ones begin only every COMMIT_WAIT_S.
+EARLY_COMMITS_MAX = RAFT_INFLIGHT_MESSAGES_MAX // 2
 RAFT_UNCOMMITTED_BYTES_MAX = 32 * MIB
 RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
 PEER_FRAME_BYTES_MAX = 24 * MIB  # a raft message may carry one entry of a message of the largest size, twice framed

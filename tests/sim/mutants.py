@@ -17,8 +17,8 @@ from riverbus._native import Log, Raft
 from riverbus.commands import Publish
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.rounds import Rounds
 from riverbus.core.consensus.route import Route, Target
 from riverbus.core.engine import Engine
 from riverbus.core.history import ReadResult
@@ -28,7 +28,7 @@ from riverbus.core.state.channels.history import View
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.core.writes import Write
-from riverbus.limits import GATHER_S
+from riverbus.limits import LINGER_S
 from riverbus.messages import Message, MessageId, NotAccepted, Repeated
 from riverbus.peer_messages import Forward, PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
@@ -317,15 +317,15 @@ def slowest_clock_is_the_time() -> Iterator[None]:
 @contextmanager
 def deadline_computed_twice() -> Iterator[None]:
     """Whether a wait is over is computed in another way than when its timer fires: floats round the two apart."""
-    is_waiting = Rounds.is_waiting
+    is_waiting = GroupCommit.is_waiting
 
-    def rounded(rounds: Rounds, now: float, is_settled: bool, queued_bytes: int) -> bool:
-        until = rounds._gathered_at
-        if until is not None and now - (until - GATHER_S) < GATHER_S:
+    def rounded(group_commit: GroupCommit, now: float, is_settled: bool, queued_bytes: int) -> bool:
+        until = group_commit._linger_until
+        if until is not None and now - (until - LINGER_S) < LINGER_S:
             now = min(now, math.nextafter(until, 0.0))
-        return is_waiting(rounds, now, is_settled, queued_bytes)
+        return is_waiting(group_commit, now, is_settled, queued_bytes)
 
-    with patch.object(Rounds, "is_waiting", rounded):
+    with patch.object(GroupCommit, "is_waiting", rounded):
         yield
 
 

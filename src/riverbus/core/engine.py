@@ -24,9 +24,9 @@ from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.consensus.rounds import ShardTurns
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
@@ -255,7 +255,7 @@ class Engine:
             taken = DiskFull("the leader's disk is full")
         if isinstance(taken, int):
             replica.submit(peer, forward.seq, forward.batch)
-            self.turns.rounds.on_arrival(taken, len(forward.batch) + taken * limits.WRITE_BYTES)
+            self.turns.group_commit.on_arrival(taken, len(forward.batch) + taken * limits.WRITE_BYTES)
             self.mark(forward.shard)
         else:
             self.links.send(peer, Rejected(forward.shard, forward.seq, taken.code, str(taken.args[0])))
@@ -450,7 +450,7 @@ class Engine:
             if shard.route.pending_bytes >= shard.route.room_bytes:
                 self.view.full_shards.add(number)
             if shard.replica.is_leader:
-                self.turns.rounds.on_arrival(len(part.commands))
+                self.turns.group_commit.on_arrival(len(part.commands))
             if number not in self.turns.dirty:
                 self.mark(number)
 

@@ -22,7 +22,7 @@ from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.levels import OURS, ROSTER
 from riverbus.core.roster import NodeFacts
 from riverbus.core.rules import Rules
-from riverbus.limits import ROUND_S, TICK_S
+from riverbus.limits import COMMIT_WAIT_S, TICK_S
 from riverbus.peer_messages import Health, PeerMessage
 from riverbus.sim.clients import SimSocket
 from riverbus.sim.clock import EPOCH_MS, Clock
@@ -328,8 +328,8 @@ class SimNode:
         if next_at is not None and (self._timer_at is None or next_at < self._timer_at):
             self._timer_at = next_at
             self.clock.after(max(0.0, round(next_at - now, 3)), self._timer_event)
-        is_woken = self._has_turn or (next_at is not None and next_at <= now + ROUND_S)
-        if engine.turns.is_gathering and not is_woken:
+        is_woken = self._has_turn or (next_at is not None and next_at <= now + COMMIT_WAIT_S)
+        if engine.turns.dirty and not is_woken:
             self._observer.on_wait_without_timer(self.id)
 
     def walk(self) -> None:

@@ -43,7 +43,7 @@ def parts_of(node: Node) -> list[object]:
     engine, links, clients = node.engine, node.links, node.clients
     assert engine is not None
     shards = [part for shard in engine.shards for part in (shard.replica, shard.route, shard.keeper, shard.install)]
-    return [engine, engine.replicas, engine.turns.rounds, engine.registry, engine.fanout, links, clients, *shards]
+    return [engine, engine.replicas, engine.turns.group_commit, engine.registry, engine.fanout, links, clients, *shards]
 
 
 def replaced(node: Node) -> int:

@@ -18,7 +18,7 @@ from riverbus._native import ENTRY_NORMAL, Log
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.state.entries import is_in_memory
 from riverbus.core.timers import Timer, Timers
-from riverbus.limits import EARLY_ROUNDS_MAX, MEMORY_FLUSH_S
+from riverbus.limits import EARLY_COMMITS_MAX, MEMORY_FLUSH_S
 
 
 class EarlyApplier:
@@ -61,7 +61,7 @@ class EarlyApplier:
         """
         shard = self.replica.shard
         for index in range(after + 1, self._log.last_index(shard) + 1):
-            if index == self._unfit or len(self._fit) >= EARLY_ROUNDS_MAX:
+            if index == self._unfit or len(self._fit) >= EARLY_COMMITS_MAX:
                 return False
             _, kind, data = self._log.entry(shard, index)
             if kind != ENTRY_NORMAL or not is_in_memory(data):

@@ -193,22 +193,19 @@ class Replica:
     def propose(self, time_ms: int) -> None:
         """Make entries of about ENTRY_BYTES_TARGET from the submitted batches, in order of arrival.
 
-        `Replicas.advance` has to follow.
+        Without any, it makes one empty entry. `Replicas.advance` has to follow.
         """
         self._host.replicas.groups.touch(self.shard)
         submitted, self._submitted = self._submitted, []
-        if not submitted and self._wants_clock_entry:
+        if not submitted:
             self._wants_clock_entry = False
-            self._propose_entry(time_ms, [])
-        at = 0
-        while at < len(submitted):
-            size = len(submitted[at][2])
-            end = at + 1
-            while end < len(submitted) and size + len(submitted[end][2]) <= limits.ENTRY_BYTES_TARGET:
-                size += len(submitted[end][2])
-                end += 1
-            self._propose_entry(time_ms, submitted[at:end])
-            at = end
+        start = size = 0
+        for at, (_, _, batch) in enumerate(submitted):
+            if size and size + len(batch) > limits.ENTRY_BYTES_TARGET:
+                self._propose_entry(time_ms, submitted[start:at])
+                start, size = at, 0
+            size += len(batch)
+        self._propose_entry(time_ms, submitted[start:])
 
     def _propose_entry(self, time_ms: int, submitted: list[tuple[int | None, int, bytes]]) -> None:
         try:

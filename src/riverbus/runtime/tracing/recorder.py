@@ -17,7 +17,7 @@ from typing import Any, TypeAlias, cast
 
 from riverbus import limits
 from riverbus._native import Log
-from riverbus.core.consensus.rounds import Rounds
+from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.engine import Engine
 from riverbus.runtime.clients.server import ClientServer
@@ -79,7 +79,7 @@ class Recorder:
         self._replace(links, "flush", self._sending)
         self._replace(engine.fanout, "spill", self._fanning_out)
         self._replace(clients, "flush", self._writing)
-        self._replace(engine.turns.rounds, "is_waiting", partial(self._waiting, engine.turns.rounds))
+        self._replace(engine.turns.group_commit, "is_waiting", partial(self._waiting, engine.turns.group_commit))
         for shard in engine.shards:
             self._watch(shard)
         log = engine.log
@@ -318,10 +318,10 @@ class Recorder:
 
         return noted
 
-    def _waiting(self, rounds: Rounds, is_waiting: Function) -> Function:
+    def _waiting(self, group_commit: GroupCommit, is_waiting: Function) -> Function:
         def noted(now: float, is_settled: bool, queued_bytes: int) -> bool:
             waits: bool = is_waiting(now, is_settled, queued_bytes)
-            reason = 0 if not waits else Reason.GATHERS if rounds.is_gathering else Reason.UNDER_WAY
+            reason = 0 if not waits else Reason.GATHERS if group_commit.is_lingering else Reason.UNDER_WAY
             if reason != self._reason:
                 at = clock()
                 if self._reason:

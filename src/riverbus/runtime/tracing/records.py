@@ -59,7 +59,7 @@ class Step(IntEnum):
 
 
 class Reason(IntEnum):
-    """Why publishes wait for the next round (core/consensus/rounds.py)."""
+    """Why publishes wait for the next round (core/consensus/group_commit.py)."""
 
     UNDER_WAY = 1
     GATHERS = 2

@@ -1,14 +1,15 @@
-"""The turns of a node's shards; and when its next round of consensus begins, so that more publishes share one.
+"""Decides when a node proposes or forwards its shards' writes, and drives the shards that have work.
 
-A round costs nearly the same for one message as for a hundred: entries, flushes, messages between nodes. So publishes
-wait until the round under way has ended, but no longer than ROUND_S. Clients that wait for their replies then publish
-again within a few turns of each other. So a round also waits until as many publishes have come as the last round had,
-but no longer than GATHER_S. A lone publish waits for one empty turn. A round with ROUND_BYTES waits for nothing: it is
-worth its cost, and the next one is read while this one is on its way. If a round had many writes and none came while
-it was under way, all its clients waited for it. The next one waits for them up to RETURN_S, or they would split in two.
+Entries, fsyncs and peer messages cost nearly the same for one write as for a hundred. So writes wait twice:
 
-The end of each wait is computed once and stored, as `_late_at` or `_gathered_at`. The timer and the comparison must use
-the same float: two computations may round differently, and then the timer fires too early and the wait has no end.
+1. for the commit in flight, up to COMMIT_WAIT_S;
+2. until as many have arrived as the last commit had, up to LINGER_S. A lone write lingers for one empty turn.
+
+If nothing arrived during a large commit, all its clients were waiting for their replies. The next one lingers up to
+LONG_LINGER_S, or they would split into two halves that take turns. A commit of COMMIT_BYTES waits for nothing.
+
+Each deadline is computed once and stored. The timer and the comparison must use the same float: if two computations
+round differently, the timer fires too early and the wait never ends.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
 from riverbus.limits import (
-    EARLY_ROUNDS_MAX,
-    GATHER_S,
-    RETURN_PAUSE_S,
-    RETURN_S,
-    RETURN_WRITES_MIN,
-    ROUND_BYTES,
-    ROUND_S,
+    COMMIT_BYTES,
+    COMMIT_WAIT_S,
+    EARLY_COMMITS_MAX,
+    LINGER_S,
+    LONG_LINGER_BACKOFF_S,
+    LONG_LINGER_S,
+    LONG_LINGER_WRITES_MIN,
 )
 from riverbus.messages import DiskFull
 from riverbus.peer_messages import Forward
@@ -39,65 +40,65 @@ from riverbus.peer_messages import Forward
 _IDLE_TICKS = 10  # of them, a shard without work is looked at in one
 
 
-class Rounds:
+class GroupCommit:
     """`touch` asks for another turn."""
 
     def __init__(self, timers: Timers, touch: Callable[[], None]) -> None:
         self._timers = timers
         self._touch = touch
         self._has_arrivals = False  # in this turn
-        self._arrivals = 0  # since the last round began
+        self._arrivals = 0  # since the last commit began
         self._forwarded_bytes = 0  # of these
         self._expected = 0
-        self._is_quiet = False  # nothing has arrived while the last round was under way
-        self._is_in_memory = False  # see `on_begun`: such rounds need no flush each, so they may be shorter
-        self._is_patient = False  # the last gathering was for up to RETURN_S
-        self._patient_at = 0.0  # such a gathering was in vain: there is no other one before this time
-        self._gathered_at: float | None = None  # when the publishes that wait now go, however many they are
-        self._late_at = 0.0  # when the wait for the round under way ends
+        self._is_quiet = False  # nothing has arrived while the last commit was in flight
+        self._is_in_memory = False  # see `on_begun`: such commits need no flush each, so they may be shorter
+        self._is_long = False  # the last linger was for up to LONG_LINGER_S
+        self._backoff_until = 0.0  # such a linger was in vain: there is no other one before this time
+        self._linger_until: float | None = None  # when the writes that wait now go, however many they are
+        self._overdue_at = 0.0  # when the wait for the commit in flight ends
         self._timer: Timer | None = None  # ends the present wait
 
     def on_arrival(self, count: int = 1, forwarded_bytes: int = 0) -> None:
-        """A publish, or those of another node's batch. The same clients may fill one batch now, and three later."""
+        """A write, or those of another node's batch. The same clients may fill one batch now, and three later."""
         self._has_arrivals = True
         self._arrivals += count
         self._forwarded_bytes += forwarded_bytes
 
     def on_begun(self, now: float, is_in_memory: bool = False) -> None:
-        """`is_in_memory`: the round is of a shard with channels of durability `memory`."""
-        self._late_at = now + ROUND_S
+        """`is_in_memory`: the commit is of a shard with channels of durability `memory`."""
+        self._overdue_at = now + COMMIT_WAIT_S
         self._is_in_memory = is_in_memory
 
     @property
-    def is_gathering(self) -> bool:
-        """What the next round waits for: more publishes, or else the end of the round under way."""
-        return self._gathered_at is not None
+    def is_lingering(self) -> bool:
+        """What the next commit waits for: more writes, or else the end of the commit in flight."""
+        return self._linger_until is not None
 
     def is_waiting(self, now: float, is_settled: bool, queued_bytes: int = 0) -> bool:
-        """At the end of a turn: should the next round wait?
+        """At the end of a turn: should the next commit wait?
 
         `is_settled`: all that was proposed is applied. `queued_bytes`: the size of this node's queued writes.
         """
         has_arrivals, self._has_arrivals = self._has_arrivals, False
         if not self._arrivals:
             return False
-        if queued_bytes + self._forwarded_bytes < ROUND_BYTES:
-            if not is_settled and now < self._late_at:
+        if queued_bytes + self._forwarded_bytes < COMMIT_BYTES:
+            if not is_settled and now < self._overdue_at:
                 if self._is_quiet and self._is_in_memory:
-                    self._expected //= 2  # a steady stream: to wait for as many would keep its rounds long
-                self._gathered_at, self._is_quiet = None, False
-                return self._wait_until(self._late_at)
-            if self._gathered_at is None:
-                self._is_patient = self._is_quiet and self._are_clients_returning(now)
-                self._gathered_at = now + (RETURN_S if self._is_patient else GATHER_S)
-            if now < self._gathered_at and self._arrivals < self._expected:
-                return self._wait_until(self._gathered_at)
-            if now < self._gathered_at and has_arrivals:
+                    self._expected //= 2  # a steady stream: to wait for as many would keep its commits long
+                self._linger_until, self._is_quiet = None, False
+                return self._wait_until(self._overdue_at)
+            if self._linger_until is None:
+                self._is_long = self._is_quiet and self._are_clients_returning(now)
+                self._linger_until = now + (LONG_LINGER_S if self._is_long else LINGER_S)
+            if now < self._linger_until and self._arrivals < self._expected:
+                return self._wait_until(self._linger_until)
+            if now < self._linger_until and has_arrivals:
                 self._touch()
                 return True
-            if self._is_patient and self._arrivals < self._expected:
-                self._patient_at = now + RETURN_PAUSE_S
-        self._gathered_at, self._is_quiet = None, True
+            if self._is_long and self._arrivals < self._expected:
+                self._backoff_until = now + LONG_LINGER_BACKOFF_S
+        self._linger_until, self._is_quiet = None, True
         self._expected, self._arrivals, self._forwarded_bytes = self._arrivals, 0, 0
         if self._timer is not None:
             self._timer.cancel()
@@ -105,9 +106,9 @@ class Rounds:
         return False
 
     def _are_clients_returning(self, now: float) -> bool:
-        """Some are missing of a large round that was just now. A client whose pipelines vary in size looks the same."""
-        is_recent = self._patient_at <= now < self._late_at + ROUND_S
-        return is_recent and self._arrivals < self._expected and self._expected >= RETURN_WRITES_MIN
+        """Some clients of a recent large commit are missing. A client whose pipelines vary in size looks the same."""
+        is_recent = self._backoff_until <= now < self._overdue_at + COMMIT_WAIT_S
+        return is_recent and self._arrivals < self._expected and self._expected >= LONG_LINGER_WRITES_MIN
 
     def _wait_until(self, at: float) -> bool:
         """One timer at a time, and none behind the wait: each would wake the node for nothing."""
@@ -134,7 +135,7 @@ class ShardTurns:
         touch: Callable[[], None],
     ) -> None:
         """`touch` asks for another turn."""
-        self.rounds = Rounds(timers, touch)
+        self.group_commit = GroupCommit(timers, touch)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
         self._busy = set(range(len(shards)))  # shards that the next tick has to look at
         self._ticks = 0
@@ -154,11 +155,6 @@ class ShardTurns:
         self.dirty.add(number)
         self._busy.add(number)
         self._touch()
-
-    @property
-    def is_gathering(self) -> bool:
-        """Writes wait for the next round of consensus. So there must be a turn soon, by `touch` or by a timer."""
-        return bool(self.dirty)
 
     def on_tick(self, flushed_batch: int, completed_batch: int) -> None:
         """The log's last batch, and its last one on disk."""
@@ -181,7 +177,7 @@ class ShardTurns:
                 self._busy.add(shard.number)
 
     def end(self) -> None:
-        """The writes of marked shards go to their leaders. What this node leads begins a round, if it is time."""
+        """The writes of marked shards go to their leaders. What this node leads is proposed, if it is time."""
         dirty = sorted(self.dirty)
         is_settled = True  # all that was proposed here is applied
         has_forwards, queued_bytes = False, 0
@@ -189,13 +185,13 @@ class ShardTurns:
             shard = self._shards[number]
             replica, route = shard.replica, shard.route
             if (open_entries := replica.proposed_index - replica.applied_index) > 0:
-                is_settled = is_settled and open_entries <= len(replica.early) <= EARLY_ROUNDS_MAX
+                is_settled = is_settled and open_entries <= len(replica.early) <= EARLY_COMMITS_MAX
             if replica.is_leader:
                 queued_bytes += route.pending_bytes - route.flying_bytes
             elif route.is_waiting:
                 has_forwards = True
-        holds_own = self.rounds.is_waiting(self._timers.now, is_settled, queued_bytes)
-        # Writes for other leaders will wait for the rounds of those. Here they wait for one turn, to share a batch.
+        holds_own = self.group_commit.is_waiting(self._timers.now, is_settled, queued_bytes)
+        # Writes for other leaders linger there. Here they wait for one turn, to share a batch.
         self._holds_forwards = has_forwards and not self._holds_forwards
         if self._holds_forwards:
             self._touch()
@@ -220,7 +216,7 @@ class ShardTurns:
         if replica.has_submitted and disk.may_propose and (time_ms := self._clocks.stamp(shard.number)) is not None:
             if disk.is_tight:
                 self._proposed_bytes += replica.submitted_bytes
-            self.rounds.on_begun(self._timers.now, shard.memory_acks.is_on)
+            self.group_commit.on_begun(self._timers.now, shard.memory_acks.is_on)
             replica.propose(time_ms)  # while another node takes over, proposals wait for the next tick
         if shard.install.has_work or (shard.keeper.writer is not None and shard.keeper.is_busy):
             shard.keeper.on_turn()
