@@ -347,7 +347,7 @@ class Engine:
             self._journal.add(shard.number, index, term, applied, origin, is_early)
         for batch in applied.results:
             if Transaction in map(type, batch.ops):
-                self._reservations.on_batch(batch)
+                self._reservations.on_batch(batch, applied.time_ms)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)

@@ -11,7 +11,7 @@ from riverbus.messages import NULL_ARRAY
 
 OWN, OTHER, THIRD = 1, 2, 3
 BUSY, QUIET = SetString(b"busy", b""), SetString(b"quiet", b"")
-SCRIPT = Transaction((), (BUSY,), stamps=((b"busy", b""),))
+SCRIPT = Transaction((), (BUSY,), stamps=((b"busy", b""),), time_ms=1)
 
 
 class Node:
@@ -21,8 +21,8 @@ class Node:
         for origin in owners:
             self.apply(origin, NULL_ARRAY)
 
-    def apply(self, origin, outcome=()):
-        self.reservations.on_batch(SimpleNamespace(origin=origin, ops=[SCRIPT], outcomes=[outcome]))
+    def apply(self, origin, outcome=(), time_ms=1):
+        self.reservations.on_batch(SimpleNamespace(origin=origin, ops=[SCRIPT], outcomes=[outcome]), time_ms)
         self.reservations.end_turn()
 
     def parks(self, command, client=1):
@@ -41,6 +41,14 @@ def test_scripts_of_several_nodes_take_turns_in_log_order():
     assert not Node(OWN, OTHER).parks(SCRIPT)
     assert Node(OTHER, OWN).parks(SCRIPT)
     assert Node(OWN).parks(BUSY)
+
+
+def test_a_slow_script_gets_a_longer_reservation():
+    node = Node()
+    node.apply(OTHER, NULL_ARRAY, time_ms=900)
+    node.timers.now += 2 * SCRIPT_RESERVATION_S
+    node.reservations.end_turn()
+    assert node.parks(BUSY)
 
 
 def test_the_reservation_of_a_dead_node_expires():

@@ -23,6 +23,8 @@ from riverbus.core.timers import Timers
 from riverbus.core.writes import Write
 from riverbus.messages import NULL_ARRAY
 
+_ATTEMPTS = 4  # a reservation lasts for so many attempts like the one that has failed
+
 
 class _Reservation(NamedTuple):
     number: int  # in log order
@@ -40,21 +42,23 @@ class Reservations:
         self._touch = touch
         self._numbers = count()
         self._owners: dict[bytes, dict[int, _Reservation]] = {}  # by key and origin
-        self._live: dict[_Reservation, tuple[bytes, int]] = {}  # the oldest first
+        self._live: dict[_Reservation, tuple[bytes, int]] = {}
         self._parked: list[tuple[Write, set[_Reservation]]] = []
         self._clients: set[int] = set()  # who has a parked write, which its later ones must not overtake
         self._has_released = False
 
-    def on_batch(self, batch: BatchResult) -> None:
+    def on_batch(self, batch: BatchResult, time_ms: int) -> None:
         for command, outcome in zip(batch.ops, batch.outcomes, strict=True):
             if type(command) is Transaction and (self.is_active or outcome is NULL_ARRAY):
-                self._on_script(batch.origin, command, outcome is NULL_ARRAY)
+                self._on_script(batch.origin, command, outcome is NULL_ARRAY, time_ms)
 
-    def _on_script(self, origin: int, transaction: Transaction, is_conflict: bool) -> None:
+    def _on_script(self, origin: int, transaction: Transaction, is_conflict: bool, time_ms: int) -> None:
+        attempt_s = (time_ms - (transaction.time_ms or time_ms)) / 1000
+        lease_s = min(max(limits.SCRIPT_RESERVATION_S, _ATTEMPTS * attempt_s), limits.SCRIPT_RESERVATION_S_MAX)
         for name, _ in transaction.stamps:
             held = self._owners[name].get(origin) if name in self._owners else None
             if held is None and is_conflict:
-                held = _Reservation(next(self._numbers), self._timers.now + limits.SCRIPT_RESERVATION_S)
+                held = _Reservation(next(self._numbers), self._timers.now + lease_s)
                 self._owners.setdefault(name, {})[origin] = held
                 self._live[held] = name, origin
                 self.is_active = True
@@ -93,8 +97,8 @@ class Reservations:
         return [each for queue in queues for each in queue.values() if each.number < turn]
 
     def end_turn(self) -> None:
-        while self._live and (oldest := next(iter(self._live))).expires_at <= self._timers.now:
-            self._release(oldest)
+        for expired in [each for each in self._live if each.expires_at <= self._timers.now]:
+            self._release(expired)
         if not self._has_released:
             return
         parked, self._parked, self._clients = self._parked, [], set()

@@ -136,7 +136,7 @@ class Commit:
             return
         names = [name for some in self._stamps.values() for name, _ in some]
         self._job.reserved = self._job.reserved.union(names)
-        _submit_stamps(self._job, names, NEVER, self._on_first)
+        _submit_stamps(self._job, names, NEVER, self._on_first, self._rehearsal.time_ms)
 
     def _submit_first(self, shard: int) -> None:
         session, effects, stamps = self._session, self._parts.pop(shard, []), self._stamps.get(shard, ())
@@ -223,12 +223,15 @@ def release(job: Job) -> None:
     _submit_stamps(job, sorted(job.reserved), ALWAYS, lambda _: None)
 
 
-def _submit_stamps(job: Job, names: Iterable[bytes], stamp: bytes, done: Callable[[Write], None]) -> None:
+def _submit_stamps(
+    job: Job, names: Iterable[bytes], stamp: bytes, done: Callable[[Write], None], time_ms: int = 0
+) -> None:
     backend = job.session.backend
     shards: dict[int, list[tuple[bytes, bytes]]] = {}
     for name in names:
         shards.setdefault(backend.shard_of(name), []).append((name, stamp))
-    backend.submit(Write([Transaction((), (), stamps=tuple(some)) for some in shards.values()], done, shards=[*shards]))
+    transactions = [Transaction((), (), stamps=tuple(some), time_ms=time_ms) for some in shards.values()]
+    backend.submit(Write(transactions, done, shards=[*shards]))
 
 
 def _error_in(results: Sequence[Result]) -> ErrorReply | None:
