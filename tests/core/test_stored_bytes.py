@@ -137,6 +137,14 @@ def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> 
     assert not node.engine.shards[0].route.pending_bytes
 
 
+def test_data_that_is_gone_counts_no_longer() -> None:
+    reads = request("GETEX", "k", "PERSIST") * 5
+    node, client = node_with(request("SET", "k", LARGE) + reads, request("DEL", "k"))
+    before = node.engine.applied_entries
+    send(node, client, reads)
+    assert node.engine.applied_entries - before == 1
+
+
 def test_claims_of_one_large_entry_among_small_ones_do_not_share_an_entry_by_the_hundred() -> None:
     node, client = large_pending(["1-1"])
     send(node, client, request("XADD", "s", "*", "f", "v") * 2000)

@@ -27,7 +27,7 @@ class Attendee(NamedTuple):
     hooks: Count = 0
 
 
-@command("", log=97)
+@command("", log=97, work=lambda it: 1 + len(it.come) + len(it.gone))
 class Attend(NamedTuple):
     """Members have come to one life of a node, or left it (core/state/attendance.py).
 
@@ -54,21 +54,21 @@ class Hook(NamedTuple):
     more: Value = b"{}"
 
 
-@command("", log=99)
+@command("", log=99, work=lambda it: 1 + len(it.hooks) // 2)
 class QueueHooks(NamedTuple):
     """Queues hooks for events that a node has seen. Reply: how many wait."""
 
     hooks: tuple[Hook, ...]
 
 
-@command("", log=100, frees_space=True)
+@command("", log=100, frees_space=True, work=lambda it: 1 + len(it.numbers) // 2)
 class HooksSent(NamedTuple):
     """These hooks need not be posted any more. Reply: how many of them were waiting."""
 
     numbers: tuple[Count, ...]
 
 
-@command("", log=120)
+@command("", log=120, work=lambda it: 1 + len(it.hooks) // 2)
 class HooksSeen(NamedTuple):
     """Like `QueueHooks`, but it may be written again: each life of a node numbers these, and each number counts once.
 
@@ -80,7 +80,7 @@ class HooksSeen(NamedTuple):
     hooks: tuple[Hook, ...]
 
 
-@command("", log=121)
+@command("", log=121, work=lambda it: 1 + len(it.counts) // 2)
 class CountSubscribers(NamedTuple):
     """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
@@ -119,7 +119,7 @@ class PagesAt(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=125)
+@command("", log=125, work=lambda it: 1 + len(it.pages))
 class PagesLost(NamedTuple):
     """A life of a node is over, and these were its pages. Reply: how many of them have no other node yet."""
 

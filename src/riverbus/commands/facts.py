@@ -54,6 +54,7 @@ class Facts:
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
     cost_us: int  # what it is charged to the turn's budget (core/run_queue.py)
+    work: Callable[[Any], int] | None  # to apply it, in small writes (core/state/keys/estimate.py). None: one
 
 
 FACTS: dict[type, Facts] = {}
@@ -74,11 +75,13 @@ def command(
     is_for_subscribers: bool = False,
     is_immediate: bool = False,
     cost_us: int = 5,
+    work: Callable[[Any], int] | None = None,
 ) -> Callable[[Noun], Noun]:
     """States the facts of the noun below.
 
     `name` is a function where it depends on the noun; without one the noun's field `command` has it. `keys` is the
     access to the keys that the noun names; `subjects` is given instead where that is not all, or depends on the noun.
+    Without `work`, each of its `keys` or `ids` counts as one small write.
     """
 
     def state(noun: Noun) -> Noun:
@@ -91,7 +94,7 @@ def command(
             assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
             subjects_of = nothing
         flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, cost_us
-        FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, *flags)
+        FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, *flags, work or _work_by_items(noun))
         return noun
 
     return state
@@ -117,6 +120,11 @@ def _keys_of(noun: Any) -> Callable[[Any], tuple[bytes, ...]]:
         if field in fields:
             return attrgetter(field)
     return _no_keys
+
+
+def _work_by_items(noun: Any) -> Callable[[Any], int] | None:
+    field = next((each for each in ("keys", "ids") if each in noun._fields), None)
+    return None if field is None else lambda it: len(getattr(it, field)) or 1
 
 
 def names_keys(noun: type) -> bool:

@@ -7,7 +7,10 @@ from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, NackMode, Name, References
 from riverbus.commands.facts import READ, WRITE, Order, ShardOf, command
+from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS
 from riverbus.messages import MessageId
+
+_REDELIVERY_WORK = 32  # the least that it takes to hand out pending entries
 
 
 @command("xgroup|create", Order.WRITE, keys=WRITE, log=8)
@@ -56,7 +59,19 @@ def _order_of_read(noun: XReadGroup, shard_of: ShardOf) -> Order:
     return Order.WRITE if len(noun.keys) == 1 or len(set(map(shard_of, noun.keys))) == 1 else Order.READ
 
 
-@command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13)
+def _work_of_read(noun: XReadGroup) -> int:
+    return _REDELIVERY_WORK if noun.claim_ms is not None or any(noun.after) else 1 + (noun.limit or 0) // 256
+
+
+def _work_of_ack(noun: XAck | BusAck) -> int:
+    return 1 + len(noun.ids) // 16 if noun.ids else ACK_CHUNKS_WITHOUT_IDS
+
+
+def _work_of_claim(noun: XAutoClaim) -> int:
+    return max(1 + noun.limit // 8, 1 if noun.just_id else _REDELIVERY_WORK)
+
+
+@command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read)
 class XReadGroup(NamedTuple):
     """`after[i]` None: `>`. Reply: `Pairs` of (key, entries), or NULL_ARRAY.
 
@@ -74,14 +89,16 @@ class XReadGroup(NamedTuple):
     claim_ms: Count | None = None
 
 
-@command("xack", Order.WRITE, keys=WRITE, log=14, is_plain=lambda it: len(it.ids) < 16, frees_space=True)
+@command(
+    "xack", Order.WRITE, keys=WRITE, log=14, is_plain=lambda it: len(it.ids) < 16, frees_space=True, work=_work_of_ack
+)
 class XAck(NamedTuple):
     key: Name
     group: Name
     ids: Sequence[MessageId]  # a tuple, or the native `Ids`
 
 
-@command("bus.ack", Order.WRITE, keys=WRITE, log=131, frees_space=True)
+@command("bus.ack", Order.WRITE, keys=WRITE, log=131, frees_space=True, work=_work_of_ack)
 class BusAck(NamedTuple):
     """Like XACK. Then it drops old messages that all groups are done with, and that the rule no longer keeps."""
 
@@ -127,7 +144,7 @@ class XClaim(NamedTuple):
     last_id: MessageId | None = None
 
 
-@command("xautoclaim", Order.WRITE, keys=WRITE, log=16)
+@command("xautoclaim", Order.WRITE, keys=WRITE, log=16, work=_work_of_claim)
 class XAutoClaim(NamedTuple):
     """Reply: [where to go on, entries or ids, ids that were deleted]."""
 

@@ -34,7 +34,14 @@ def _subscribed_to(noun: Subscribe) -> Subjects:
     return Subjects(patterns=noun.names) if noun.space == "pattern" else Subjects(channels=noun.names)
 
 
-@command(lambda it: PUBLISH_NAMES[it.kind, it.style], Order.WRITE, subjects=_touched, log=50, is_plain=True)
+@command(
+    lambda it: PUBLISH_NAMES[it.kind, it.style],
+    Order.WRITE,
+    subjects=_touched,
+    log=50,
+    is_plain=True,
+    work=lambda it: 1 + len(it.payloads) // 16,
+)
 class Publish(NamedTuple):
     """Pipelined publishes to one channel, in order: one or more payloads (`limits.PUBLISH_RUN_*` bound them).
 

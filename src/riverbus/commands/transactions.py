@@ -30,7 +30,7 @@ class Watch(NamedTuple):
 class Unwatch(NamedTuple): ...
 
 
-@command("", log=41)
+@command("", log=41, work=lambda _: 0)
 class Transaction(NamedTuple):
     """MULTI ... EXEC on keys of one shard, as one operation. Reply: an array with one reply each, or NULL_ARRAY.
 

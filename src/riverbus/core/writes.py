@@ -57,7 +57,6 @@ class Write(msgspec.Struct, eq=False):
     deadline: float = 0.0
     charge_bytes: int = 0
     extra_work: int = 0  # beyond that of plain commands
-    is_measured: bool = False  # see weighing.py
 
     def hold(self, results: Sequence[Result]) -> None:
         self.results, self.is_held = results, True

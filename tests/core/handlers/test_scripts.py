@@ -314,7 +314,7 @@ def test_a_script_succeeds_though_the_replies_of_its_writes_are_too_large_togeth
 def test_commands_without_keys_are_work_too(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("riverbus.core.handlers.workload.TRANSACTION_WORK_MAX", 10)
+    monkeypatch.setattr("riverbus.limits.TRANSACTION_WORK_MAX", 10)
 
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         for _ in range(10):

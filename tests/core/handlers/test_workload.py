@@ -6,6 +6,7 @@ import pytest
 
 from riverbus.commands import (
     Command,
+    GetEx,
     Publish,
     Rename,
     SetString,
@@ -18,7 +19,7 @@ from riverbus.commands import (
     XReadGroup,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.handlers.workload import Workload
+from riverbus.core.handlers.parts import new_estimate
 from riverbus.limits import TRANSACTION_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core.fakes import FakeClient, xadd
@@ -31,10 +32,9 @@ NEW = XReadGroup(b"g", b"c", (b"s",), (None,), 100)
 
 
 def work_of_all(client: FakeClient, *commands: Command) -> int:
-    load = Workload(client.session)
-    for command in commands:
-        load.add(command)
-    return load.work
+    estimate = new_estimate(client.session)
+    estimate.add(commands)
+    return estimate.work
 
 
 @pytest.mark.parametrize("read", [ALL, BACK, READ, XInfoStream(b"s", True, 0)], ids=["down", "up", "xread", "xinfo"])
@@ -74,3 +74,13 @@ def test_entries_that_are_pending_count(client: FakeClient) -> None:
     assert work_of_all(client, pending) == 101
     assert work_of_all(client, XInfoStream(b"s", True, 0)) == 1 + 100 + 1 + 200
     assert work_of_all(client, XInfoStream(b"s", False, 0), SetString(b"k", b"v")) == 4
+
+
+def test_what_was_written_to_another_stream_does_not_count(client: FakeClient) -> None:
+    assert work_of_all(client, XAdd(b"t", encode_fields(FIELDS)), ALL) == 2
+
+
+@pytest.mark.parametrize("rename", [Rename(b"{k}small", b"k", nx=True), Rename(b"{k}missing", b"k")])
+def test_a_rename_that_fails_does_not_hide_a_large_key(client: FakeClient, rename: Rename) -> None:
+    client.do(SetString(b"k", bytes(80 * 1024)), SetString(b"{k}small", b"v"))
+    assert work_of_all(client, rename, GetEx(b"k", persist=True)) == 2 + 10

@@ -14,7 +14,6 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
-from riverbus.core.state.work import work_of
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
 from riverbus.sim.open_access import OpenAccess
@@ -334,7 +333,7 @@ def test_a_node_that_catches_up_counts_each_command_of_a_batch_as_work(form: str
 
     def count(engine: Engine, replica: Replica, index: int, entry: AppliedEntry) -> None:
         nouns = [op for batch in entry.results for op in batch.ops if isinstance(op, tuple)]
-        applied[engine.registry.turn] += sum(map(work_of, nouns))
+        applied[engine.registry.turn] += len(nouns)
         on_applied(engine, replica, index, entry)
 
     with patch.object(Engine, "on_applied", count):

@@ -13,7 +13,7 @@ is unknown.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -22,7 +22,6 @@ from riverbus._native import size_of
 from riverbus.commands import Command, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
-from riverbus.core.consensus.weighing import Scale
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
@@ -31,9 +30,9 @@ from riverbus.core.results import BatchResult
 from riverbus.core.rules import MEMORY
 from riverbus.core.state.batches import Audience, results_of
 from riverbus.core.state.entries import IN_MEMORY, encode_batch
+from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import refusal_at
-from riverbus.core.state.work import work_of
 from riverbus.core.writes import Write, hand_out, payloads_of, split
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Repeated
 
@@ -88,7 +87,8 @@ class Route:
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._flying_work = 0  # `extra_work` of those
-        self._scale = Scale(self._newest_first)
+        self._estimate: Estimate | None = None  # knows what the writes under way add to their keys
+        self._estimate_until: Write | None = None  # it is dropped with this write, to forget what is applied
         self._pace = Pace(under_way_bytes_min)
         self.pending_bytes = 0
         self.room_bytes: float = pending_bytes_max  # for what is pending; see `is_full`
@@ -110,12 +110,24 @@ class Route:
     def _charged(self, write: Write, deadline: float) -> Write:
         if not (work := write.plain_count):
             write.size = sum(map(size_of, write.commands))
-            write.extra_work = max(0, sum(map(work_of, write.commands)) - len(write.commands))
-            write.extra_work += self._scale.weigh(self._machine(), write)
+            write.extra_work = self._extra_work(write)
             work = sum(map(count_of, write.commands)) + write.extra_work
+        elif self._estimate is not None:
+            self._estimate.ahead += write.commands
         write.deadline, write.charge_bytes = deadline, write.size + limits.WRITE_BYTES * work
         self.pending_bytes += write.charge_bytes
         return write
+
+    def _extra_work(self, write: Write) -> int:
+        """Stored data adds at most enough for the write to get an entry of its own."""
+        if (estimate := self._estimate) is None:
+            estimate = self._estimate = Estimate(lambda _: self._machine().keyspace, is_cautious=True)
+            estimate.ahead = [each for some in (*self._flying.values(), *self._queue) for each in some.commands]
+            self._estimate_until = write
+        estimate.work = estimate.stored_work = 0
+        estimate.add(write.commands)
+        excess = max(0, estimate.stored_work - limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
+        return max(0, estimate.work - excess - len(write.commands))
 
     @property
     def is_full(self) -> bool:
@@ -177,11 +189,6 @@ class Route:
             batch.commands += write.commands
             batch.charge_bytes += write.charge_bytes
             batch.extra_work += write.extra_work
-
-    def _newest_first(self) -> Iterator[Write]:
-        yield from reversed(self._queue)
-        for batch in reversed(self._flying.values()):
-            yield from reversed(batch.writes)
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
@@ -281,6 +288,8 @@ class Route:
         if (batch := self._flying.pop(seq, None)) is not None:
             self.flying_bytes -= batch.charge_bytes
             self._flying_work -= batch.extra_work
+            if self._estimate is not None and self._estimate_until in batch.writes:
+                self._estimate = self._estimate_until = None
         return batch
 
     def on_entry(self, index: int, term: int) -> bool:
@@ -313,7 +322,8 @@ class Route:
 
     def on_tick(self, now: float, fault: BusError | None) -> None:
         """`fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for."""
-        self._scale.on_tick()
+        if self._estimate_until is not None and self._estimate_until.is_final:  # it has failed in the queue
+            self._estimate = self._estimate_until = None
         oldest = next(iter(self._flying.values()), None)
         self._pace.on_tick(now, oldest is not None and oldest.deadline - now < limits.COMMAND_DEADLINE_S / 2)
         self.room_bytes = self._pace.room_bytes if fault is None else self._pending_bytes_max / 2

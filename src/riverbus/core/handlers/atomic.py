@@ -17,19 +17,17 @@ from typing import TYPE_CHECKING, NamedTuple
 from riverbus import commands
 from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
-from riverbus.core.handlers.bounded import CUT_DOWN, bounded
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import by_shard
+from riverbus.core.handlers.parts import bounded, by_shard, new_estimate
 from riverbus.core.handlers.streams import starts_of
-from riverbus.core.handlers.workload import Workload
 from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.rules import NONE
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import with_node_size
-from riverbus.core.state.work import work_of
+from riverbus.core.state.keys.estimate import BOUND
 from riverbus.core.writes import ack_of
 from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
 from riverbus.messages import XADD, ErrorReply
@@ -85,13 +83,12 @@ def atomic_plan(
     operations = []
     for shard, some in parts.items():
         some.sort(key=itemgetter(0))
-        among = max(1, sum(type(command) in CUT_DOWN for _, command in some))
+        among = max(1, sum(type(command) in BOUND for _, command in some))
         prepared = tuple([prepared_for_log(session, command, among) for _, command in some])
-        load = Workload(session, len(watched) // 4)
-        for one in prepared:
-            load.add(one)
-            if load.is_too_much:
-                return too_long or _refusal_of_publishes(session, queued)
+        estimate = new_estimate(session)
+        estimate.work = len(watched) // 4
+        if not estimate.add(prepared):
+            return too_long or _refusal_of_publishes(session, queued)
         noun = commands.Transaction(tuple(watched.items()), prepared)
         operations.append(Operation(shard, noun, [at for at, _ in some]))
     return _refusal_of_publishes(session, outside) or _admitted(session, operations)
@@ -105,7 +102,7 @@ def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation |
     if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
         return None
     noun = commands.Transaction((), tuple([with_node_size(session, command) for command in queued]))
-    is_small = Publish not in map(type, queued) or work_of(noun) <= TRANSACTION_WORK_MAX
+    is_small = Publish not in map(type, queued) or new_estimate(session).add(queued)
     return Operation(shards.pop(), noun, list(range(len(queued)))) if is_small else None
 
 
@@ -167,13 +164,9 @@ def prepared_for_log(session: Session, command: Command, among: int) -> Command:
             starts = starts_of(session, command)
             after = tuple(None if one is None else start for one, start in zip(command.after, starts, strict=True))
             return command._replace(after=after, block_ms=None)
-        case commands.XReadGroup():
-            return bounded(session, command._replace(block_ms=None), among)  # type: ignore[no-any-return]
         case commands.Erase():
             return own_stream_first(session, command)
         case commands.FlushDatabase():
             return command._replace(is_whole=True) if has_databases(session) else commands.FlushAll("flushdb")
-        case commands.XAdd() | commands.XTrim() | commands.XAutoClaim():
-            return bounded(session, command, among)  # type: ignore[no-any-return]
         case _:
-            return command
+            return bounded(session, command, among)  # type: ignore[no-any-return]

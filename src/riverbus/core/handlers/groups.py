@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING
 from riverbus.commands import Order, XInfoGroups, XReadGroup
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
-from riverbus.core.handlers.bounded import bounded_group_read
-from riverbus.core.handlers.parts import by_shard, put_together
+from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.steps import NOTHING
@@ -32,7 +31,7 @@ _ASK_AGAIN_S = 0.1
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:
-    parts = by_shard(session, bounded_group_read(session, command))
+    parts = by_shard(session, bounded(session, command))
     if len(parts) == 1 and command.block_ms is None:
         return write_to(session, *parts.popitem())
     GroupRead(session, command, parts).wake()

@@ -7,7 +7,8 @@ operations, KEYS reads one shard after the other. SCAN's cursor names the shard 
 
 from __future__ import annotations
 
-from itertools import chain, repeat
+from collections.abc import Iterator
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from xxhash import xxh3_64_intdigest
@@ -25,21 +26,19 @@ from riverbus.commands import (
     Rename,
     Scan,
     Transaction,
-    XAdd,
-    XAutoClaim,
     XClaim,
     XTrim,
 )
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
-from riverbus.core.handlers.bounded import bounded, claims_of, ids_to_ask_about
-from riverbus.core.handlers.parts import by_shard, in_turn, joined, parts_of, put_together, together
+from riverbus.core.handlers.parts import LOOKUP_US, bounded, by_shard, in_turn, joined, parts_of, put_together, together
 from riverbus.core.handlers.reads import read_fresh, read_shards
 from riverbus.core.levels import AT_HOME
 from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
-from riverbus.core.state.work import copied_bytes, copied_keys, searched_keys
+from riverbus.core.state.keys.estimate import IDS_MAX
+from riverbus.core.state.streams.deliveries import measure
 from riverbus.core.steps import Steps
 from riverbus.core.writes import first_error
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
@@ -57,42 +56,47 @@ _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 def write(session: Session, command: Any) -> Reply:
     """Carries out any noun that changes the one key it names."""
-    return write_to(session, None, command)
+    return write_to(session, None, bounded(session, command))
 
 
 def write_entries(session: Session, command: Any) -> Reply:
     """Carries out a write that names entries by their ids."""
-    for name in copied_keys(command):
-        if copied_bytes(machine_of(session.registry, name).keyspace, command, name) > READ_GROUP_BYTES_MAX:
+    if session.pipeline.execution is not None or len(command.ids) <= _ids_max(session, command):
+        return write_to(session, None, command)
+    return write_by_plan(session, command, in_turn(_parts_by_ids(session, command)), is_alone=True)
+
+
+def _ids_max(session: Session, command: Any) -> int:
+    ids_max = IDS_MAX.get(type(command))
+    return ids_max(machine_of(session.registry, command.key).keyspace, command) if ids_max else WRITE_ITEMS_MAX
+
+
+def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
+    """Each part is cut when the one before it is done."""
+    while rest.ids:
+        most = _ids_max(session, rest)
+        yield session.backend.shard_of(rest.key), rest._replace(ids=rest.ids[:most])
+        rest = rest._replace(ids=rest.ids[most:])
+
+
+def xclaim(session: Session, command: XClaim) -> Reply:
+    """It can't leave entries for a next call, so it is refused if they are too large. Very many count by average."""
+    channel, count = machine_of(session.registry, command.key).channel(command.key), len(command.ids)
+    if not command.just_id and channel is not None and channel.length:
+        session.registry.queue.spend(LOOKUP_US * min(count, WRITE_ITEMS_MAX))
+        size = channel.retained_bytes // channel.length * min(count, channel.length)
+        if count <= WRITE_ITEMS_MAX and channel.retained_bytes > READ_GROUP_BYTES_MAX:
+            size = sum(measure(channel, list(dict.fromkeys(command.ids)))[0])
+        if size > READ_GROUP_BYTES_MAX:
             return CLAIM_TOO_LARGE
-        if session.pipeline.execution is None and command.ids:
-            return _claim(session, command)
-    most = ids_to_ask_about(session, command.key) if searched_keys(command) else WRITE_ITEMS_MAX
-    if len(command.ids) <= most or session.pipeline.execution is not None:
-        return write(session, command)
-    shard = session.backend.shard_of(command.key)
-    return write_by_plan(session, command, in_turn(zip(repeat(shard), parts_of(command, "ids", most))), is_alone=True)
+    return write_entries(session, command)
 
 
-def _claim(session: Session, command: XClaim) -> Reply:
-    parts = claims_of(session, command)
-    first = next(parts)
-    if len(first.ids) == len(command.ids):
-        return write(session, command)
-    shard = session.backend.shard_of(command.key)
-    return write_by_plan(session, command, in_turn(zip(repeat(shard), chain((first,), parts))), is_alone=True)
-
-
-def auto_claim(session: Session, command: XAutoClaim) -> Reply:
-    """The reply says where to go on, so it may claim less than it was asked to."""
-    return write(session, bounded(session, command))
-
-
-def trimming_write(session: Session, command: XAdd | XTrim) -> Reply:
+def xtrim(session: Session, command: XTrim) -> Reply:
     """An exact XTRIM that asks groups is repeated while it takes out all that it may at once."""
     part = bounded(session, command)
-    if not isinstance(command, XTrim) or command.trim.is_approximate or not part.trim.is_approximate:
-        return write(session, part)
+    if command.trim.is_approximate or not part.trim.is_approximate:
+        return write_to(session, None, part)
     shard = session.backend.shard_of(command.key)
     parts = repeat((shard, part), _TRIMMED_MAX // part.trim.limit)
     return write_by_plan(session, command, in_turn(parts, until_below=part.trim.limit), is_alone=True)

@@ -13,13 +13,33 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import Command, MGet, Pairs, keys_of
-from riverbus.core.sessions.writing import Plan
+from riverbus.core.local.state import machine_of
+from riverbus.core.sessions.writing import Plan, with_node_size
+from riverbus.core.state.keys.estimate import BOUND, Estimate
 from riverbus.core.writes import first_error
 from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
+
+LOOKUP_US = 5  # to look a stored entry up for a bound, and again when the write is weighed
+
+
+def new_estimate(session: Session) -> Estimate:
+    """For a transaction or a script."""
+    return Estimate(lambda name: machine_of(session.registry, name).keyspace, session.backend.wall_ms())
+
+
+def bounded(session: Session, command: Any, among: int = 1) -> Any:
+    """The command, cut down to what one operation may do. If that has `among` such commands, they share it."""
+    if (bound := BOUND.get(type(command))) is None:
+        return command
+    registry, command = session.registry, with_node_size(session, command)
+    command, looked_up = bound(lambda name: machine_of(registry, name).keyspace, command, among)
+    if looked_up:
+        registry.queue.spend(LOOKUP_US * looked_up)
+    return command
 
 
 def parts_of(command: Any, field: str, size: int = WRITE_ITEMS_MAX) -> list[Any]:

@@ -20,6 +20,7 @@ from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, touched_by
 from riverbus.core.levels import STAMPS
 from riverbus.core.state import execute, replies
+from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import Noun
@@ -56,6 +57,18 @@ def execute_whole(space: Keyspace, noun: Transaction) -> Outcome:
         return execute.execute(space, noun)
     finally:
         space.is_admitted = False
+
+
+@WORK.register
+def _transaction_work(estimate: Estimate, noun: Transaction) -> int:
+    """Adds its commands. A rehearsal copies their keys, with groups and consumers, and executes them once more."""
+    before, space = estimate.work, estimate.keyspace_of(b"")  # only a route weighs it, which has one keyspace
+    estimate.add(noun.commands)
+    if not needs_rehearsal(space, noun):
+        return 0
+    keys = map(space.find, {name for command in noun.commands for name in touched_by(command)})
+    groups = [group for key in keys if isinstance(key, StreamKey) for group in key.groups.values()]
+    return estimate.work - before + sum(1 + len(group.consumers) // 4 for group in groups)
 
 
 def _delayed(command: Noun, delay_ms: int) -> Noun:

@@ -23,7 +23,7 @@ from riverbus.core.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.results import AppliedEntry, BatchResult
 from riverbus.core.roster import Roster
 from riverbus.core.rules import ChannelRule, Rules
-from riverbus.core.state.admission import execute_whole, needs_rehearsal
+from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
@@ -39,7 +39,6 @@ from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.append import open_channel
-from riverbus.core.state.work import rehearsal_work
 from riverbus.messages import XADD, Message, MessageId, Reply
 
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
@@ -145,17 +144,9 @@ class StateMachine:
         """Like `query`, but a command that may be long gives a task. Entries may be applied between its steps."""
         return query_in_steps(self.keyspace, noun, max(now_ms, self.time_ms))
 
-    def admission_work(self, noun: Transaction) -> int:
-        """The work of the rehearsal that the transaction would need now."""
-        return rehearsal_work(self.keyspace, noun) if needs_rehearsal(self.keyspace, noun) else 0
-
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""
         return self.keyspace.version(name, max(now_ms, self.time_ms))
-
-    def group_count(self, name: bytes) -> int:
-        key = self.keyspace.find(name)
-        return len(key.groups) if isinstance(key, StreamKey) else 0
 
     def is_stream(self, name: bytes) -> bool:
         return isinstance(self.keyspace.see(name, self.time_ms), StreamKey)

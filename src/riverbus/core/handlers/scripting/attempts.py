@@ -147,16 +147,16 @@ class Attempt:
         if self.at and FACTS[type(command)].order is not Order.FREE:
             self._batch.expel(self)  # KEYS and the like would miss the writes of the scripts before it
         self._batch.load.work += 1
-        if self._batch.load.is_too_much:
+        if self._batch.load.work > limits.TRANSACTION_WORK_MAX:
             answer(self._refuse(refusals.SCRIPT_TOO_LONG))
         else:
             self.job.line.ask(command, answer)
 
-    def _count(self, command: Command, is_plain: bool = True) -> ErrorReply | None:
+    def _count(self, command: Command) -> ErrorReply | None:
         """Returns a refusal if the batch's transaction gets too long or too large."""
         batch, name = self._batch, FACTS[type(command)].name
         batch.size += size_of(command, _ITEM_BYTES) + _COMMAND_BYTES
-        if not (batch.load.add_plain if is_plain else batch.load.add)(command):
+        if not batch.load.add((command,)):
             return self._refuse(refusals.SCRIPT_TOO_LONG)
         if batch.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
             return self._refuse(refusals.SCRIPT_TOO_LARGE)
@@ -193,7 +193,7 @@ class Attempt:
     def _rehearse(self, command: Command, names: Sequence[bytes]) -> Reply:
         is_plain = commands.is_plain(command)
         command = with_node_size(self._session, command) if is_plain else prepared_for_log(self._session, command, 1)
-        if (refusal := self._count(command, is_plain)) is not None:
+        if (refusal := self._count(command)) is not None:
             return refusal
         outcome = self._batch.rehearse(self, command, names)
         reply = outcome.render() if isinstance(outcome, Deferred) else outcome

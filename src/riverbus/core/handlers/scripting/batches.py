@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
 from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.handlers.parts import new_estimate
 from riverbus.core.handlers.reads import version_of
 from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, release
 from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
-from riverbus.core.handlers.workload import Workload
 from riverbus.core.levels import STAMPS
 from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
@@ -73,7 +73,7 @@ class ScriptBatch:
     def __init__(self, jobs: list[Job]) -> None:
         self.jobs = jobs
         self._session = jobs[0].session
-        self.load = Workload(self._session)
+        self.load = new_estimate(self._session)
         self.size = 0
         self.fresh = set(jobs[0].shards)
         self._rehearsal: Rehearsal | None = None

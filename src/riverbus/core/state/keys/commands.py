@@ -35,12 +35,14 @@ from riverbus.commands import (
     plain_name,
     split_name,
     stored_name,
+    touched_by,
 )
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.glob import Glob
 from riverbus.core.levels import AT_HOME
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state import replies
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit, move
@@ -247,6 +249,16 @@ def to_database(space: Keyspace, noun: Move) -> Reply:
     return 1
 
 
+@GROWTH.register
+def _rename_growth(estimate: Estimate, noun: Rename | Move) -> None:
+    """If the new key may stay as it is, the larger of the two counts."""
+    old, new = map(estimate.expect, touched_by(noun))
+    new.coming.merge(old.coming)
+    replaces = not new.size or (isinstance(noun, Rename) and not noun.nx)
+    if old.size > new.size or (replaces and (old.size or old.groups)):
+        new.coming.source = old.name
+
+
 def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     """The new name has no key. If it has an ordinary channel, its messages go, and its ids are not used again."""
     if isinstance(key, StringKey):
@@ -386,3 +398,12 @@ def getex(space: Keyspace, noun: GetEx) -> Reply:
     elif noun.persist:
         persist(space, Persist(noun.key))
     return key.value
+
+
+@WORK.register
+def _old_value_work(estimate: Estimate, noun: GetDel | GetEx | SetString) -> int:
+    if isinstance(noun, SetString) and not noun.get:
+        return 0
+    key = estimate.expect(noun.key)
+    is_stream = key.channel is not None and key.channel.is_explicit
+    return (key.coming.size + (0 if is_stream else key.size)) // estimate.unit_bytes

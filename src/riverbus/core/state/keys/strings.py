@@ -10,6 +10,7 @@ from riverbus.commands import Append, Increase, IncreaseFloat, MGet, MSet, Pairs
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.state import replies
 from riverbus.core.state.keys.commands import integer_of, set_
+from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import KEY_COST, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import MESSAGE_BYTES_MAX
@@ -38,6 +39,12 @@ def mset(space: Keyspace, noun: MSet) -> Reply:
     for name, value in zip(noun.keys, noun.values, strict=False):
         set_(space, SetString(name, value))
     return 1 if noun.command == "msetnx" else OK
+
+
+@GROWTH.register
+def _mset_growth(estimate: Estimate, noun: MSet) -> None:
+    for name, value in zip(noun.keys, noun.values, strict=False):
+        estimate.forecasts[name].size += len(value)
 
 
 def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
@@ -96,3 +103,8 @@ def append(space: Keyspace, noun: Append) -> Reply:
     key.append(noun.value)
     space.event("$", "append", noun.key)
     return size
+
+
+@GROWTH.register
+def _value_growth(estimate: Estimate, noun: Append | SetString) -> None:
+    estimate.forecasts[noun.key].size += len(noun.value)

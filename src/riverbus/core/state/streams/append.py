@@ -9,11 +9,12 @@ from collections.abc import Sequence
 
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Channel, Run
-from riverbus.commands import Trim, XAdd, XAddCapped
+from riverbus._native import Channel, Run, most_fields
+from riverbus.commands import Publish, Trim, XAdd, XAddCapped
 from riverbus.core.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id, visible_length
+from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.stream import COST_MAX, create
@@ -107,6 +108,17 @@ def xadd(space: Keyspace, noun: XAdd) -> Reply:
     if how is not None and trim(space, key, channel, how) and space.wants_events:
         space.event("t", "xtrim", name)
     return reply
+
+
+@GROWTH.register
+def _append_growth(estimate: Estimate, noun: XAdd | Publish) -> None:
+    coming = estimate.forecasts[noun[0]]
+    bodies = (noun.body,) if isinstance(noun, XAdd) else tuple(noun.payloads)
+    coming.entries += len(bodies)
+    coming.size += sum(map(len, bodies))
+    coming.largest = max(coming.largest, *map(len, bodies))
+    if isinstance(noun, XAdd) or noun.kind == XADD:
+        coming.widest = max(coming.widest, most_fields(bodies))
 
 
 def xadd_capped(space: Keyspace, noun: XAddCapped) -> Reply:

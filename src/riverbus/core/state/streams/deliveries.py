@@ -7,17 +7,23 @@ bytes (limits.READ_GROUP_BYTES_MAX); the rest is left for the next one.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice, zip_longest
+from typing import Any
 
+from riverbus import limits
 from riverbus._native import Excerpt
-from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup
+from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
+from riverbus.commands.fields import field_count
 from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
+from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.entries import message_fields
-from riverbus.core.state.keys.key import Consumer
+from riverbus.core.state.keys.estimate import BOUND, GROWTH, IDS_MAX, WORK, Estimate, Expected, KeyspaceOf
+from riverbus.core.state.keys.key import UNKNOWN, Consumer
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
 from riverbus.core.state.replies import Deferred, Outcome
@@ -25,7 +31,7 @@ from riverbus.core.state.streams.groups import Place, advance, consumer_of, find
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
-from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, Entries, EntryRun, ErrorReply, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, XADD, Entries, EntryRun, ErrorReply, MessageId, Reply
 
 _new = tuple.__new__  # makes a noun in half the time
 
@@ -322,3 +328,115 @@ def xautoclaim(space: Keyspace, noun: XAutoClaim) -> Reply:
         for entry in islice(group.pending.entries(attempts[at - 1].id.next(), ID_MAX), 1):
             next_id = entry.id
     return [next_id.to_bytes(), found, deleted]
+
+
+# --- work and bounds --------------------------------------------------------------------------------------------------
+
+
+@WORK.register
+def _xreadgroup_work(estimate: Estimate, noun: XReadGroup) -> int:
+    work, most = 0, noun.limit or READ_GROUP_PENDING_MAX
+    for name, after in zip(noun.keys, noun.after, strict=False):
+        stream = estimate.expect(name)
+        if after is not None or noun.claim_ms is not None:
+            work += _copy_work(estimate, stream, _candidates(stream, noun, after), most, READ_GROUP_BYTES_MAX)
+            continue
+        channel, group, coming = stream.channel, stream.groups.get(noun.group), stream.coming
+        size = min(coming.size, most * coming.largest)
+        if channel is not None and channel.length and (group is None or group.last_id < channel.last_id):
+            read = 0 if group is None or group.entries_read == UNKNOWN else group.entries_read
+            size += stream.size // channel.length * min(most, channel.length, max(1, channel.added - read))
+        work += min(size, READ_GROUP_BYTES_MAX) // estimate.unit_bytes
+        is_back = group is not None and group.pending.length and group.last_id < group.pending.last_id
+        if (is_back or coming.groups) and estimate.is_cautious and not noun.no_ack:
+            work += most  # new entries below a pending one become pending one by one
+    return work
+
+
+@GROWTH.register
+def _xreadgroup_growth(estimate: Estimate, noun: XReadGroup) -> None:
+    for name in noun.keys:
+        estimate.forecasts[name].pending += noun.limit or READ_GROUP_PENDING_MAX
+
+
+@WORK.register
+def _claim_work(estimate: Estimate, noun: XClaim | XAutoClaim) -> int:
+    if noun.just_id:
+        return 0
+    stream = estimate.expect(noun.key)
+    if isinstance(noun, XClaim):
+        return _copy_work(estimate, stream, noun.ids, len(noun.ids), stream.size)
+    return _copy_work(estimate, stream, _candidates(stream, noun, None), noun.limit, READ_GROUP_BYTES_MAX)
+
+
+def _copy_work(estimate: Estimate, stream: Expected, ids: Sequence[MessageId], most: int, bytes_max: int) -> int:
+    """The work to reply with the `most` largest of these entries, and with entries that are still coming."""
+    size, fields = (sum(sorted(each, reverse=True)[:most]) for each in measure(stream.channel, ids))
+    size = min(size, bytes_max) + min(stream.coming.size, most * stream.coming.largest)
+    fields += min(stream.coming.entries, most) * stream.coming.widest
+    return size // estimate.unit_bytes + fields // limits.FIELDS_OF_WRITE
+
+
+def measure(channel: Channel | None, ids: Sequence[MessageId]) -> tuple[list[int], list[int]]:
+    """For each id: the bytes of its entry, and how many names and values it has."""
+    entries = list(map(({} if channel is None else history.read_ids(channel, sorted(ids))).get, ids))
+    sizes = [len(each.body) if each else 0 for each in entries]
+    return sizes, [field_count(each.body) if each and each.kind == XADD else 0 for each in entries]
+
+
+def _candidates(stream: Expected, noun: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
+    """The ids of which the command takes some. Any entry may be idle by the time that it is applied."""
+    group, most = stream.groups.get(noun.group), noun.limit or READ_GROUP_PENDING_MAX
+    if stream.channel is None or after == ID_MAX:
+        return []
+    if group is None:  # a write ahead may create it
+        return list(Excerpt(stream.channel, ID_MIN, most, READ_GROUP_BYTES_MAX).ids()) if stream.coming.groups else []
+    if isinstance(noun, XAutoClaim):
+        most = min(most * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX) if noun.min_idle_ms else most
+        return [entry.id for entry in islice(group.pending.entries(noun.start, ID_MAX), most)]
+    if after is None and noun.claim_ms is not None:
+        new = Excerpt(stream.channel, group.last_id, most, READ_GROUP_BYTES_MAX)
+        return [*[entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)], *new.ids()]
+    if after is None or (consumer := group.consumers.get(noun.consumer)) is None or not consumer.pending:
+        return []
+    return [entry.id for entry in islice(group.pending.entries(after.next(), ID_MAX, consumer.number), most)]
+
+
+@BOUND.register
+def _bound_xreadgroup(keyspace_of: KeyspaceOf, noun: XReadGroup, among: int) -> tuple[XReadGroup, int]:
+    """It also loses its BLOCK. COUNT holds for each stream; with CLAIM, for all streams together."""
+    group, consumer, keys, afters, limit, _, no_ack, claim_ms = noun
+    is_new = claim_ms is None and not any(afters)
+    shares = among * len(keys) if claim_ms is None else among
+    most = (limits.READ_GROUP_NEW_MAX if is_new else limits.WRITE_ITEMS_MAX) // shares or 1
+    noun = _new(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
+    return (noun, 0) if is_new else _of_few_fields(keyspace_of, noun, among * len(keys))
+
+
+@BOUND.register
+def _bound_xautoclaim(keyspace_of: KeyspaceOf, noun: XAutoClaim, among: int) -> tuple[XAutoClaim, int]:
+    noun = noun._replace(limit=min(noun.limit, limits.WRITE_ITEMS_MAX // among or 1))
+    return (noun, 0) if noun.just_id else _of_few_fields(keyspace_of, noun, among)
+
+
+def _of_few_fields(keyspace_of: KeyspaceOf, noun: Any, among: int) -> tuple[Any, int]:
+    """Lowers COUNT until even the widest of the entries that it may take have few enough fields."""
+    estimate, looked_up = Estimate(keyspace_of), 0
+    for name, after in zip_longest(keys_of(noun), getattr(noun, "after", ())):
+        stream = estimate.expect(name)
+        _, fields = measure(stream.channel, _candidates(stream, noun, after))
+        most = _fitting(sorted(fields, reverse=True), limits.COPIED_FIELDS_MAX // among)
+        noun = noun._replace(limit=min(noun.limit, most))
+        looked_up += len(fields)
+    return noun, looked_up
+
+
+@IDS_MAX.register
+def _xclaim_ids_max(space: Keyspace, noun: XClaim) -> int:
+    _, fields = measure(space.store.get(noun.key), () if noun.just_id else noun.ids[: limits.WRITE_ITEMS_MAX])
+    return _fitting(fields, limits.COPIED_FIELDS_MAX)
+
+
+def _fitting(fields: list[int], most: int) -> int:
+    """How many entries an operation may take from the front, for at most so many fields. At least one."""
+    return limits.WRITE_ITEMS_MAX if sum(fields) <= most else max(1, bisect_right(list(accumulate(fields)), most))

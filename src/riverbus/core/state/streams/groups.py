@@ -18,6 +18,7 @@ from riverbus.commands import (
 )
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import CONSUMER_COST, GROUP_COST, UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, new_pending
@@ -100,6 +101,11 @@ def xgroup_setid(space: Keyspace, noun: XGroupSetId) -> Reply:
     return OK
 
 
+@GROWTH.register
+def _group_growth(estimate: Estimate, noun: XGroupCreate | XGroupSetId) -> None:
+    estimate.forecasts[noun.key].groups += 1
+
+
 def xgroup_destroy(space: Keyspace, noun: XGroupDestroy) -> Reply:
     found = find(space, noun.key)
     if not isinstance(found, Found):
@@ -139,6 +145,13 @@ def xgroup_delconsumer(space: Keyspace, noun: XGroupDelConsumer) -> Reply:
     space.charge_stream(place.key, -held)
     space.event("t", "xgroup-delconsumer", noun.key)
     return consumer.pending
+
+
+@WORK.register
+def _delconsumer_work(estimate: Estimate, noun: XGroupDelConsumer) -> int:
+    """All pending entries of the group are searched, 256 in the time of a small write."""
+    group = estimate.expect(noun.key).groups.get(noun.group)
+    return 0 if group is None else group.pending.length // 256
 
 
 def has_room_for(group: Group, consumer: bytes) -> bool:

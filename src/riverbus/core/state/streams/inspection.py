@@ -12,19 +12,21 @@ from collections.abc import Iterator
 from itertools import islice
 
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
+from riverbus.commands.fields import field_count
 from riverbus.core.levels import AT_HOME
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.core.steps import Steps
-from riverbus.limits import BYTES_PER_US, OUTBOX_REPLIES_BYTES_MAX
-from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, ErrorReply, Message, MessageId, Reply
+from riverbus.core.steps import Steps, whole
+from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX, TRANSACTION_WORK_MAX
+from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # messages that are read at a time
 
@@ -70,12 +72,18 @@ def _cut_ms(space: Keyspace, channel: Channel) -> int:
 
 
 def _messages(
-    channel: Channel, cut_ms: int, first: MessageId, last: MessageId, limit: int | None, is_reverse: bool
+    channel: Channel,
+    cut_ms: int,
+    first: MessageId,
+    last: MessageId,
+    limit: int | None,
+    is_reverse: bool,
+    step: int = _PAGE,
 ) -> Iterator[Message]:
     """Reads a page at a time."""
     left = limit
     while first <= last and (left is None or left > 0):
-        wanted = _PAGE if left is None else min(_PAGE, left)
+        wanted = step if left is None else min(step, left)
         page = history.read_range(channel, cut_ms, first, last, wanted, is_reverse)
         yield from page
         if len(page) < wanted:
@@ -363,3 +371,55 @@ class _GroupThen:
             | self._given_back
             | {b"pending": pending, b"consumers": consumers}
         )
+
+
+# --- the work of reads in transactions and scripts --------------------------------------------------------------------
+
+
+@WORK.register
+def _xrange_work(estimate: Estimate, noun: XRange) -> int:
+    return _ranges_work(estimate, [noun])
+
+
+@WORK.register
+def _xread_work(estimate: Estimate, noun: XRead) -> int:
+    starts = [(name, at) for name, at in zip(noun.channels, noun.after, strict=False) if at and at != ID_MAX]
+    return _ranges_work(estimate, [XRange(name, at.next(), ID_MAX, noun.limit, False) for name, at in starts])
+
+
+@WORK.register
+def _xinfo_stream_work(estimate: Estimate, noun: XInfoStream) -> int:
+    if not noun.full:
+        return _ranges_work(estimate, [XRange(noun.key, ID_MIN, ID_MAX, 1, reverse) for reverse in (False, True)])
+    stream, most = estimate.expect(noun.key), noun.limit or TRANSACTION_WORK_MAX
+    work = 2 * min(most, stream.coming.pending)  # pending entries are listed for the group, and for their consumer
+    work += sum(len(group.consumers) + 2 * min(most, group.pending.length) for group in stream.groups.values())
+    return work + _ranges_work(estimate, [XRange(noun.key, ID_MIN, ID_MAX, most, False)])
+
+
+@WORK.register
+def _xpending_work(estimate: Estimate, noun: XPending) -> int:
+    if noun.limit is None:
+        return 0
+    stream, space = estimate.expect(noun.key), estimate.keyspace_of(noun.key)
+    most = min(noun.limit, TRANSACTION_WORK_MAX)
+    found = whole(xpending(space, noun._replace(key=stream.name, limit=most), max(estimate.now_ms, space.time_ms)))
+    return min(most, stream.coming.pending) + (len(found) if isinstance(found, list) else 0)
+
+
+def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
+    """Each entry counts, and so do the fields or bytes of a large one. It stops once there is too much work."""
+    work, unit = 0, estimate.unit_bytes
+    for name, first, last, limit, reverse in ranges:
+        stream, most = estimate.expect(name), limit or TRANSACTION_WORK_MAX
+        count = min(stream.coming.entries, most)
+        size = min(stream.coming.size, count * stream.coming.largest)
+        work += count + max(count * (stream.coming.widest // FIELDS_OF_WRITE), size // unit)
+        if stream.channel is None:
+            continue
+        cut_ms = _cut_ms(estimate.keyspace_of(name), stream.channel)
+        for _, kind, body in _messages(stream.channel, cut_ms, first, last, most, reverse, step=16):  # all may be large
+            work += 1 + max(field_count(body) // FIELDS_OF_WRITE if kind == XADD else 0, len(body) // unit)
+            if estimate.work + work > TRANSACTION_WORK_MAX:
+                return work
+    return work

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
-from riverbus.commands import Trim, XDel, XDelEx, XTrim
+from riverbus import limits
+from riverbus.commands import BusAck, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
 from riverbus.core.levels import DERIVED_NODES
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Estimate, KeyspaceOf
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import PENDING_COST
@@ -128,3 +130,53 @@ def delete_by_references(space: Keyspace, found: Found, ids: Sequence[MessageId]
         answers.append(2 if id_ in there else 1 if id_ in gone else -1)
         gone.discard(id_)  # an id that is given twice no longer exists the second time
     return answers
+
+
+# --- the work of asking every group: DELREF, ACKED and BUS.ACK --------------------------------------------------------
+
+_ASKS = 8  # so many times a group is asked about an id in the time of a small write
+
+
+def _groups(estimate: Estimate, name: bytes) -> int:
+    stream = estimate.expect(name)
+    return min(len(stream.groups) + stream.coming.groups, limits.GROUPS_PER_STREAM_MAX)
+
+
+@WORK.register
+def _delete_work(estimate: Estimate, noun: XAckDel | XDelEx) -> int:
+    return 0 if noun.references == "keepref" else len(noun.ids) * _groups(estimate, noun.key) // _ASKS
+
+
+@WORK.register
+def _bus_ack_work(estimate: Estimate, noun: BusAck) -> int:
+    chunks = len(noun.ids) + limits.ACK_MORE_CHUNKS if noun.ids else limits.ACK_CHUNKS_WITHOUT_IDS
+    return chunks * (_groups(estimate, noun.key) // _ASKS)
+
+
+@WORK.register
+def _trim_work(estimate: Estimate, noun: XAdd | XTrim) -> int:
+    """A transaction is not refused for the groups, since its trims are cut down."""
+    if noun.trim is None or noun.trim.references == "keepref":
+        return 0
+    entries, groups = noun.trim.limit or 0, _groups(estimate, noun.key) if estimate.is_cautious else 0
+    return entries // _ASKS + entries * (groups // _ASKS)
+
+
+@IDS_MAX.register
+def _ids_max(space: Keyspace, noun: BusAck | XAckDel | XDelEx) -> int:
+    key = space.find(noun.key)
+    if not isinstance(key, StreamKey) or not key.groups or getattr(noun, "references", None) == "keepref":
+        return limits.WRITE_ITEMS_MAX
+    return min(limits.WRITE_ITEMS_MAX, limits.GROUPS_ASKED_MAX // len(key.groups))
+
+
+@BOUND.register
+def _bound_trim(keyspace_of: KeyspaceOf, noun: XAdd | XTrim, among: int) -> tuple[XAdd | XTrim, int]:
+    """Such entries go one by one: an exact trim becomes `~` with nodes of one entry."""
+    if (trim := noun.trim) is None or trim.references == "keepref":
+        return noun, 0
+    # With ACKED, a smaller part would end at the first entries that are kept.
+    most = _ids_max(keyspace_of(noun.key), noun) if trim.references == "delref" else limits.WRITE_ITEMS_MAX
+    limit = min(trim.limit or most, most // among or 1, limits.ADD_TRIMS_MAX if isinstance(noun, XAdd) else most)
+    node = min(trim.node_entries, limit) if trim.is_approximate else 1
+    return noun._replace(trim=trim._replace(is_approximate=True, node_entries=node, limit=limit)), 0

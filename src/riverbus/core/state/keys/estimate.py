@@ -1,0 +1,117 @@
+"""Estimates the work of commands before they are proposed, in units of a small write (some 5 us).
+
+An entry is applied without a pause. So the route keeps heavy writes in separate entries, and a transaction or script
+with too much work is refused. No estimate changes what an entry does.
+
+A command's fixed work stands in its row. If stored data matters, a function beside the command's own is registered
+in one of the tables below. Most commands need none.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from typing import Any, TypeAlias, TypeVar, get_args, get_type_hints
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import FACTS, Command, Transaction
+from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.keys.key import Group, StreamKey, StringKey
+from riverbus.core.state.keys.keyspace import Keyspace
+
+KeyspaceOf: TypeAlias = Callable[[bytes], Keyspace]
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+class ByType(dict[type, Function]):
+    """Functions by the command types that their parameter `noun` is annotated with."""
+
+    def register(self, function: Function) -> Function:
+        hint = get_type_hints(function)["noun"]
+        for kind in get_args(hint) or (hint,):
+            assert kind not in self, f"{kind.__name__} is registered twice"
+            self[kind] = function
+        return function
+
+
+# The work that stored data adds to a command.
+WORK: ByType[Callable[[Estimate, Any], int]] = ByType()
+# Notes in `Estimate.forecasts` what a write may add to its keys.
+GROWTH: ByType[Callable[[Estimate, Any], None]] = ByType()
+# Cuts down a command that may leave work for its next call. The number says how many such share one operation.
+# Returns the command, and how many stored entries were looked up for it.
+BOUND: ByType[Callable[[KeyspaceOf, Any, int], tuple[Any, int]]] = ByType()
+# How many of a command's first ids fit into one operation.
+IDS_MAX: ByType[Callable[[Keyspace, Any], int]] = ByType()
+
+
+class Forecast(msgspec.Struct, gc=False):
+    """The most that writes which are not applied yet add to a key."""
+
+    source: bytes | None = None  # the key that will be renamed to this one
+    size: int = 0
+    entries: int = 0
+    largest: int = 0  # the bytes of one entry
+    widest: int = 0  # the names and values of one entry
+    groups: int = 0  # created or set back
+    pending: int = 0
+
+    def merge(self, other: Forecast) -> None:
+        for field in self.__struct_fields__[1:]:
+            setattr(self, field, max(getattr(self, field), getattr(other, field)))
+
+
+class Expected(msgspec.Struct, gc=False):
+    """What a command will find: what is stored under `name`, and what is `coming`."""
+
+    name: bytes
+    size: int
+    channel: Channel | None
+    groups: dict[bytes, Group]
+    coming: Forecast
+
+
+class Estimate:
+    """The work of a sequence of commands.
+
+    The route's estimate `is_cautious`: too high a figure only delays a write there, where it would refuse a script.
+    """
+
+    def __init__(self, keyspace_of: KeyspaceOf, now_ms: int = 0, *, is_cautious: bool = False) -> None:
+        self.keyspace_of = keyspace_of
+        self.now_ms = now_ms
+        self.is_cautious = is_cautious
+        self.unit_bytes = limits.COPIED_BYTES_OF_WRITE * (1 if is_cautious else 2)  # a transaction may copy 32 MiB
+        self.work = 0
+        self.stored_work = 0  # the part of `work` that is due to stored data
+        self.ahead: list[Command] = []  # earlier commands; their growth is noted only when somebody asks
+        self.forecasts: defaultdict[bytes, Forecast] = defaultdict(Forecast)
+
+    def add(self, commands: Iterable[Command]) -> bool:
+        """False if the work is more than a transaction may have. From then on, stored data is not looked at."""
+        for command in commands:
+            facts, weigh = FACTS[type(command)], WORK.get(type(command))
+            self.work += 1 if facts.work is None else facts.work(command)
+            if weigh is not None and self.work <= limits.TRANSACTION_WORK_MAX:
+                work = weigh(self, command)
+                self.work += work
+                self.stored_work += work
+            if type(command) is not Transaction:  # whose commands were added one by one
+                self.ahead.append(command)
+        return self.work <= limits.TRANSACTION_WORK_MAX
+
+    def expect(self, name: bytes) -> Expected:
+        ahead, self.ahead = self.ahead, []
+        for command in ahead:
+            for each in command.commands if type(command) is Transaction else (command,):
+                if type(each) in GROWTH:
+                    GROWTH[type(each)](self, each)
+        space, coming = self.keyspace_of(name), self.forecasts[name]
+        if coming.source is not None and space.find(coming.source) is not None:
+            name = coming.source
+        key, channel = space.find(name), space.store.get(name)
+        if isinstance(key, StreamKey) and channel is not None:
+            return Expected(name, channel.retained_bytes, channel, key.groups, coming)
+        return Expected(name, key.size if isinstance(key, StringKey) else 0, channel, {}, coming)
