@@ -68,7 +68,7 @@ class DurableCursor(NamedTuple):
     place: DurablePlace | None
 
 
-@command("", log=48)
+@command("", log=48, is_followed=True)
 class DurableSave(NamedTuple):
     """Saves many cursors at once. Reply: how many cursors there are."""
 

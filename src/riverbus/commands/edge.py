@@ -27,7 +27,7 @@ class Attendee(NamedTuple):
     hooks: Count = 0
 
 
-@command("", log=97, work=lambda it: 1 + len(it.come) + len(it.gone))
+@command("", log=97, work=lambda it: 1 + len(it.come) + len(it.gone), is_followed=True)
 class Attend(NamedTuple):
     """Members have come to one life of a node, or left it (core/state/attendance.py).
 
@@ -39,7 +39,7 @@ class Attend(NamedTuple):
     gone: tuple[tuple[Name, Name], ...] = ()  # channel and member
 
 
-@command("", log=98)
+@command("", log=98, is_followed=True)
 class Dismiss(NamedTuple):
     """All pages of a user must go, on whatever node. `user` is the user's own channel. Reply: 1."""
 
@@ -54,7 +54,7 @@ class Hook(NamedTuple):
     more: Value = b"{}"
 
 
-@command("", log=99, work=lambda it: 1 + len(it.hooks) // 2)
+@command("", log=99, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
 class QueueHooks(NamedTuple):
     """Queues hooks for events that a node has seen. Reply: how many wait."""
 
@@ -68,7 +68,7 @@ class HooksSent(NamedTuple):
     numbers: tuple[Count, ...]
 
 
-@command("", log=120, work=lambda it: 1 + len(it.hooks) // 2)
+@command("", log=120, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
 class HooksSeen(NamedTuple):
     """Like `QueueHooks`, but it may be written again: each life of a node numbers these, and each number counts once.
 
@@ -80,7 +80,7 @@ class HooksSeen(NamedTuple):
     hooks: tuple[Hook, ...]
 
 
-@command("", log=121, work=lambda it: 1 + len(it.counts) // 2)
+@command("", log=121, work=lambda it: 1 + len(it.counts) // 2, is_followed=True)
 class CountSubscribers(NamedTuple):
     """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
@@ -119,7 +119,7 @@ class PagesAt(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=125, work=lambda it: 1 + len(it.pages))
+@command("", log=125, work=lambda it: 1 + len(it.pages), is_followed=True)
 class PagesLost(NamedTuple):
     """A life of a node is over, and these were its pages. Reply: how many of them have no other node yet."""
 

@@ -53,6 +53,7 @@ class Facts:
     needs_no_auth: bool
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
+    is_followed: bool  # every node acts on it once it is applied (core/sessions/applied.py)
     cost_us: int  # what it is charged to the turn's budget (core/run_queue.py)
     work: Callable[[Any], int] | None  # to apply it, in small writes (core/state/keys/estimate.py). None: one
 
@@ -74,6 +75,7 @@ def command(
     needs_no_auth: bool = False,
     is_for_subscribers: bool = False,
     is_immediate: bool = False,
+    is_followed: bool = False,
     cost_us: int = 5,
     work: Callable[[Any], int] | None = None,
 ) -> Callable[[Noun], Noun]:
@@ -93,7 +95,7 @@ def command(
         else:
             assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
             subjects_of = nothing
-        flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, cost_us
+        flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, is_followed, cost_us
         FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, *flags, work or _work_by_items(noun))
         return noun
 

@@ -31,7 +31,7 @@ class ConfigSet(NamedTuple):
     settings: tuple[tuple[bytes, bytes], ...]
 
 
-@command("", log=102)
+@command("", log=102, is_followed=True)
 class SettingsChange(NamedTuple):
     """CONFIG SET, for all nodes, on shard 0. A node ignores a setting that it does not know. Reply: Status OK."""
 

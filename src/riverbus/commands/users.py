@@ -76,7 +76,7 @@ class AclDryRun(NamedTuple):
 # --- replicated -------------------------------------------------------------------------------------------------------
 
 
-@command("acl|setuser", Order.WRITE, log=45)
+@command("acl|setuser", Order.WRITE, log=45, is_followed=True)
 class AclSetUser(NamedTuple):
     """ACL SETUSER, on shard 0. The rules are in order. Passwords are digests with `#` or `!`, not text."""
 
@@ -84,7 +84,7 @@ class AclSetUser(NamedTuple):
     rules: tuple[Value, ...]
 
 
-@command("acl|deluser", Order.WRITE, log=46, frees_space=True)
+@command("acl|deluser", Order.WRITE, log=46, frees_space=True, is_followed=True)
 class AclDelUser(NamedTuple):
     """ACL DELUSER, on shard 0. Reply: how many of the users existed."""
 

@@ -122,7 +122,8 @@ class Route:
         """Stored data adds at most enough for the write to get an entry of its own."""
         if (estimate := self._estimate) is None:
             estimate = self._estimate = Estimate(lambda _: self._machine().keyspace, is_cautious=True)
-            estimate.ahead = [each for some in (*self._flying.values(), *self._queue) for each in some.commands]
+            estimate.ahead = [each for batch in self._flying.values() for each in batch.commands]
+            estimate.ahead += [each for queued in self._queue for each in queued.commands]
             self._estimate_until = write
         estimate.work = estimate.stored_work = 0
         estimate.add(write.commands)

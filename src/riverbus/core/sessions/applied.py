@@ -11,16 +11,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus.commands import (
+    FACTS,
     AclDelUser,
     AclSetUser,
-    Attend,
     Command,
-    CountSubscribers,
-    Dismiss,
     DurableSave,
-    HooksSeen,
-    PagesLost,
-    QueueHooks,
     SettingsChange,
     split_name,
 )
@@ -35,8 +30,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.settings import NodeSettings
 
 
-_OF_PAGES = (Attend, CountSubscribers, Dismiss, HooksSeen, PagesLost, QueueHooks)
-_FOLLOWED = frozenset((*_OF_PAGES, AclDelUser, AclSetUser, DurableSave, SettingsChange))
+_FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
 
 
 class PagesOfNode(Protocol):
@@ -89,12 +83,12 @@ class Applied:
     def _follow(self, command: Command, outcome: object) -> None:
         if type(command) is DurableSave:
             self._durable.on_saves_applied(command)
-        elif type(command) in _OF_PAGES and self.pages is not None:
-            self.pages.on_write(command, outcome)
         elif type(command) in (AclSetUser, AclDelUser):
             self._users.is_stale = True
         elif type(command) is SettingsChange:
             self._settings.follow(dict(command.settings))
+        elif type(command) in _FOLLOWED and self.pages is not None:
+            self.pages.on_write(command, outcome)
 
     def _notify(self, events: Sequence[Event]) -> None:
         flags = self._settings.event_flags

@@ -9,7 +9,7 @@ from riverbus import commands
 from riverbus.commands import Command
 from riverbus.limits import REPEATS_MAX
 from riverbus.messages import MessageId
-from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row
+from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -70,16 +70,8 @@ def _group_options(args: list[bytes], *, is_create: bool) -> tuple[bool, int | N
     return mkstream, entries_read
 
 
-def parse_xgroup_destroy(args: list[bytes]) -> Command:
-    return commands.XGroupDestroy(checked_channel(args[2]), checked_channel(args[3]))
-
-
 def parse_xgroup_createconsumer(args: list[bytes]) -> Command:
     return commands.XGroupCreateConsumer(*map(checked_channel, args[2:5]))
-
-
-def parse_xgroup_delconsumer(args: list[bytes]) -> Command:
-    return commands.XGroupDelConsumer(*map(checked_channel, args[2:5]))
 
 
 # --- reading and acknowledging ----------------------------------------------------------------------------------------
@@ -271,14 +263,6 @@ def parse_xautoclaim(args: list[bytes]) -> Command:
     return commands.XAutoClaim(key, group, consumer, min_idle_ms, start, limit, just_id)
 
 
-def parse_xinfo_groups(args: list[bytes]) -> Command:
-    return commands.XInfoGroups(checked_channel(args[2]))
-
-
-def parse_xinfo_consumers(args: list[bytes]) -> Command:
-    return commands.XInfoConsumers(checked_channel(args[2]), checked_channel(args[3]))
-
-
 # --- the rows of the command table ------------------------------------------------------------------------------------
 # fmt: off
 
@@ -291,11 +275,10 @@ GROUPS: list[CommandRow] = [
                 keys=SECOND, key_flags="RW insert"),
         _stream("xgroup|createconsumer", 5, "write denyoom", parse_xgroup_createconsumer, "6.2.0", "O(1)",
                 "Make a consumer.", "<key> <group> <consumer>", keys=SECOND, key_flags="RW insert"),
-        _stream("xgroup|delconsumer", 5, "write", parse_xgroup_delconsumer, "5.0.0",
-                "O(N) over what it has pending", "Delete a consumer and what it has pending.",
-                "<key> <group> <consumer>", keys=SECOND, key_flags="RW delete"),
-        _stream("xgroup|destroy", 4, "write", parse_xgroup_destroy, "5.0.0",
-                "O(N) over what is pending", "Delete a group.", "<key> <group>", keys=SECOND, key_flags="RW delete"),
+        row_of(_stream, commands.XGroupDelConsumer, "", "5.0.0", "O(N) over what it has pending",
+               "Delete a consumer and what it has pending.", key_flags="RW delete"),
+        row_of(_stream, commands.XGroupDestroy, "", "5.0.0", "O(N) over what is pending", "Delete a group.",
+               key_flags="RW delete"),
         _stream("xgroup|setid", -5, "write", parse_xgroup_setid, "5.0.0", "O(1)",
                 "Set where a group reads on.", "<key> <group> <id|$> [ENTRIESREAD <count>]",
                 keys=SECOND, key_flags="RW update"),
@@ -335,9 +318,7 @@ GROUPS: list[CommandRow] = [
 ]
 
 XINFO = [
-    _stream("xinfo|consumers", 4, "readonly", parse_xinfo_consumers, "5.0.0", "O(1)",
-            "A group's consumers.", "<key> <group>", keys=SECOND, key_flags="RO access",
-            tips="nondeterministic_output"),
-    _stream("xinfo|groups", 3, "readonly", parse_xinfo_groups, "5.0.0", "O(1)",
-            "A stream's groups.", "<key>", keys=SECOND, key_flags="RO access"),
+    row_of(_stream, commands.XInfoConsumers, "", "5.0.0", "O(1)", "A group's consumers.", key_flags="RO access",
+           tips="nondeterministic_output"),
+    row_of(_stream, commands.XInfoGroups, "", "5.0.0", "O(1)", "A stream's groups.", key_flags="RO access"),
 ]

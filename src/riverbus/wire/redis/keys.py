@@ -9,7 +9,7 @@ from riverbus import commands
 from riverbus.commands import Answered, Command
 from riverbus.limits import DATABASES
 from riverbus.messages import SEQ_MAX, ErrorReply
-from riverbus.wire.redis.makers import ALL, NO_CONTAINER, ONE, SECOND, always, container, row
+from riverbus.wire.redis.makers import NO_CONTAINER, ONE, SECOND, always, container, row, row_of
 from riverbus.wire.redis.parsing import (
     INT64_MAX,
     INT64_MIN,
@@ -32,26 +32,6 @@ SWAPDB_REFUSED = (
 )
 
 # --- keys -------------------------------------------------------------------------------------------------------------
-
-
-def parse_del(args: list[bytes]) -> Command:
-    return commands.Del(tuple(map(checked_channel, args[1:])))
-
-
-def parse_unlink(args: list[bytes]) -> Command:
-    return commands.Del(tuple(map(checked_channel, args[1:])), "unlink")
-
-
-def parse_exists(args: list[bytes]) -> Command:
-    return commands.Exists(tuple(map(checked_channel, args[1:])))
-
-
-def parse_touch(args: list[bytes]) -> Command:
-    return commands.Exists(tuple(map(checked_channel, args[1:])), "touch")
-
-
-def parse_type(args: list[bytes]) -> Command:
-    return commands.Type(checked_channel(args[1]))
 
 
 def parse_keys(args: list[bytes]) -> Command:
@@ -155,10 +135,6 @@ def parse_pexpiretime(args: list[bytes]) -> Command:
     return commands.Ttl(checked_channel(args[1]), False, True)
 
 
-def parse_persist(args: list[bytes]) -> Command:
-    return commands.Persist(checked_channel(args[1]))
-
-
 # --- the rows of the command table ------------------------------------------------------------------------------------
 # fmt: off
 
@@ -166,17 +142,15 @@ _key = partial(row, group="generic", categories="keyspace")
 _SUM = "request_policy:multi_shard response_policy:agg_sum"
 
 KEYS: list[CommandRow] = [
-    _key("del", -2, "write", parse_del, "1.0.0", "O(N) over the keys", "Delete keys.", "<key> [<key> ...]",
-         keys=ALL, key_flags="RM delete", tips=_SUM),
-    _key("unlink", -2, "write fast", parse_unlink, "4.0.0", "O(N) over the keys", "Delete keys.",
-         "<key> [<key> ...]", keys=ALL, key_flags="RM delete", tips=_SUM),
-    _key("exists", -2, "readonly fast", parse_exists, "1.0.0", "O(N) over the keys",
-         "How many of the keys there are.", "<key> [<key> ...]", keys=ALL, key_flags="RO", tips=_SUM),
-    _key("touch", -2, "readonly fast", parse_touch, "3.2.1", "O(N) over the keys",
-         "How many of the keys there are; no access times are kept.", "<key> [<key> ...]",
-         keys=ALL, key_flags="RO", tips=_SUM),
-    _key("type", 2, "readonly fast", parse_type, "1.0.0", "O(1)", "A key's type.", "<key>",
-         keys=ONE, key_flags="RO"),
+    row_of(_key, commands.Del, "", "1.0.0", "O(N) over the keys", "Delete keys.", key_flags="RM delete", tips=_SUM),
+    row_of(_key, commands.Del, "fast", "4.0.0", "O(N) over the keys", "Delete keys.", fixed={"command": "unlink"},
+           key_flags="RM delete", tips=_SUM),
+    row_of(_key, commands.Exists, "fast", "1.0.0", "O(N) over the keys", "How many of the keys there are.",
+           key_flags="RO", tips=_SUM),
+    row_of(_key, commands.Exists, "fast", "3.2.1", "O(N) over the keys",
+           "How many of the keys there are; no access times are kept.", fixed={"command": "touch"}, key_flags="RO",
+           tips=_SUM),
+    row_of(_key, commands.Type, "fast", "1.0.0", "O(1)", "A key's type.", key_flags="RO"),
     _key("keys", 2, "readonly", parse_keys, "1.0.0", "O(N) over all keys", "Keys that match.", "<pattern>",
          categories="keyspace dangerous", tips="request_policy:all_shards nondeterministic_output_order"),
     _key("scan", -2, "readonly", parse_scan, "2.8.0", "O(1) for each call", "All keys, step by step.",
@@ -233,6 +207,5 @@ KEYS: list[CommandRow] = [
             ("pexpiretime", parse_pexpiretime, "7.0.0", "", "When a key ends, in Unix milliseconds."),
         )
     ],
-    _key("persist", 2, "write fast", parse_persist, "2.2.0", "O(1)", "Let a key not end.", "<key>",
-         keys=ONE, key_flags="RW update"),
+    row_of(_key, commands.Persist, "fast", "2.2.0", "O(1)", "Let a key not end.", key_flags="RW update"),
 ]

@@ -5,11 +5,15 @@ row.py says what a row is. The rows of a family stand below its parsers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from itertools import takewhile
+from typing import Any, get_type_hints
 
-from riverbus.commands import Answered, Command
+from riverbus.commands import FACTS, Answered, Command, Order, name_of
+from riverbus.commands.bounds import I64, Name, Value
 from riverbus.wire.redis import introspection
+from riverbus.wire.redis.parsing import checked_body, checked_channel, integer, writable_key
 from riverbus.wire.redis.row import CommandRow, Parse
 
 ONE = (1, 1, 1)  # where the keys stand: (first, last, step)
@@ -17,6 +21,14 @@ SECOND = (2, 2, 1)
 ALL = (1, -1, 1)
 PER_ID = "O(1) for each id"
 RETURNED = "O(N) over the messages returned"
+
+# By the type of a field: the parser of its argument, and its word in a layout.
+_ARGUMENTS: dict[object, tuple[Callable[[bytes], object], str]] = {
+    Name: (checked_channel, "key"),
+    tuple[Name, ...]: (checked_channel, "keys"),
+    Value: (checked_body, "value"),
+    I64: (integer, ""),
+}
 
 
 def always(noun: Command) -> Parse:
@@ -64,6 +76,36 @@ def row(
         layout=layout,
         tips=tuple(tips.split()),
     )
+
+
+def row_of(
+    family: Callable[..., CommandRow], noun: Any, flags: str, *docs: str, fixed: Mapping[str, object] = {}, **more: str
+) -> CommandRow:
+    """The row of a command whose arguments are its required fields: a key and what follows it, or only `keys`.
+
+    Name, arity, parser, usage, key positions, layout and the flag `write` or `readonly` follow from the type. `docs`
+    are since, complexity and summary. `fixed` gives fields that the name decides. With `denyoom` it may create its key.
+    """
+    fields = [field for field in noun._fields if field not in noun._field_defaults and field not in fixed]
+    hints = get_type_hints(noun, include_extras=True)
+    parsers, words = zip(*[_ARGUMENTS[hints[field]] for field in fields], strict=True)
+    if "denyoom" in flags:
+        parsers = (writable_key, *parsers[1:])
+    name = name_of(noun(*fields, **fixed))
+    first, is_variadic = 1 + name.count("|"), fields == ["keys"]
+
+    def parse(args: list[bytes]) -> Any:
+        if is_variadic:
+            return noun(tuple(map(parsers[0], args[first:])), **fixed)
+        return noun(*[read(arg) for read, arg in zip(parsers, args[first:], strict=True)], **fixed)
+
+    if is_variadic:
+        arity, last, usage = -first - 1, -1, "<key> [<key> ...]"
+    else:
+        arity, last, usage = first + len(fields), first, " ".join(f"<{field}>" for field in ("key", *fields[1:]))
+    flags = f"{'write' if FACTS[noun].order is Order.WRITE else 'readonly'} {flags}"
+    layout = " ".join(takewhile(bool, words)) if first == 1 else None
+    return family(name, arity, flags, parse, *docs, usage, keys=(first, last, 1), layout=layout, **more)
 
 
 def container(one: CommandRow, help_categories: str, subcommands: Iterable[CommandRow]) -> CommandRow:

@@ -10,7 +10,7 @@ from riverbus.commands.fields import encode_fields
 from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX
 from riverbus.messages import ID_MIN, XADD, MessageId
 from riverbus.wire.redis.groups import XINFO
-from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row
+from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row, row_of
 from riverbus.wire.redis.parsing import (
     REFERENCES,
     SYNTAX_ERROR,
@@ -234,10 +234,6 @@ def _xrange(args: list[bytes], start: bytes, stop: bytes, *, reverse: bool) -> C
     return commands.XRange(checked_channel(args[1]), first, last, limit, reverse)
 
 
-def parse_xlen(args: list[bytes]) -> Command:
-    return commands.XLen(checked_channel(args[1]))
-
-
 def parse_xread(args: list[bytes]) -> Command:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"""
     limit = block_ms = None
@@ -308,8 +304,7 @@ STREAMS: list[CommandRow] = [
             "<key> [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO <producer>|IDMP <producer> <id>] "
             "[MAXLEN|MINID [=|~] <threshold> [LIMIT <count>]] <*|id> <field> <value> [<field> <value> ...]",
             keys=ONE, key_flags="RW update", tips="nondeterministic_output", layout="key ..* fields"),
-    _stream("xlen", 2, "readonly fast", parse_xlen, "5.0.0", "O(1)",
-            "How many messages of a channel are kept.", "<key>", keys=ONE, key_flags="RO"),
+    row_of(_stream, commands.XLen, "fast", "5.0.0", "O(1)", "How many messages of a channel are kept.", key_flags="RO"),
     _stream("xrange", -4, "readonly", parse_xrange, "5.0.0", RETURNED,
             "Messages of a channel between two ids.", "<key> <start> <end> [COUNT <count>]",
             keys=ONE, key_flags="RO access"),

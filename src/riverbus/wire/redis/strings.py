@@ -6,7 +6,7 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Command
-from riverbus.wire.redis.makers import ALL, ONE, row
+from riverbus.wire.redis.makers import ONE, row, row_of
 from riverbus.wire.redis.parsing import (
     INT64_MAX,
     INT64_MIN,
@@ -69,22 +69,6 @@ def parse_psetex(args: list[bytes]) -> Command:
     return commands.SetString(writable_key(args[1]), checked_body(args[3]), expire_ms, command="psetex")
 
 
-def parse_setnx(args: list[bytes]) -> Command:
-    return commands.SetString(writable_key(args[1]), checked_body(args[2]), nx=True, command="setnx")
-
-
-def parse_get(args: list[bytes]) -> Command:
-    return commands.GetString(checked_channel(args[1]))
-
-
-def parse_getset(args: list[bytes]) -> Command:
-    return commands.SetString(writable_key(args[1]), checked_body(args[2]), get=True, command="getset")
-
-
-def parse_mget(args: list[bytes]) -> Command:
-    return commands.MGet(tuple(map(checked_channel, args[1:])))
-
-
 def parse_mset(args: list[bytes]) -> Command:
     """MSET key value [key value ...], MSETNX"""
     command = args[0].lower().decode()
@@ -109,22 +93,6 @@ def parse_incrbyfloat(args: list[bytes]) -> Command:
     return commands.IncreaseFloat(writable_key(args[1]), args[2])
 
 
-def parse_append(args: list[bytes]) -> Command:
-    return commands.Append(writable_key(args[1]), checked_body(args[2]))
-
-
-def parse_strlen(args: list[bytes]) -> Command:
-    return commands.StrLen(checked_channel(args[1]))
-
-
-def parse_getrange(args: list[bytes]) -> Command:
-    return commands.GetRange(checked_channel(args[1]), integer(args[2]), integer(args[3]))
-
-
-def parse_getdel(args: list[bytes]) -> Command:
-    return commands.GetDel(checked_channel(args[1]))
-
-
 def parse_getex(args: list[bytes]) -> Command:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
     given = dict(options_of(args[2:], _EXPIRY, (b"PERSIST",)))
@@ -147,14 +115,13 @@ STRINGS: list[CommandRow] = [
             "<key> <seconds> <value>", keys=ONE, key_flags="OW update", layout="key _ value"),
     _string("psetex", 4, "write denyoom", parse_psetex, "2.6.0", "O(1)", "SET with PX.",
             "<key> <milliseconds> <value>", keys=ONE, key_flags="OW update", layout="key _ value"),
-    _string("setnx", 3, "write denyoom fast", parse_setnx, "1.0.0", "O(1)", "SET with NX.",
-            "<key> <value>", keys=ONE, key_flags="OW insert", layout="key value"),
-    _string("get", 2, "readonly fast", parse_get, "1.0.0", "O(1)", "A string.", "<key>",
-            keys=ONE, key_flags="RO access"),
-    _string("getset", 3, "write denyoom fast", parse_getset, "1.0.0", "O(1)", "SET that answers with the old value.",
-            "<key> <value>", keys=ONE, key_flags="RW access update", layout="key value"),
-    _string("mget", -2, "readonly fast", parse_mget, "1.0.0", "O(N) over the keys", "Several strings.",
-            "<key> [<key> ...]", keys=ALL, key_flags="RO access", tips="request_policy:multi_shard"),
+    row_of(_string, commands.SetString, "denyoom fast", "1.0.0", "O(1)", "SET with NX.",
+           fixed={"nx": True, "command": "setnx"}, key_flags="OW insert"),
+    row_of(_string, commands.GetString, "fast", "1.0.0", "O(1)", "A string.", key_flags="RO access"),
+    row_of(_string, commands.SetString, "denyoom fast", "1.0.0", "O(1)", "SET that answers with the old value.",
+           fixed={"get": True, "command": "getset"}, key_flags="RW access update"),
+    row_of(_string, commands.MGet, "fast", "1.0.0", "O(N) over the keys", "Several strings.", key_flags="RO access",
+           tips="request_policy:multi_shard"),
     _string("mset", -3, "write denyoom", parse_mset, "1.0.1", "O(N) over the keys", "Set several strings.",
             "<key> <value> [<key> <value> ...]", keys=(1, -1, 2), key_flags="OW update",
             tips="request_policy:multi_shard response_policy:all_succeeded"),
@@ -173,14 +140,13 @@ STRINGS: list[CommandRow] = [
     ],
     _string("incrbyfloat", 3, "write denyoom fast", parse_incrbyfloat, "2.6.0", "O(1)", "Add a number with decimals.",
             "<key> <increment>", keys=ONE, key_flags="RW access update"),
-    _string("append", 3, "write denyoom fast", parse_append, "2.0.0", "O(N) over the string's bytes",
-            "Add to the end of a string.", "<key> <value>", keys=ONE, key_flags="RW insert", layout="key value"),
-    _string("getdel", 2, "write fast", parse_getdel, "6.2.0", "O(1)", "A string, which is deleted.", "<key>",
-            keys=ONE, key_flags="RW access delete"),
+    row_of(_string, commands.Append, "denyoom fast", "2.0.0", "O(N) over the string's bytes",
+           "Add to the end of a string.", key_flags="RW insert"),
+    row_of(_string, commands.GetDel, "fast", "6.2.0", "O(1)", "A string, which is deleted.",
+           key_flags="RW access delete"),
     _string("getex", -2, "write fast", parse_getex, "6.2.0", "O(1)", "A string, whose end is set.",
             "<key> [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|PERSIST]", keys=ONE, key_flags="RW access update"),
-    _string("getrange", 4, "readonly", parse_getrange, "2.4.0", "O(N) over the bytes", "A part of a string.",
-            "<key> <start> <end>", keys=ONE, key_flags="RO access"),
-    _string("strlen", 2, "readonly fast", parse_strlen, "2.2.0", "O(1)", "A string's length.", "<key>",
-            keys=ONE, key_flags="RO"),
+    row_of(_string, commands.GetRange, "", "2.4.0", "O(N) over the bytes", "A part of a string.",
+           key_flags="RO access"),
+    row_of(_string, commands.StrLen, "fast", "2.2.0", "O(1)", "A string's length.", key_flags="RO"),
 ]
