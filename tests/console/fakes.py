@@ -1,4 +1,4 @@
-"""A node without Raft that tells about the console's topics."""
+"""A `FakeNode` that tells about the console's topics."""
 
 from __future__ import annotations
 

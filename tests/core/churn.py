@@ -3,68 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
-from riverbus._native import Log
-from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.shard import Settings
-from riverbus.core.engine import Engine
-from riverbus.core.ports import SnapshotFile
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.sessions.session import Session
 from riverbus.limits import MIB, TICK_S
 from riverbus.sim.open_access import OpenAccess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import RedisProtocol
+from tests.core.lone_node import LoneNode
 from tests.faults.churn import request
 
 RESP2, RESP3 = Resp2Encoder(), Resp3Encoder()
 TURN_S = 0.02
-START_MS = 1_700_000_000_000
-
-
-class _NoLinks:
-    def send(self, peer: int, message: object) -> None:
-        raise AssertionError("a node of one has no peers")
-
-    def flush(self) -> None: ...
-
-    def is_up(self, peer: int) -> bool:
-        return False
-
-    def backlog_bytes(self, peer: int) -> int:
-        return 0
-
-
-class _Snapshots:
-    """Keeps nothing but how many slices there were. What is committed is so at the next turn."""
-
-    backlog_bytes = 0
-
-    def __init__(self) -> None:
-        self.slices = 0
-        self.committed: list[Callable[[str | None], None]] = []
-
-    def create(self, shard: int, index: int) -> SnapshotFile:
-        return self
-
-    def write(self, framed_slice: bytes) -> None:
-        self.slices += 1
-
-    def commit(self, done: Callable[[str | None], None]) -> None:
-        self.committed.append(done)
-
-    def abort(self) -> None: ...
-
-    def indexes(self, shard: int) -> list[int]:
-        return []
-
-    def read(self, shard: int, index: int) -> Iterator[bytes]:
-        raise FileNotFoundError
-
-    def delete(self, shard: int, index: int) -> None: ...
-
-    def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> None: ...
 
 
 class _Output:
@@ -105,42 +56,23 @@ class Client:
             self.session.handle(self._protocol.receive_data(b""))
 
 
-class Node:
+class Node(LoneNode):
     """`turn` is one turn of the loop, TURN_S long."""
 
     def __init__(
         self, age_ms: int, snapshot_log_s: float, shards: int = 1, touch: Callable[[], None] = lambda: None
     ) -> None:
-        self.now = 700.0
+        rules = Rules((ChannelRule(age_ms=age_ms),))
+        super().__init__(
+            rules, shards, OpenAccess({}), touch=touch, snapshot_log_bytes=64 * MIB, snapshot_log_s=snapshot_log_s
+        )
         self.counts = Counter[str]()
-        self.snapshots = _Snapshots()
         self.snapshots_at_once = 0  # being made in one turn, at most
         self._ticks_due = self.now
-        rules = Rules((ChannelRule(age_ms=age_ms),))
-        settings = Settings(
-            members=Members.founding(1, (1,)),
-            shards=shards,
-            rules=rules,
-            snapshot_log_bytes=64 * MIB,
-            snapshot_log_s=snapshot_log_s,
-            origin=1,
-            seed=1,
-        )
-        self.log = Log.in_memory(0)
-        self.engine = Engine(settings, self.log, _NoLinks(), self.snapshots, OpenAccess({}), touch)
-        self._begin()
-        for shard in self.engine.shards:
-            shard.replica.raft.campaign()
-            shard.replica.advance()
-        while self.engine.unready():
-            self.turn()
-
-    def _begin(self) -> None:
-        self.engine.begin_turn(self.now, START_MS + int(self.now * 1000))
+        self.turn()
 
     def turn(self, inputs: Callable[[], None] = lambda: None) -> None:
         engine = self.engine
-        self._begin()
         inputs()
         if self.now >= self._ticks_due:
             self._ticks_due += TICK_S
@@ -148,8 +80,7 @@ class Node:
         busy = sum(shard.keeper.is_busy for shard in engine.shards)
         self.snapshots_at_once = max(self.snapshots_at_once, busy)
         self._end_turn()
-        self.log.sync()
-        engine.on_log()
+        self.sync_log()
         self._end_turn()
         committed, self.snapshots.committed = self.snapshots.committed, []
         for done in committed:

@@ -1,4 +1,4 @@
-"""What most tests of sessions begin with: a node without Raft, and a client that is connected to it."""
+"""What most tests of sessions begin with: a `FakeNode`, and a client that is connected to it."""
 
 from __future__ import annotations
 

@@ -1,55 +1,42 @@
-"""A node without Raft: the `Backend` that sessions run on in tests, with real shards, sessions and encoders.
+"""The real engine of one node in a fake world, where a test decides in which order things happen.
 
-Publishes wait until `commit`, reads until `release_reads`, questions until `release_questions`: a test decides in which
-order things happen; `settle` lets all of it happen. A `FakeClient` is a session with its output, and reads what it gets
-with hiredis, as clients do.
+Writes wait until `commit`, reads until `release_reads`, questions until `release_questions`; `settle` lets all of it
+happen. A `FakeClient` is a session with its output, and reads what it gets with hiredis, as clients do.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import hiredis
 
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
-from riverbus.core.handlers.table import HANDLERS
-from riverbus.core.health import data_status, sessions_status
+from riverbus.core.consensus.route import Route
+from riverbus.core.engine import Engine
 from riverbus.core.levels import LEVEL
-from riverbus.core.local.groups import Groups
-from riverbus.core.local.state import LocalState
 from riverbus.core.ports import Done, NodeAddress, Topology
 from riverbus.core.relay import Relayer
-from riverbus.core.rules import NONE, Rules
-from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.batches import results_of
-from riverbus.core.state.entries import encode_batch, encode_entry
+from riverbus.core.rules import Rules
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.status import Status
-from riverbus.core.writes import Write, hand_out, split, split_by_shard
-from riverbus.messages import BusError, Kind, NotAccepted
+from riverbus.core.writes import Write, split
+from riverbus.limits import COMMAND_DEADLINE_S
+from riverbus.messages import BusError, Kind
+from riverbus.runtime.embedded.node import NoLinks
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import ROWS, noun_of
 from riverbus.wire.redis.users import categories_of
-from tests.core.state.batches import BatchBuilder
-from tests.core.state.shard import machine_at
+from tests.core.lone_node import LoneNode
 
 RESP2 = Resp2Encoder()
 RESP3 = Resp3Encoder()
 START_MS = 1_000_000
 CATEGORIES = categories_of(ROWS)
-
-
-class FakeTimer:
-    def __init__(self, callback: Callable[[], None]) -> None:
-        self.callback: Callable[[], None] | None = callback
-
-    def cancel(self) -> None:
-        self.callback = None
 
 
 class FakeOutput:
@@ -133,127 +120,92 @@ class FakeAccess:
         return self._node.settings
 
 
-class FakeNode:
-    """The backend, its sessions, and the world around them in one. `peers` are asked PUBSUB's questions."""
+class _RelayLinks(NoLinks):
+    """Takes relayed messages to `FakeNode.peers`."""
+
+    def send(self, peer: FakeNode, message) -> None:
+        peer.engine.on_messages(2, [message])
+
+    def is_up(self, peer: FakeNode) -> bool:
+        return True
+
+
+class FakeNode(LoneNode):
+    """Holds writes in front of their routes, and reads in front of their barriers. Other attributes are the engine's.
+
+    There are no ticks, so nothing that is held times out. The cluster is pretended: `peers` get questions and relayed
+    messages, but have logs of their own. A name's shard is the sum of its bytes, so `a` and `b` are in different ones.
+    """
+
+    start_ms = START_MS
 
     def __init__(self, rules: Rules | None = None, shards: int = 1, level: int = LEVEL) -> None:
-        self.history = self.local = LocalState(shards, self.shard_of, self.time_ms)
-        self.query, self.view = self.local.query, self.local.view
-        self.machines = [machine_at(level, rules or Rules()) for _ in range(shards)]
-        self.queues: list[list[Write]] = [[] for _ in range(shards)]
-        self.now = 100.0
         self.users: dict[str, bytes] = {}
         self.accounts = FakeAccess(self)
         self.password_checks: list[Callable[[], None]] = []
         self.is_slow_to_check = False  # then they wait for `release_passwords`
         self.settings: dict[str, str] = {"riverbus-version": "test"}
         self.peers: list[FakeNode] = []
-        self.refusal: BusError | None = None  # of all publishes and reads
-        self.full_shards = self.view.full_shards
-        self.waiting_reads: list[Done] = []
-        self.questions: list[tuple[bytes, Callable[[list[bytes]], None]]] = []
-        self.timers: list[tuple[float, int, FakeTimer]] = []
-        self.timer_count = 0
-        self.abandoned = 0
+        self.refusal: BusError | None = None  # of all writes and reads
         self.is_leader = True  # of all shards
         self.nodes = [NodeAddress(1, "127.0.0.1", 6380)]
         self.leaders = [1] * shards
-        self.has_erased_on_disk = False
-        self.registry = Registry(self, HANDLERS, self.local)
-        self.registry.topics.add("groups", Groups(self, self.local).tell)
+        super().__init__(rules or Rules(), shards, self.accounts, level)
 
-    machines = property(lambda self: self.local.machines, lambda self, machines: self.local.attach(machines))
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "engine"), name)
 
-    # --- Backend ----------------------------------------------------------------------------------------------------
+    # --- where the engine is held -----------------------------------------------------------------------------------
 
-    def submit(self, write: Write) -> None:
-        if write.ack == NONE:
-            Relayer(None, SimpleNamespace(peers=()), self.registry).publish(write)
-            for peer in self.peers:
-                Relayer(None, SimpleNamespace(peers=()), peer.registry).publish(Write(write.commands, lambda _: None))
-        elif self.refusal is not None:
+    def _open_engine(self, settings) -> Engine:
+        shard_map = SimpleNamespace(shard_of=lambda name: sum(plain_name(name)) % settings.shards)
+        with patch("riverbus.core.engine.ShardMap", lambda _: shard_map):
+            engine = super()._open_engine(settings)
+        self.queues: list[list[Write]] = [[] for _ in engine.shards]  # a write for each command
+        self.waiting_reads: list[Callable[[], None]] = []
+        self.questions: list[tuple[bytes, Callable[[list[bytes]], None]]] = []
+        for shard in engine.shards:
+            shard.route.submit = partial(self._hold_write, shard.number)
+        engine.fresh_shards = self._hold_read
+        engine.ask_peers = lambda question, done: self.questions.append((question, done))
+        engine.leads = lambda _: self.is_leader
+        engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)
+        engine.relayer = Relayer(_RelayLinks(), self, engine.registry)
+        engine.upkeep.retention.on_leader = lambda _: None  # shards keep equal budgets: it takes ticks to share one
+        return engine
+
+    def _hold_write(self, shard: int, write: Write, deadline: float) -> bool:
+        if self.refusal is not None:
             write.fail(self.refusal)
         else:
-            for shard, part in split_by_shard(write, self.shard_of).items():
-                self.queues[shard] += split(part, range(len(part.commands))).values()
+            self.queues[shard] += split(write, range(len(write.commands))).values()
+        return False  # so no group commit lingers for it
 
-    def fresh_shards(self, numbers: Sequence[int], done: Done) -> None:
+    def _hold_read(self, shards, done: Done) -> None:
         if self.refusal is not None:
             done(self.refusal)
         else:
-            self.waiting_reads.append(done)
-
-    def machine(self, channel: bytes) -> StateMachine:
-        return self.machines[self.shard_of(channel)]
-
-    def shard_of(self, channel: bytes) -> int:
-        return sum(plain_name(channel)) % len(self.machines)
-
-    def leads(self, shard: int) -> bool:
-        return self.is_leader
-
-    def topology(self) -> Topology:
-        return Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)
-
-    def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
-        self.questions.append((question, done))
-
-    def time(self) -> float:
-        return self.now
-
-    def wall_ms(self) -> int:
-        return START_MS + int(self.now * 1000)
-
-    def time_ms(self, shard: int) -> int:
-        return self.wall_ms()
-
-    def schedule(self, at: float, callback: Callable[[], None]) -> FakeTimer:
-        timer = FakeTimer(callback)
-        self.timer_count += 1
-        heapq.heappush(self.timers, (at, self.timer_count, timer))
-        return timer
-
-    def status(self) -> Status:
-        return Status(
-            node=1,
-            nodes=1 + len(self.peers),
-            ready=True,
-            erased_on_disk=self.has_erased_on_disk,
-            sessions=sessions_status(self.registry),
-            data=data_status(self.machines),
-        )
-
-    def access(self) -> FakeAccess:
-        return self.accounts
+            self.waiting_reads.append(partial(Engine.fresh_shards, self.engine, list(shards), done))
 
     # --- what a test lets happen ------------------------------------------------------------------------------------
 
     def commit(self, shard: int | None = None, most: int = 1_000_000) -> None:
-        """Apply one entry of the shard (or one of each) with the oldest `most` publishes that wait for it."""
-        for number in range(len(self.machines)) if shard is None else [shard]:
-            taken, self.queues[number] = self.queues[number][:most], self.queues[number][most:]
-            self._apply(number, taken)
+        """Commits the oldest `most` writes of the shard (or of each), or else an empty entry. The turn goes on.
 
-    def _apply(self, shard: int, taken: list[Write]) -> None:
-        """As Route and Engine do it: replies first, then deliveries."""
-        writes = []
-        for write in taken:
-            if write.client is not None and write.client.is_closed:
-                self.abandoned += 1
-                write.fail(NotAccepted("abandoned"))
-            else:
-                writes.append(write)
-        machine, sessions = self.machines[shard], self.registry
-        commands = [command for write in writes for command in write.commands]
-        applied = machine.apply(
-            machine.applied_index + 1,
-            encode_entry(self.wall_ms(), [encode_batch(1, 1, commands)]),
-            sessions.applied.wants_events,
-        )
-        self.local.push_view(shard)
-        hand_out(writes, *results_of(applied.results[0], commands, sessions.fanout), sessions.counters)
-        sessions.applied.on_batch(applied.results[0])
-        sessions.applied.on_entry(applied)
+        What is too much for one turn follows in the next ones.
+        """
+        engine = self.engine
+        for each in engine.shards if shard is None else [engine.shards[shard]]:
+            queue = self.queues[each.number]
+            taken, self.queues[each.number] = queue[:most], queue[most:]
+            for write in taken:
+                Route.submit(each.route, write, self.now + COMMAND_DEADLINE_S)
+            if not taken:
+                each.replica.want_clock_entry()
+            engine.mark(each.number)
+            engine.turns.end()
+            engine.flushed_batch = self.log.flush()
+            self.sync_log()
 
     def release_passwords(self) -> None:
         checks, self.password_checks = self.password_checks, []
@@ -262,8 +214,10 @@ class FakeNode:
 
     def release_reads(self) -> None:
         reads, self.waiting_reads = self.waiting_reads, []
-        for done in reads:
-            done(None)
+        for read in reads:
+            read()
+        if reads:
+            self.engine.turns.end()
 
     def release_questions(self) -> None:
         questions, self.questions = self.questions, []
@@ -281,29 +235,26 @@ class FakeNode:
         self.end_turn()
 
     def fire_timers(self) -> None:
-        due = []
-        while self.timers and self.timers[0][0] <= self.now:
-            due.append(heapq.heappop(self.timers)[2])
-        for timer in due:
-            if timer.callback is not None:
-                timer.callback()
+        self.engine.timers.fire()
+
+    def run_engine(self) -> None:
+        """The end of a turn, up to where the sockets are written."""
+        self.sync_log()
+        self.engine.end_turn()
+        self.begin_turn()
 
     def end_turn(self) -> None:
-        self.registry.end_turn()
+        self.run_engine()
         self.registry.flush()
         self.registry.invariants()
+        self.engine.invariants()
 
     @property
     def is_busy(self) -> bool:
-        is_due = any(at <= self.now and timer.callback is not None for at, _, timer in self.timers)
-        return bool(
-            any(self.queues)
-            or self.waiting_reads
-            or self.questions
-            or self.registry.dirty
-            or self.registry.receivers
-            or is_due
-        )
+        registry, due_at = self.engine.registry, self.engine.timers.next_at()
+        is_held = any(self.queues) or self.waiting_reads or self.questions
+        is_due = due_at is not None and due_at <= self.now
+        return bool(is_held or is_due or registry.dirty or registry.receivers or self.has_log_work)
 
     def settle(self) -> None:
         """Turn after turn, until nothing but a client or the clock can bring more."""
@@ -320,11 +271,16 @@ class FakeNode:
 
     def finish_upgrade(self) -> None:
         """Raises the shards to the newest level, by an entry in their logs."""
-        for machine in self.machines:
-            builder = BatchBuilder(1)
-            builder.add_write(LevelSet(LEVEL))
-            machine.apply(machine.applied_index + 1, encode_entry(START_MS, [builder.finish(1)]))
-        self.local.attach(self.machines)
+        for shard, queue in enumerate(self.queues):
+            queue.insert(0, Write([LevelSet(LEVEL)], lambda _: None))
+            self.commit(shard, most=1)
+
+    def replace_state(self, shard: int, machine: StateMachine) -> None:
+        """The shard jumps to another state, as by a snapshot. The log stays, so `restart` would undo it."""
+        replica = self.engine.shards[shard].replica
+        machine.applied_index = replica.applied_index
+        old, replica.machine = replica.machine, machine
+        self.engine.on_rewound(replica, old)
 
     def connect(self, version: int = 2, name: str = "client") -> FakeClient:
         return FakeClient(self, version, name)

@@ -71,7 +71,7 @@ class MeteredNode(FakeNode):
         super().fire_timers()
 
     def end_turn(self) -> None:
-        self.registry.end_turn()
+        self.run_engine()
         self.registry.flush()
         if self.meter:
             self.meter.end()

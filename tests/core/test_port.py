@@ -16,13 +16,14 @@ from riverbus.core.presence import Present
 from riverbus.core.queries import IsPresenceFull, LongRead, PresenceMembers
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.sessions.registry import Registry
+from riverbus.core.timers import Timer
 from riverbus.core.view import ClusterView
 from riverbus.core.writes import hand_out
 from riverbus.edge_messages import Quit
 from riverbus.messages import PUBLISH, Message, MessageId
 from tests.core.edge.attending import LISTED, Page
 from tests.core.edge.browser import Browser, edge_of, say
-from tests.core.fakes import FakeAccess, FakeClient, FakeTimer, ask, error_text
+from tests.core.fakes import FakeAccess, FakeClient, ask, error_text
 
 
 class ListHistory:
@@ -83,7 +84,7 @@ class Worker:
     time_ms = wall_ms
 
     def schedule(self, at, callback):
-        timer = FakeTimer(callback)
+        timer = Timer(at, 0, callback)
         if at <= self.now:  # this clock stands still
             self.timers.append(timer)
         return timer

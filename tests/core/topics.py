@@ -1,4 +1,4 @@
-"""What a node without Raft tells about a topic, in the form that others read."""
+"""What a `FakeNode` tells about a topic, in the form that others read."""
 
 from __future__ import annotations
 

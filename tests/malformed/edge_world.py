@@ -1,19 +1,17 @@
-"""A node's port for pages and backends, in memory: the code that ships, on a backend without Raft."""
+"""A node's port for pages and backends, in memory: the code that ships, on a `FakeNode`."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 from random import Random
-from typing import Any, cast
+from typing import Any
 
 from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from riverbus.core.consensus.members import Members
-from riverbus.core.edge.edge import Edge
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.edge_messages import App
 from riverbus.runtime.edge.server import EdgeServer
@@ -23,7 +21,7 @@ from tests.core.shapes import SHAPES
 from tests.malformed.http_edge import connect, errors_of
 
 APP = App(id="1", key="key", secret="secret", prefix=b"1:")
-ORIGIN = 1  # socket ids are 1.1, 1.2 and so on
+RULES = Rules(default=ChannelRule(count=50, bytes=200_000), shard_bytes_max=1_000_000)
 _HANDSHAKE = (
     b"GET /app/key?protocol=7 HTTP/1.1\r\nupgrade: websocket\r\nconnection: upgrade\r\n"
     b"sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\nsec-websocket-version: 13\r\n\r\n"
@@ -71,27 +69,16 @@ class Transport:
         return data
 
 
-class Node(FakeNode):
-    """As much of an engine as the port needs."""
-
-    def __init__(self, seed: int) -> None:
-        super().__init__(
-            Rules(default=ChannelRule(count=50, bytes=200_000), shard_bytes_max=1_000_000), *Random(seed).choice(SHAPES)
-        )
-        self.edge = Edge(self.registry, ORIGIN)
-        self.members = Members.founding(1, (1,))
-
-
 class World:
     def __init__(self, seed: int) -> None:
-        self.node = Node(seed)
+        self.node = FakeNode(RULES, *Random(seed).choice(SHAPES))  # its socket ids are 1.1, 1.2 and so on
         self.loop = asyncio.new_event_loop()
         self.errors = errors_of(self.loop)
         self.turn = Turn(self.loop, lambda: None, self._end_turn)
         self.server = self.loop.run_until_complete(self._serve())
 
     async def _serve(self) -> EdgeServer:
-        server = EdgeServer(cast(Any, self.node), self.turn, 100)
+        server = EdgeServer(self.node.engine, self.turn, 100)
         server.configure([APP])
         return server
 
@@ -104,7 +91,7 @@ class World:
         node.release_reads()
         node.release_questions()
         node.fire_timers()
-        node.registry.end_turn()
+        node.run_engine()
         node.registry.flush()
 
     def run_once(self) -> None:

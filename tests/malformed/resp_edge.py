@@ -1,4 +1,4 @@
-"""RESP: bytes of clients, through the parser and a whole session, on a backend without Raft (tests/core/fakes.py).
+"""RESP: bytes of clients, through the parser and a whole session, on a `FakeNode` (tests/core/fakes.py).
 
 An input is what one read of a socket may bring: parts of pipelines of every command of the table, with arguments that
 mean something now and then, changed, cut and spliced. Inputs of an episode go on where the one before ended, on a few

@@ -20,7 +20,7 @@ import riverbus
 from riverbus.limits import TICK_S
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.turn import Turn
-from tests.core.churn import RESP2, RESP3, START_MS, Node
+from tests.core.churn import RESP2, RESP3, Node
 from tests.faults.churn import request
 
 CALLS_MAX = 150
@@ -76,7 +76,7 @@ class _Server:
 
     def _begin(self) -> None:
         self._node.now += 0.0001
-        self.engine.begin_turn(self._node.now, START_MS + int(self._node.now * 1000))
+        self._node.begin_turn()
 
     def _end(self) -> None:
         self.engine.timers.fire()

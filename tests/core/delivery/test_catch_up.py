@@ -12,7 +12,6 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Command, Hello, Subscribe, Unsubscribe
-from riverbus.core.local.state import report_replacement
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import encode_entry
@@ -208,8 +207,7 @@ class SlowSubscribers(RuleBasedStateMachine):
             if count and self.node.shard_of(channel) == shard:
                 builder.add_run(channel, Kind.PUBLISH, self._payloads(channel, Kind.PUBLISH, count))
         new.apply(new.applied_index + 1, encode_entry(self.node.wall_ms(), [builder.finish(1)]))
-        self.node.machines[shard] = new
-        report_replacement(self.node.registry, shard, old, new)
+        self.node.replace_state(shard, new)
 
     @invariant()
     def arrivals_are_right(self) -> None:
@@ -369,8 +367,7 @@ def test_what_a_snapshot_does_not_even_remember_is_a_gap(make_node, monkeypatch:
         publisher.do(publish(name, b"x"))
         other.now += 2
     assert not {b"a", b"b"} & {*other.machines[0].names(), *dict(other.machines[0].forgotten_after(ID_MIN))}
-    old, node.machines[0] = node.machines[0], other.machines[0]
-    report_replacement(node.registry, 0, old, node.machines[0])
+    node.replace_state(0, other.machines[0])
     node.settle()
     assert sorted(item[-1].split(b" ")[0] for item in client.read()) == [b"a", b"a", b"a*"]
     assert client.session.outbox.inbox is client.session.outbox.unsent

@@ -15,7 +15,6 @@ from riverbus.commands import Attend, Attendee, Publish
 from riverbus.core.edge.edge import Edge
 from riverbus.core.edge.member_info import read_member
 from riverbus.core.edge.members import ADDED, REMOVED, members_of
-from riverbus.core.local.state import report_replacement
 from riverbus.core.state import attendance
 from riverbus.core.writes import submit_one
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
@@ -223,8 +222,7 @@ def test_after_a_snapshot_from_another_node_pages_get_the_list_again(make_node, 
     ann.take()
     shard, other = node.shard_of(CHANNEL), make_node()
     edge_of(other)
-    old, node.machines[shard] = node.machines[shard], other.machines[0]
-    report_replacement(node.registry, shard, old, node.machines[shard])
+    node.replace_state(shard, other.machines[0])
     node.settle()
     told = [event for event, _ in ann.take()]
     assert told == [LISTED]
@@ -245,11 +243,11 @@ def test_without_a_majority_pages_are_sent_elsewhere(node: FakeNode, edge: Edge)
 @oldest_level
 def test_nothing_is_written_that_a_node_of_the_release_before_could_not_read(make_node) -> None:
     node = make_node()
-    edge = Edge(node.registry, 7)
+    edge, entries = Edge(node.registry, 7), node.applied_entries
     edge.configure([APP])
     page = joined(node, edge, "ann")
     node.advance(1.0)
-    assert not any(machine.applied_index for machine in node.machines)
+    assert node.applied_entries == entries
     assert page.take() == []
     edge_of(node)  # the upgrade is finished
     node.registry.applied.pages = edge

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from riverbus import limits
 from riverbus.core.edge.publishing import BadRequest, NewEvent, publish
+from riverbus.core.engine import Engine
 from riverbus.core.rules import NONE, ChannelRule, Rules
 from riverbus.core.writes import split
 from riverbus.edge_messages import App
@@ -100,11 +101,12 @@ class ScriptedNode(FakeNode):
     def __init__(self, outcomes: Sequence[BusError | None]) -> None:
         super().__init__()
         self.outcomes = list(outcomes)
+        self.engine.submit = self.submit
 
     def submit(self, write) -> None:
         for part, error in zip(split(write, range(len(write.commands))).values(), self.outcomes, strict=True):
             if error is None:
-                super().submit(part)
+                Engine.submit(self.engine, part)
             else:
                 part.fail(error)
 

@@ -139,7 +139,7 @@ def test_a_script_with_too_much_work_does_nothing():
 @each_form
 def test_a_full_disk_refuses_all(run):
     client = connect("SET a 1")
-    client.node.submit = lambda write: write.fail(DiskFull("no room"))
+    client.node.engine.submit = lambda write: write.fail(DiskFull("no room"))
     assert error_text(run(client, "DEL a", "PUBLISH c news", "SET b 1")) == "MISCONF no room"
     assert (ask(client, "GET a"), ask(client, "XLEN c")) == (b"1", 0)
 

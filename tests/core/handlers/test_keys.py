@@ -330,7 +330,7 @@ def test_wait_counts_the_nodes_that_have_applied_as_much(make_node, node: FakeNo
     node.advance(0.2)
     node.settle()
     assert client.read() == [0]
-    behind.machines = node.machines
+    behind.connect().do(set_(b"a"))
     assert client.do(Wait(5, 0), ClientUnblock(1, False)) == []
     assert node.connect().do(ClientUnblock(client.session.id, False)) == 1
     assert client.read() == [2, 0]

@@ -105,9 +105,10 @@ def test_a_disconnect_takes_effect_at_once(node: FakeNode, client: FakeClient) -
 def test_publishes_of_a_killed_connection_are_dropped_before_they_are_proposed(node: FakeNode) -> None:
     client = node.connect()
     client.send(publish(b"c", b"1"))
+    [write] = node.queues[node.shard_of(b"c")]
     client.session.disconnect(None)
     node.settle()
-    assert node.abandoned == 1
+    assert [type(result) for result in write.results] == [NotAccepted]
     assert node.machine(b"c").length(b"c") == 0
 
 

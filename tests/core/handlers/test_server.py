@@ -118,14 +118,13 @@ def test_flags_of_events_are_shown_in_the_order_of_redis() -> None:
             NodeSettings().check("stream-node-max-entries", text)
 
 
-def test_a_setting_holds_on_all_nodes_and_after_a_restart(make_node, node: FakeNode, client: FakeClient) -> None:
+def test_a_setting_holds_on_all_nodes_and_after_a_restart(node: FakeNode, client: FakeClient) -> None:
     node.finish_upgrade()
     assert ask(client, "CONFIG SET notify-keyspace-events Egx stream-node-max-entries 7") == b"OK"
     assert ask(client, "CONFIG REWRITE") == b"OK"
-    later = make_node()
-    later.machines = node.machines  # the same log, applied by another node, or by this one when it starts again
-    later.end_turn()
-    for each in (client, later.connect()):
+    for happen in (node.end_turn, node.restart):  # it replays the log, as another node would
+        happen()
+        each = node.connect()
         assert ask(each, "CONFIG GET notify-keyspace-events") == [b"notify-keyspace-events", b"gxE"]
         assert ask(each, "CONFIG GET stream-node-max-entries") == [b"stream-node-max-entries", b"7"]
 

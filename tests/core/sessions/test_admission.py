@@ -16,8 +16,13 @@ KEY = b"a"
 
 def node_with_a_full_shard(make_node) -> FakeNode:
     node = make_node()
-    node.full_shards.add(node.shard_of(KEY))
+    node.shards[node.shard_of(KEY)].route.room_bytes = 0
+    node.view.full_shards.add(node.shard_of(KEY))
     return node
+
+
+def make_room(node: FakeNode) -> None:
+    node.shards[node.shard_of(KEY)].route.on_tick(node.now, None)
 
 
 def let_in(node: FakeNode) -> int:
@@ -31,7 +36,7 @@ def test_a_burst_for_a_full_shard_waits_with_its_client(make_node, command: Comm
     client.send(*[command] * 10)
     assert let_in(node) == 1
     assert not client.session.wants_read
-    node.full_shards.clear()
+    make_room(node)
     node.end_turn()
     assert let_in(node) == 10
     assert client.session.wants_read
@@ -45,7 +50,7 @@ def test_transactions_for_a_full_shard_wait_as_other_writes_do(make_node) -> Non
     for _ in range(10):
         client.send(Multi(), SetString(KEY, b"x"), Exec())
     assert let_in(node) == 1
-    node.full_shards.clear()
+    make_room(node)
     node.end_turn()
     assert let_in(node) == 10
     node.settle()

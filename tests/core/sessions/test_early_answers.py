@@ -8,6 +8,7 @@ import pytest
 
 from riverbus.commands import Exec, Multi, Publish, XLen
 from riverbus.core.counters import MEMORY_UNCONFIRMED
+from riverbus.core.engine import Engine
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.writes import Write, hand_out
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown, Repeated
@@ -22,10 +23,11 @@ class Early(FakeNode):
     def __init__(self, shape) -> None:
         super().__init__(MEMORY, *shape)
         self.early: list[Any] = []
+        self.engine.submit = self.submit
 
     def submit(self, write: Write) -> None:
         before = list(map(len, self.queues))
-        super().submit(write)
+        Engine.submit(self.engine, write)
         if write.ack == "memory":
             self.early += [each for queue, at in zip(self.queues, before, strict=True) for each in queue[at:]]
 

@@ -1,4 +1,4 @@
-"""Real sockets on uvloop and real sessions, on a node without Raft (tests/core/fakes.py)."""
+"""Real sockets on uvloop and real sessions, on a `FakeNode` (tests/core/fakes.py)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Front:
             node.commit()
         node.release_reads()
         node.release_questions()
-        node.registry.end_turn()
+        node.run_engine()
         self.clients.flush()
         node.registry.invariants()
         if node.is_busy:

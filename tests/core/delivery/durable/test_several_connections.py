@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from riverbus.commands import ClientSetName, DurableCursor, DurableSave, DurableTarget, Subscribe, Unsubscribe
-from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.local.state import report_replacement
-from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.entries import encode_entry
+from riverbus.core.writes import Write
 from riverbus.limits import DURABLE_LEAVE_S
 from tests.core.delivery.durable.test_connection import NAME, come_back, messages, received
 from tests.core.fakes import FakeClient, FakeNode, publish
 from tests.core.shapes import several_shards
-from tests.core.state.batches import BatchBuilder
 
 
 @pytest.fixture
@@ -90,7 +89,7 @@ def test_a_save_that_is_due_is_not_put_off_by_a_connection_that_ends(node: FakeN
     for _ in range(4):
         node.advance(0.1)
         node.settle()
-    node.registry = Registry(node, HANDLERS, node.local)  # the node was killed, and is started again
+    node.restart()
     publisher = node.connect()
     publisher.do(publish(b"c", b"1"))
     again = node.connect()
@@ -151,9 +150,10 @@ def test_names_are_per_user(node: FakeNode) -> None:
 def give_up_untold(node: FakeNode, client: FakeClient, target: DurableTarget) -> None:
     """As in a snapshot: shard 1 gives the subscription up, and nobody is told of the entry."""
     assert client.session.durable is not None
-    machine, builder = node.machine(b"c"), BatchBuilder(1)
-    builder.add_write(DurableSave((DurableCursor(*client.session.durable.owner, 1, 1000, target, None),)))
-    machine.apply(machine.applied_index + 1, encode_entry(node.wall_ms(), [builder.finish(1)]))
+    shard, cursor = node.shard_of(b"c"), DurableCursor(*client.session.durable.owner, 1, 1000, target, None)
+    node.queues[shard].insert(0, Write([DurableSave((cursor,))], lambda _: None))
+    with patch.object(node.registry, "applied", wants_events=False):
+        node.commit(shard, most=1)
 
 
 def test_a_subscription_that_was_given_up_in_a_snapshot_is_remembered_for_who_still_has_it(node: FakeNode) -> None:
@@ -162,7 +162,7 @@ def test_a_subscription_that_was_given_up_in_a_snapshot_is_remembered_for_who_st
     report_replacement(node.registry, node.shard_of(b"c"), node.machine(b"c"), node.machine(b"c"))
     node.advance(1)
     node.settle()
-    node.registry = Registry(node, HANDLERS, node.local)  # the node was killed, and is started again
+    node.restart()
     node.connect().do(publish(b"c", b"1"))
     assert missed(node, b"c", b"d") == [b"1"]
 
@@ -175,14 +175,14 @@ def test_a_pattern_that_one_shard_does_not_know_begins_there_with_the_others_how
     node.advance(1)
     give_up_untold(node, client, DurableTarget("pattern", b"*"))
     client.session.durable = None  # it dies with its node
-    node.registry = Registry(node, HANDLERS, node.local)
+    node.restart()
     node.connect().do(publish(b"c", b"1"))
     node.advance(1)
     for _ in range(2):
         client = come_back(node)
         client.output.is_silent = True  # nothing arrives
         assert messages(client.do(Subscribe("pattern", (b"*",)))) == [b"1"]
-        node.registry = Registry(node, HANDLERS, node.local)
+        node.restart()
 
 
 def test_connections_that_subscribe_at_once_all_succeed_in_whatever_order_they_are_applied(node: FakeNode) -> None:

@@ -8,8 +8,6 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import ClientSetName, Command, Reset, Subscribe, Unsubscribe
-from riverbus.core.handlers.table import HANDLERS
-from riverbus.core.sessions.registry import Registry
 from riverbus.messages import Kind
 from tests.core.delivery.durable.test_connection import NAME, come_back, messages, received
 from tests.core.fakes import FakeClient, FakeNode, publish
@@ -65,7 +63,7 @@ def test_a_connection_that_subscribes_again_keeps_its_place(node: FakeNode, betw
     node.settle()
     node.registry.durable.save_ms = 10**9  # else it would tell the log once more where it is
     wait(node)
-    node.registry = Registry(node, HANDLERS, node.local)  # the node was killed, and is started again
+    node.restart()
     node.connect().do(publish(b"c", b"2"))
     assert messages(come_back(node).do(SUBSCRIBE)) == [b"2"]
 
@@ -92,10 +90,10 @@ def test_who_does_not_come_back_in_time_begins_with_new_messages(
 def test_thousands_of_places_are_given_up_by_one_timer_and_some_at_a_time(node: FakeNode) -> None:
     names = tuple(b"c%d" % number for number in range(500))
     clients = [come_back(node, Subscribe("channel", names), name=b"durable:%d" % number) for number in range(6)]
-    timers = len(node.timers)
+    timers = len(node.timers._heap)
     for client in clients:
         client.do(Unsubscribe("channel", ()))
-    assert len(node.timers) <= timers + 2
+    assert len(node.timers._heap) <= timers + 2
     assert cursors(node) == 3000
     left = []
     node.advance(limits.DURABLE_LEAVE_S)
