@@ -70,7 +70,7 @@ class LoneEngine:
         engine.timers.fire()
         engine.end_turn()
         engine.end_turn()  # a lone publish waits for one empty turn, and no time passes
-        while engine.flushed_batch > engine.completed_batch or engine.turns.dirty:
+        while engine.flushed_batch > engine.completed_batch or engine.turns.dirty or engine.registry.queue:
             if engine.flushed_batch == engine.completed_batch:  # a round waits for more to come
                 self._now += limits.LINGER_S
                 self._begin()

@@ -96,6 +96,7 @@ def shards(count: int) -> Round:
 def patterns(count: int) -> Round:
     node = LoneEngine(window=10)
     node.connect([Subscribe("pattern", (b"other.%d.*" % number,)) for number in range(count)])
+    assert node.engine.fanout.sizes()["pattern"] == count
     return cost_us(node, fill(node, names(100)), names(100))
 
 
@@ -149,7 +150,9 @@ def _one_round(point: subprocess.Popen[bytes]) -> float:
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.growth", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(CURVES))
-    parser.add_argument("--quick", action="store_true", help="a hundredth of each size; the bounds are not looked at")
+    parser.add_argument(
+        "--quick", action="store_true", help="one round without the largest size; the bounds are not looked at"
+    )
     parser.add_argument("--one", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     if unknown := [name for name in options.names if name not in CURVES]:

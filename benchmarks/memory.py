@@ -20,7 +20,7 @@ from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 
 START_MS = 1_700_000_000_000
-FLOOR_BYTES = 80  # the table
+FLOOR_BYTES = 80
 AIM_BYTES = 60
 
 

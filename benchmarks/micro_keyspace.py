@@ -7,9 +7,9 @@ every replica does; "reply" adds what the node does that answers. Run: python -m
 from __future__ import annotations
 
 import time
-import tracemalloc
 from collections.abc import Sequence
 
+from benchmarks.memory import resident_bytes
 from riverbus.commands import Publish, SetString, Trim, XAck, XAdd, XDel, XGroupCreate, XReadGroup
 from riverbus.commands.fields import encode_fields
 from riverbus.core.rules import UNLIMITED, Rules
@@ -79,10 +79,9 @@ def memory() -> None:
     seconds(machine, entries_of(machine, [XGroupCreate(KEY, GROUP, ID_MIN)]))
     reads = entries_of(machine, [XReadGroup(GROUP, b"consumer", (KEY,), (None,), 100)] * (MESSAGES // 100), 1)
     accounted = machine.memory_bytes
-    tracemalloc.start()
+    resident = resident_bytes()
     seconds(machine, reads)
-    taken = tracemalloc.get_traced_memory()[0]
-    tracemalloc.stop()
+    taken = resident_bytes() - resident
     print(f"{'a pending entry takes':<52} {taken / MESSAGES:>12.1f} bytes", end="")
     print(f" ({(machine.memory_bytes - accounted) / MESSAGES:.1f} accounted)")
 
@@ -110,10 +109,10 @@ def others() -> None:
 
 
 def main() -> None:
+    memory()  # first, while the process has no freed memory to reuse
     for run in (1, 50):
         groups(run)
     others()
-    memory()
 
 
 if __name__ == "__main__":

@@ -112,24 +112,25 @@ def connect(registry: Registry) -> Session:
     return registry.open(Sink(), RESP2, RESP3, "127.0.0.1:1", "127.0.0.1:2", 0.0)
 
 
-def publishing(payloads: int, nouns: int = 2000) -> tuple[float, float]:
-    """Microseconds a noun: handle() up to the backend; and being told, encoding and taking the output."""
+def publishing(payloads: int, count: int = 500) -> tuple[float, float]:
+    """Microseconds a command: handle() up to the backend; and being told, encoding and taking the output."""
     backend = Waiting()
     registry = Registry(backend, HANDLERS)
     session = connect(registry)
-    commands = [Publish(b"c", int(Kind.PUBLISH), [b"x" * 100] * payloads, "receivers") for _ in range(nouns)]
+    commands = [Publish(b"c", int(Kind.PUBLISH), [b"x" * 100] * payloads, "receivers") for _ in range(count)]
     asking = telling = float("inf")
     for _ in range(ROUNDS):
         start = time.perf_counter()
         session.handle(commands)
         middle = time.perf_counter()
-        hand_out(backend.waiters, [Repeated(3, payloads)] * nouns, [payloads] * nouns, registry.counters)
+        hand_out(backend.waiters, [Repeated(3, payloads)] * count, [payloads] * count, registry.counters)
         registry.end_turn()
         registry.flush()
         asking = min(asking, middle - start)
         telling = min(telling, time.perf_counter() - middle)
+        assert sum(len(write.commands) for write in backend.waiters) == count, "backpressure held some back"
         backend.waiters.clear()
-    return asking / nouns * 1e6, telling / nouns * 1e6
+    return asking / count * 1e6, telling / count * 1e6
 
 
 def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 100) -> tuple[float, float]:
@@ -138,8 +139,10 @@ def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 1
     registry = Registry(backend, HANDLERS)
     for _ in range(subscribers):
         connect(registry).handle([Subscribe("channel", (b"c",))])
+        registry.end_turn()
     for at in range(patterns):
         connect(registry).handle([Subscribe("pattern", (b"other.%d.*" % at,))])
+        registry.end_turn()
     registry.flush()
     runs = Runs([(Run(b"c", int(Kind.PUBLISH), [b"x" * size] * messages), MessageId(1, 0))])
     handing = taking = float("inf")
@@ -162,7 +165,7 @@ def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 1
 
 
 def main() -> None:
-    print(f"{'one Publish noun of':28}{'handle us':>12}{'answer us':>12}{'us a message':>14}")
+    print(f"{'one Publish of':28}{'handle us':>12}{'answer us':>12}{'us a message':>14}")
     for payloads in (1, 16, 64, 512):
         asking, telling = publishing(payloads)
         print(f"{payloads:>8} payloads {'':10}{asking:12.2f}{telling:12.2f}{(asking + telling) / payloads:14.3f}")
