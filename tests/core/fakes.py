@@ -13,6 +13,7 @@ from typing import Any
 from unittest.mock import patch
 
 import hiredis
+from msgspec.structs import replace
 
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
@@ -170,6 +171,7 @@ class FakeNode(LoneNode):
         engine.ask_peers = lambda question, done: self.questions.append((question, done))
         engine.leads = lambda _: self.is_leader
         engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)
+        engine.status = lambda: replace(Engine.status(engine), nodes=1 + len(self.peers))
         engine.relayer = Relayer(_RelayLinks(), self, engine.registry)
         engine.upkeep.retention.on_leader = lambda _: None  # shards keep equal budgets: it takes ticks to share one
         return engine

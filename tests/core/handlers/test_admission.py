@@ -239,8 +239,15 @@ def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
     client = connect(shards=2)
     client.send(eval_of("XADD a * f 1", "XADD b * f 1"))
     client.node.release_reads()
-    client.node.commit()  # its keys are reserved, but the publish was under way
-    reply = overtaken(client, [], "PUBLISH b news")
+    client.node.connect().send(*nouns("PUBLISH b news"))
+    shard = client.node.shard_of(b"b")
+    under_way = client.node.queues[shard].pop()
+    client.node.commit()  # its keys are reserved, too late for the publish
+    client.node.end_turn()
+    client.node.release_reads()
+    assert any(client.node.queues)
+    client.node.queues[shard].insert(0, under_way)
+    reply = client.do()
     assert error_text(reply).startswith("UNKNOWN all writes of the script are done")
     assert (ask(client, "XLEN a"), ask(client, "XLEN b")) == (1, 2)
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from unittest.mock import patch
-from riverbus.core.consensus.cleaning import Cleaning
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from riverbus import limits
 from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe, XRange
+from riverbus.core.consensus.cleaning import Cleaning
 from riverbus.messages import ID_MAX, ID_MIN
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 
@@ -75,6 +75,7 @@ def test_more_channels_than_one_turn_looks_at(node: FakeNode) -> None:
 
 
 def test_who_comes_back_does_not_get_what_was_erased(node: FakeNode, client: FakeClient) -> None:
+    node.finish_upgrade()
     ids = client.do(publish(b"c", b"1", b"password", b"3", style="id"))
     secret = node.machine(b"c").range(b"c", ID_MIN, ID_MAX)[1].id
     assert client.do(Erase((b"c",), (secret,))) == 1
@@ -102,6 +103,8 @@ def test_in_another_database_its_own_stream_is_erased_or_else_the_shared_channel
 def test_a_node_whose_disk_has_it_or_that_is_behind_is_counted(make_node, node: FakeNode, client: FakeClient) -> None:
     other = make_node()
     node.peers = [other]
+    node.finish_upgrade()
+    other.finish_upgrade()
     assert client.do(BusErased()) == 0
     client.do(publish(b"c", b"1"), Erase((b"c",)))
     assert client.do(BusErased()) == 2

@@ -53,7 +53,7 @@ def test_with_count_only_so_many(client: FakeClient) -> None:
 
 
 def test_the_weighing_ends_when_there_is_too_much(client: FakeClient) -> None:
-    client.do(Publish(b"s", Kind.XADD, [encode_fields(FIELDS)] * 1000, "id"))
+    client.do(*[Publish(b"s", Kind.XADD, [encode_fields(FIELDS)] * 100, "id")] * 10)
     assert TRANSACTION_WORK_MAX < work_of_all(client, ALL) < 3 * TRANSACTION_WORK_MAX
 
 
