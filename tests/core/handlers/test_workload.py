@@ -59,10 +59,10 @@ def test_the_weighing_ends_when_there_is_too_much(client: FakeClient) -> None:
 
 def test_what_was_written_or_renamed_before_a_read_counts(client: FakeClient) -> None:
     client.do(Publish(b"s", Kind.XADD, [encode_fields([b"f", b"v"])] * 100, "id"))
-    moved = XRange(b"t", ID_MIN, ID_MAX, None, False)
+    moved = XRange(b"u", ID_MIN, ID_MAX, None, False)
     assert work_of_all(client, moved) == 1
-    assert work_of_all(client, Rename(b"s", b"t"), moved) == 102
-    assert work_of_all(client, XAdd(b"t", encode_fields(FIELDS)), moved._replace(limit=1)) == 3 + len(FIELDS) // 32
+    assert work_of_all(client, Rename(b"s", b"u"), moved) == 102
+    assert work_of_all(client, XAdd(b"u", encode_fields(FIELDS)), moved._replace(limit=1)) == 3 + len(FIELDS) // 32
 
 
 def test_entries_that_are_pending_count(client: FakeClient) -> None:
