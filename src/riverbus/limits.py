@@ -59,7 +59,7 @@ SESSIONS_MAX = 50_000  # connections of a node; each costs some 10 KiB with its 
 HUNG_UP_S = 10.0  # what a client has sent before it hung up is carried out for so long
 CLIENT_PAUSE_S_MAX = 3600  # the longest CLIENT PAUSE: clients wait, and their input is held
 AUTHENTICATION_DEADLINE_S = 10.0  # where users are configured, a connection that has not authenticated is closed then
-LINGER_S = 30.0  # a client that is refused while it is sending is heard so long, so that it reads the reason
+CLOSE_LINGER_S = 30.0  # a client that is refused while it is sending is heard so long, so that it reads the reason
 LINGER_BYTES_MAX = 1 * GIB  # so much of that client's input is thrown away
 LINGERING_MAX = 256  # so many such clients may linger; for one more the oldest is closed
 

@@ -28,7 +28,7 @@ class Lingering:
             return
         if len(self._sinks) >= newcomers_max(limits.LINGERING_MAX):
             self._sinks.give_up().transport.abort()
-        sink = _Sink(self._sinks, transport, self._loop.call_later(limits.LINGER_S, transport.abort))
+        sink = _Sink(self._sinks, transport, self._loop.call_later(limits.CLOSE_LINGER_S, transport.abort))
         self._sinks.enter(sink, host)
         transport.set_protocol(sink)
         if transport.can_write_eof():

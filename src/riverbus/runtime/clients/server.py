@@ -274,7 +274,7 @@ class ClientConnection(ClientSocket):
             self.connection_lost(None)
         else:
             if self.transport.get_write_buffer_size():  # the client may never read this
-                self._clients.loop.call_later(limits.LINGER_S, self.transport.abort)
+                self._clients.loop.call_later(limits.CLOSE_LINGER_S, self.transport.abort)
             self.transport.close()
 
     def held_bytes(self) -> int:

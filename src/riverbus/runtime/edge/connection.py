@@ -116,7 +116,7 @@ class PageConnection(ClientSocket):
 
     def close(self) -> None:
         if self.transport.get_write_buffer_size():  # the page may never read this
-            self._server.loop.call_later(limits.LINGER_S, self.transport.abort)
+            self._server.loop.call_later(limits.CLOSE_LINGER_S, self.transport.abort)
         self.transport.close()
 
     def held_bytes(self) -> int:
