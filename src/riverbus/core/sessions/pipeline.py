@@ -384,6 +384,10 @@ class Pipeline:
         if execution is not None:
             execution.on_closed()
 
+    def release(self) -> None:
+        """Breaks its reference cycles: an unanswered command refers to its owner."""
+        del self.owner, self.inflight, self._exclusive
+
     # --- replies ----------------------------------------------------------------------------------------------------
 
     def expect(self, pending: PendingReply) -> None:

@@ -140,7 +140,8 @@ class Session(Subscriber):
 
     def release(self) -> None:
         super().release()
-        del self.pipeline.owner, self.pipeline
+        self.pipeline.release()
+        del self.pipeline
 
     # --- its user -----------------------------------------------------------------------------------------------------
 

@@ -228,7 +228,8 @@ class Execution:
         self._session.want_resume()
 
     def on_closed(self) -> None:
-        """The connection is gone."""
+        """The connection is gone. Its unanswered commands would be reference cycles."""
+        self._places, self.inflight = {}, InFlight()
 
     def end(self, reply: Reply) -> None:
         self._session.pipeline.execution = None
