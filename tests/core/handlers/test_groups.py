@@ -178,6 +178,24 @@ def test_a_blocked_read_that_was_answered_while_it_waited_to_ask_again_does_not_
     assert client.do(XPending(b"a", b"g"))[0] == 0
 
 
+def test_a_blocked_read_whose_long_reply_waits_for_the_socket_does_not_ask_again(node: FakeNode, client) -> None:
+    (reader,) = waiting(node, 1, b"a")
+    client.send(xadd(b"a", b"f", bytes(500_000)))
+    node.commit()
+    node.refusal = NotAccepted("no majority")
+    node.settle()
+    node.refusal = None
+    reader.session.on_blocked()
+    client.do(xadd(b"a"))
+    client.do(xadd(b"a"))
+    node.advance(0.2)
+    node.settle()
+    reader.session.on_writable()
+    node.settle()
+    [[[_, entries]]] = reader.read()
+    assert client.do(XPending(b"a", b"g"))[0] == len(entries)
+
+
 def test_the_first_question_of_a_blocking_read_may_be_refused(node: FakeNode, client: FakeClient) -> None:
     node.refusal = NotAccepted("no majority")
     assert error_text(client.do(read(b"a", block=0))) == "CLUSTERDOWN no majority"

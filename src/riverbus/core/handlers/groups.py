@@ -34,7 +34,7 @@ def xreadgroup(session: Session, command: XReadGroup) -> Reply:
     parts = by_shard(session, bounded(session, command))
     if len(parts) == 1 and command.block_ms is None:
         return write_to(session, *parts.popitem())
-    GroupRead(session, command, parts).wake()
+    GroupRead(session, command, parts).ask()
     return NOTHING
 
 
@@ -54,9 +54,10 @@ class GroupRead(BlockingCommand):
         self.is_asking = False
 
     def wake(self, shared: object = None) -> None:
-        is_answered = self._pending.owner is None  # it was answered while it waited to ask again
-        if self.is_asking or is_answered or self._session.is_closed:
-            return
+        if self._session.blocked_read is self and not self.is_asking:  # a retry's timer may outlive the read
+            self.ask()
+
+    def ask(self) -> None:
         self.is_asking = True
         if self._command.claim_ms is not None and self._session.blocked_read is self:
             self._session.registry.queue.spend(QUANTUM_US)  # the entries that it may claim are looked up
