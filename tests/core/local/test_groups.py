@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from riverbus.commands import XGroupCreate, XReadGroup
-from riverbus.core.local.groups import GroupTold
+from riverbus.core.local.groups import Groups, GroupTold
+from riverbus.core.steps import whole
 from riverbus.messages import ID_MIN
 from tests.core.fakes import FakeNode, ask, xadd
 from tests.core.topics import told
@@ -44,3 +47,13 @@ def test_only_the_leader_tells_and_new_groups_are_found_soon(node: FakeNode) -> 
     assert len(groups(node)) == 1
     node.is_leader = False
     assert groups(node) == []
+
+
+@pytest.mark.parametrize("line", ["XGROUP DESTROY jobs h", "DEL jobs"])
+def test_a_group_that_is_removed_during_the_report_is_left_out(node: FakeNode, client, line) -> None:
+    client.do(*[XGroupCreate(b"jobs", name, ID_MIN, mkstream=True) for name in (b"g", b"h")])
+    topic = Groups(node.engine, node.local)
+    assert len(whole(topic.tell({}))) == 2
+    next(report := topic.tell({}))
+    assert ask(client, line) == 1
+    assert [each.group for each in whole(report)] == ["g"]

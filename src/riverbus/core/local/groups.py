@@ -81,11 +81,13 @@ class Groups:
         machine, now_ms = self._local.machines[shard], self._backend.time_ms(shard)
         heads = machine.query(XInfoGroups(name), now_ms)
         channel = machine.channel(name)
-        if not isinstance(heads, list) or channel is None or not isinstance(channel.stream, StreamKey):
+        if not isinstance(heads, list) or channel is None or not isinstance(stream := channel.stream, StreamKey):
             return  # it was deleted since
         database, shown = split_name(name)
         for head in cast(list[dict[bytes, Any]], heads):
-            group = channel.stream.groups[head[b"name"]]
+            if channel.stream is not stream or head[b"name"] not in stream.groups:
+                continue  # removed between two steps
+            group = stream.groups[head[b"name"]]
             waiting = None
             if head[b"lag"] != 0 and group.last_id < channel.last_id:
                 waiting = next(pieces_from(channel, *group.last_id.next()), None)
