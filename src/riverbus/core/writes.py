@@ -25,7 +25,7 @@ Result: TypeAlias = Reply | BusError
 
 
 class Client(Protocol):
-    """The connection that waits for a write. Once it is closed, what was not proposed yet is dropped."""
+    """The connection that waits for a write. Once it is closed, what is neither proposed nor answered is dropped."""
 
     id: int
     is_closed: bool

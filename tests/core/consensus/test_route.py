@@ -339,12 +339,14 @@ def test_only_what_the_leader_of_that_term_has_up_to_there_is_told() -> None:
     assert second.outcomes == []
 
 
-def test_an_early_answer_whose_entry_was_lost_is_kept_with_the_next_leader() -> None:
+@pytest.mark.parametrize("has_left", [False, True])
+def test_an_early_answer_whose_entry_was_lost_is_kept_with_the_next_leader(has_left) -> None:
     route = new_route()
     log = Log(route)
     early = submit_early(route)
     route.on_proposed(take(route)[0], 6)
     route.on_held(LEADER[1], 6)
+    early.is_closed = has_left
     log.apply(term=NEXT_LEADER[1])  # another leader's entry stands there
     seq, batch = take(route, NEXT_LEADER)
     route.on_proposed(seq, 7)

@@ -175,7 +175,7 @@ class Route:
         queue, separates = self._queue, self.is_disk_tight or self._is_leader_full
         while queue:
             write = queue[0]
-            if write.client is not None and write.client.is_closed:
+            if write.client is not None and write.client.is_closed and not write.is_held:
                 self.pending_bytes -= queue.popleft().charge_bytes
                 write.fail(NotAccepted("the connection was closed before the command was proposed"))
                 continue
