@@ -101,6 +101,15 @@ async def test_idle_connections_and_unfinished_requests_time_out(port) -> None:
             assert loop.time() - began == pytest.approx(server.idle_s if data == whole else REQUEST_DEADLINE_S, abs=1)
 
 
+@both_ports
+@pytest.mark.parametrize("offer", [b"", H2C])
+@pytest.mark.parametrize("framing", [b"transfer-encoding:", b"transfer-encoding: gzip", b"content-length: 0"])
+async def test_a_body_with_ambiguous_framing_is_not_taken_for_a_request(port, offer, framing) -> None:
+    head = POST + offer + b"transfer-encoding: chunked\r\n%b\r\n\r\n" % framing
+    async with asyncio.timeout(30), port() as (_, address):
+        assert re.findall(rb"HTTP/1.1 (\d+)", await responses_to(address, head + LAST)) == [b"400"]
+
+
 async def test_a_handler_that_raises_costs_only_its_request(monkeypatch) -> None:
     monkeypatch.setattr(health, "_is_unfit", Mock(side_effect=KeyError))
     async with asyncio.timeout(30), serving() as front:

@@ -25,7 +25,7 @@ from riverbus.runtime.security.tls import Gate
 
 REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection
 _SHUTDOWN_S = 1.0  # for requests in flight when the server closes
-_LISTS = (b"x-forwarded-for", b"sec-websocket-protocol", b"upgrade")  # headers that may take several lines
+_LISTS = (b"x-forwarded-for", b"sec-websocket-protocol", b"upgrade", b"transfer-encoding")  # headers that may repeat
 _BAD_REQUEST = (
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n"
     b"content-length: 28\r\n\r\nthis is not an HTTP request\n"
