@@ -21,7 +21,7 @@ PAGES = 2  # from this level on, the log has the members of channels, and hooks 
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
-BUNDLED_WRITES = 5  # from this level on, pipelined XADDs with MAXLEN, or BUS.PUBLISHRUNs, may be one operation
+# Level 5 added XAddCapped and PublishRuns, which are only read from old logs.
 ALL_OR_NOTHING = 6  # from this level on, a transaction or a script is admitted as a whole, before its first write
 LARGEST_FIRST = 6  # from this level on, a lack of memory cuts the largest channels, and not the oldest messages
 FITTED_BUDGET = 6  # from this level on, nodes say how much they can retain, and the default budget follows that
