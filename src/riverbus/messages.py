@@ -6,6 +6,7 @@ back is a reply tree made of the types at the end of this file, which each proto
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Annotated, NamedTuple, TypeAlias
 
@@ -198,7 +199,7 @@ class Constant:
 class Several(NamedTuple):
     """One reply each to several pipelined commands that were collapsed into one."""
 
-    replies: tuple[Reply, ...]
+    replies: Sequence[Reply]
 
 
 class Push(NamedTuple):

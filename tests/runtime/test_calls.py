@@ -23,7 +23,7 @@ from riverbus.runtime.turn import Turn
 from tests.core.churn import RESP2, RESP3, Node
 from tests.faults.churn import request
 
-CALLS_MAX = 150
+CALLS_MAX = 145
 FILES_MAX = 25
 
 PACKAGE = str(Path(riverbus.__file__).parent) + os.sep

@@ -48,7 +48,7 @@ def touched_by(command: Command) -> tuple[bytes, ...]:
 
 def in_database(command: CommandT, database: int) -> CommandT:
     """The command as it is carried out for a session of this database."""
-    if not database or (type(command) is Publish and command.kind != XADD):
+    if not database or (isinstance(command, Publish) and command.kind != XADD):
         return command
     if "database" in command._fields:
         return command._replace(database=database)

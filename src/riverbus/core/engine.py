@@ -27,6 +27,7 @@ from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
+from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
@@ -47,7 +48,6 @@ from riverbus.core.rows import Rows
 from riverbus.core.rules import NONE, Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.slots import ShardMap
-from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.status import Status

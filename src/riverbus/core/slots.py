@@ -42,4 +42,4 @@ class ShardMap:
         self.shards = shards
         self.shard_of: Callable[[bytes], int] = lru_cache(_CACHE_MAX)(lambda name: slot_of(name) * shards // SLOTS)
         if shards == 1:
-            self.shard_of = lambda _: 0
+            self.shard_of = ().count  # 0 for any name, without a Python call

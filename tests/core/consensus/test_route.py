@@ -10,11 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
-from riverbus.core.consensus.route import Route
+from riverbus.core.consensus.route import Route, writes_in
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
 from riverbus.core.rules import MEMORY, QUORUM, Rules
-from riverbus.core.state.batches import writes_in
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.writes import Write
@@ -78,7 +77,7 @@ def new_route(pending_bytes_max: int = MIB) -> Route:
     audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
     machine = StateMachine(Rules())
     return Route(
-        ORIGIN, lambda: next(seqs), lambda: machine, audience, Counters(), pending_bytes_max, 256 * KIB, Journal()
+        ORIGIN, lambda: next(seqs), Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal()
     )
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from riverbus.commands import Del, Expire, Publish, PublishRun, SetString, Transaction, Trim, XAdd, XTrim
-from riverbus.core.state.batches import results_of
+from riverbus.core.consensus.route import results_of
 from riverbus.core.state.entries import decode_batch, encode_batch, encode_entry
 from riverbus.messages import OK, PUBLISH, XADD, MessageId, Repeated, RunIds, WrongType
 from tests.core.fakes import FakeNode, ask

@@ -14,33 +14,54 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
 import msgspec
 
 from riverbus import limits
-from riverbus._native import size_of
-from riverbus.commands import Command, count_of
+from riverbus._native import Run, size_of
+from riverbus.commands import Command, Receivers, Transaction, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
+from riverbus.core.consensus.replica import Replica
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
 from riverbus.core.levels import AT_HOME
 from riverbus.core.results import BatchResult
 from riverbus.core.rules import MEMORY
-from riverbus.core.state.batches import Audience, results_of
-from riverbus.core.state.entries import IN_MEMORY, encode_batch
+from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
 from riverbus.core.state.keys.estimate import Estimate
-from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import refusal_at
+from riverbus.core.state.replies import Deferred
 from riverbus.core.writes import Write, hand_out, payloads_of, split
-from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, Overloaded, Repeated
+from riverbus.messages import (
+    BusError,
+    DiskFull,
+    ErrorReply,
+    NotAccepted,
+    OutcomeUnknown,
+    OutOfMemory,
+    Overloaded,
+    Repeated,
+    Reply,
+    WrongType,
+)
 
 _TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
-_ERRORS: dict[str, type[BusError]] = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}
+_ERRORS = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}  # of a leader
+_REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)}  # of the state
 
 
 Target = tuple[int, int]  # a leader: node and term
+
+
+class Audience(Protocol):
+    """Counts this node's subscribers."""
+
+    held_bytes: int  # 0: there are none
+
+    def receivers(self, channel: bytes, kind: int) -> int: ...
 
 
 class _Batch(msgspec.Struct, eq=False):
@@ -65,7 +86,7 @@ class Route:
         self,
         origin: int,
         next_seq: Callable[[], int],
-        machine: Callable[[], StateMachine],
+        replica: Replica,
         audience: Audience,
         counters: Counters,
         pending_bytes_max: int,
@@ -76,7 +97,7 @@ class Route:
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
         self._origin = origin
         self._next_seq = next_seq
-        self._machine = machine
+        self._replica = replica
         self._audience = audience
         self._counters = counters
         self._pending_bytes_max = pending_bytes_max
@@ -121,7 +142,7 @@ class Route:
     def _extra_work(self, write: Write) -> int:
         """Stored data adds at most enough for the write to get an entry of its own."""
         if (estimate := self._estimate) is None:
-            estimate = self._estimate = Estimate(lambda _: self._machine().keyspace, is_cautious=True)
+            estimate = self._estimate = Estimate(lambda _: self._replica.machine.keyspace, is_cautious=True)
             estimate.ahead = [each for batch in self._flying.values() for each in batch.commands]
             estimate.ahead += [each for queued in self._queue for each in queued.commands]
             self._estimate_until = write
@@ -193,7 +214,7 @@ class Route:
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
-        if (level := self._machine().level) < AT_HOME:
+        if (level := self._replica.machine.level) < AT_HOME:
             for command in commands:
                 if (refusal := refusal_at(level, command)) is not None:
                     return refusal
@@ -365,6 +386,34 @@ class Route:
         assert self.pending_bytes == queued + self.flying_bytes
         seqs = [seq & ~IN_MEMORY for seq in self._flying]
         assert seqs == sorted(seqs)
+
+
+def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audience) -> tuple[list[Reply], list[int]]:
+    """For each command its reply or a BusError, and how many messages it has appended."""
+    receivers = audience.receivers if audience.held_bytes else None
+    replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, _refusal)
+    if Deferred in map(type, batch.outcomes):
+        for at, outcome in enumerate(replies):
+            if type(outcome) is not Deferred:
+                continue
+            reply = outcome.render()
+            if type(commands[at]) is Transaction and type(reply) is list:
+                reply = [(receivers(*it) if receivers else 0) if type(it) is Receivers else it for it in reply]
+            replies[at] = reply
+    return replies, messages
+
+
+def _refusal(error: ErrorReply) -> BusError:
+    code, _, reason = error.text.partition(" ")
+    return _REFUSALS[code](reason)
+
+
+def writes_in(batch: bytes) -> int | BusError:
+    """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
+    try:
+        return sum([op.count if type(op) is Run else 1 for op in check_batch(batch).ops])
+    except UnknownEntry as unknown:
+        return BusError(f"the shard's leader is of an older version: {unknown}")
 
 
 def _is_mixed(commands: Sequence[Command]) -> bool:

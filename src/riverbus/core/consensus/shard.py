@@ -18,7 +18,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
-from riverbus.core.consensus.route import Route
+from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
 from riverbus.core.counters import Counters
@@ -27,7 +27,6 @@ from riverbus.core.ports import Links, Snapshots
 from riverbus.core.roster import NodeFacts
 from riverbus.core.rules import Rules
 from riverbus.core.state.backup import Section
-from riverbus.core.state.batches import Audience
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, restore_all
 from riverbus.messages import BusError
@@ -188,7 +187,7 @@ def open_shard(
     keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
-    route = Route(settings.origin, next_seq, lambda: replica.machine, audience, counters, *shares, journal)
+    route = Route(settings.origin, next_seq, replica, audience, counters, *shares, journal)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)

@@ -156,7 +156,7 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
 def _matching(names: list[bytes], pattern: bytes | None) -> Task[list[bytes]]:
     if pattern is None:
         return names
-    glob, found = Glob(pattern), []
+    glob, found = Glob(pattern), list[bytes]()
     for some in slices(names):
         found += filter(glob.matches, some)
         yield len(some)

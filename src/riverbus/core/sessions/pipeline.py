@@ -29,7 +29,6 @@ from riverbus.commands import (
     Pairs,
     Publish,
     Reset,
-    count_of,
     in_database,
     name_of,
     touched_by,
@@ -213,7 +212,9 @@ class Pipeline:
         self._queue.left -= facts.cost_us
         self._asked = command
         name = self._name = facts.name if type(facts.name) is str else name_of(command)
-        self._commands[name] += count_of(command)
+        self._commands[name] += len(command.payloads) if type(command) is Publish else 1
+        if self.owner is self:
+            self._session.last_command = name
         reply = self._handlers[type(command)](self._session, command)
         if reply is not NOTHING:
             if type(reply) is ErrorReply:
@@ -257,6 +258,7 @@ class Pipeline:
     def _reply_by_state(self, command: Command, facts: Facts) -> Reply | None:
         """What the session's state makes of a command: refused, or queued by MULTI; None if it is to be carried out."""
         transaction = self._session.transaction
+        self._session.last_command = name_of(command)
         refusal = self._refusal(command, facts)
         if refusal is not None:
             self._session.counters.rejected[name_of(command)] += 1

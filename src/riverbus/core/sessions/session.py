@@ -111,7 +111,6 @@ class Session(Subscriber):
             self.active_at = self.backend.time()
             if self.registry.monitors.are_on:
                 commands = self.registry.monitors.show(self, self.database, commands)
-            self.last_command = name_of(commands[-1])
             if self.pipeline.handle(commands):
                 self.mark_dirty()
 

@@ -14,7 +14,19 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import FACTS, Command, Order, Publish, XAdd, XTrim, count_of, in_database, keys_of, name_of
+from riverbus.commands import (
+    FACTS,
+    PUBLISH_NAMES,
+    Command,
+    Order,
+    Publish,
+    XAdd,
+    XTrim,
+    count_of,
+    in_database,
+    keys_of,
+    name_of,
+)
 from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.delivery.outbox import Owner, PendingReply, error_reply
 from riverbus.core.rules import MEMORY, QUORUM
@@ -48,12 +60,12 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
     backend = session.backend
     is_checked = (
         session.rights is not None
-        or session.database
         or owner.inflight.reads
         or backend.view.full_shards
         or backend.view.has_special_rules
         or session.registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
     )
+    database = session.database if owner is session.pipeline else 0  # EXEC has prefixed the keys of its commands
     # A subscriber gets its own message after the reply, which therefore must not wait for another shard.
     end = at if at < len(behind) and owner is session.pipeline and session.is_subscriber else len(behind)
     batch: list[Command] = []
@@ -65,11 +77,15 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
             if admitted is None or (batch and admitted[1] != ack):
                 break
             command, ack = admitted
+        elif database:
+            command = in_database(command, database)
         more = size_of(command)
         if size + more > limits.PUBLISH_RUN_BYTES_MAX and batch:
             break
-        name = facts.name if isinstance(facts.name, str) else facts.name(command)
-        times = len(command.payloads) if type(command) is Publish else 1
+        if type(command) is Publish:
+            name, times = PUBLISH_NAMES[command.kind, command.style], len(command.payloads)
+        else:
+            name, times = facts.name if isinstance(facts.name, str) else facts.name(command), 1
         batch.append(command)
         calls[name] = calls.get(name, 0) + times
         count += times
@@ -81,6 +97,8 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
     if batch:
         for name, times in calls.items():
             session.counters.commands[name] += times
+        if owner is session.pipeline:
+            session.last_command = name
         pending = PendingReply(owner, _WRITE, count, size, name, batch[0], session.active_at, batch, calls)
         owner.reserve(pending)
         backend.submit(Write(batch, _on_written, session, pending, ack, count, size))
@@ -139,7 +157,7 @@ def _on_written(write: Write) -> None:
     if write.may_have_errors and (pending.count > 1 or isinstance(results[0], BusError)):
         reply: Reply = _with_errors(session, write)
     else:
-        reply = results[0] if len(results) == 1 else Several(tuple(results))
+        reply = results[0] if len(results) == 1 else Several(results)
     if not write.is_final:
         session.counters.early_answers += pending.count
         write.slot = PendingReply(None, _WRITE, 0, pending.charge_bytes, writes=write.commands)
@@ -158,7 +176,7 @@ def _with_errors(session: Session, write: Write) -> Reply:
             replies += [error] * times
         else:
             replies.append(result)
-    return Several(tuple(replies))
+    return Several(replies)
 
 
 def _on_confirmed(session: Session, write: Write) -> None:
