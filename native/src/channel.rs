@@ -211,10 +211,6 @@ impl Channel {
         trim::count(py, self, how, node_base, derives_nodes)
     }
 
-    fn node_entries(&self, most: u64) -> u64 {
-        trim::node_entries(self, most)
-    }
-
     fn drop_bytes(&mut self, excess: u64, garbage: &Garbage<'_>) -> PyResult<usize> {
         let before = self.retained_bytes;
         let left = |channel: &Channel| excess.saturating_sub(before - channel.retained_bytes);

@@ -94,6 +94,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(channel::read::summarize, module)?)?;
     module.add_function(wrap_pyfunction!(channel::trim::check_trim, module)?)?;
     module.add_function(wrap_pyfunction!(channel::trim::check_xadd, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::trim::node_entries, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;

@@ -250,8 +250,6 @@ class Channel:
     def count_below(self, id_: tuple[int, int], /) -> int: ...
     def count_to_trim(self, how: Trim, node_base: int, derives_nodes: bool) -> int:
         """Nodes are counted after `node_base` added entries. Unless derived, their size is `how.node_entries`."""
-    def node_entries(self, most: int) -> int:
-        """How many of its entries would be one node of a Redis stream."""
     def drop_bytes(self, excess: int, garbage: list[bytes | None]) -> int:
         """Drops the oldest messages until `excess` bytes or more are gone."""
     def drop_older(self, cut_ms: int, garbage: list[bytes | None], chunks_max: int) -> int:
@@ -470,6 +468,9 @@ def find_messages(channel: Channel, ids: Sequence[_Id]) -> list[tuple[int, int, 
 
 def summarize(chunk: bytes) -> tuple[_Id, int, int]:
     """The last id, the number and the bytes of its messages."""
+
+def node_entries(channel: Channel | None, most: int, first_bytes: int) -> int:
+    """How many entries would be one node of a Redis stream. Those of an empty one are taken to have `first_bytes`."""
 
 def check_trim(trim: Trim) -> None:
     """Raises ValueError unless it has either a length or an id."""

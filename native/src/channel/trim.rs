@@ -22,10 +22,11 @@ const LIMIT_MAX: u64 = 1_000_000;
 /// `Trim` of commands/streams.py
 pub type Trim<'py> = (Option<u64>, Option<Id>, bool, Option<u64>, Bound<'py, PyAny>, u64);
 
-pub fn node_entries(channel: &Channel, most: u64) -> u64 {
-    match channel.retained_bytes.checked_div(channel.length) {
-        None | Some(0) => most,
-        Some(size) => most.min(1 + NODE_BYTES.saturating_sub(size) / (size + ENTRY_BYTES)),
+#[pyfunction]
+pub fn node_entries(channel: Option<&Channel>, most: u64, first_bytes: u64) -> u64 {
+    match channel.and_then(|it| it.retained_bytes.checked_div(it.length)).unwrap_or(first_bytes) {
+        0 => most,
+        size => most.min(1 + NODE_BYTES.saturating_sub(size) / (size + ENTRY_BYTES)),
     }
 }
 
@@ -47,7 +48,7 @@ pub fn count(py: Python<'_>, channel: &Channel, trim: Trim<'_>, node_base: u64, 
     if most >= channel.length {
         return Ok(channel.length);
     }
-    let node = if derives_nodes { node_entries(channel, node_max) } else { node_max }.max(1);
+    let node = if derives_nodes { node_entries(Some(channel), node_max, 0) } else { node_max }.max(1);
     let in_oldest = node - channel.added.saturating_sub(channel.length).saturating_sub(node_base) % node;
     Ok(most.checked_sub(in_oldest).map_or(0, |more| most - more % node))
 }

@@ -12,7 +12,7 @@ from riverbus.messages import MessageId, Reply
 class Trim(NamedTuple):
     """MAXLEN | MINID [= | ~] threshold [LIMIT limit] [KEEPREF | DELREF | ACKED]; one of `maxlen` and `minid` is set.
 
-    `limit` None: none was given; 0: no limit. `node_entries` is the configured stream-node-max-entries.
+    `limit` None: none was given; 0: no limit. `node_entries` is set by `with_node_size`.
     """
 
     maxlen: Count | None = None

@@ -169,6 +169,13 @@ def test_large_entries_are_trimmed_also_by_the_transaction_that_makes_their_stre
     assert ask(client, "XLEN s") == 10
 
 
+@pytest.mark.parametrize("line", ["XTRIM s MAXLEN ~ 10", "XTRIM s MAXLEN ~ 10 ACKED", "XADD s MAXLEN ~ 10 * f v"])
+def test_large_entries_make_small_nodes_but_no_small_limit(client: FakeClient, line: str) -> None:
+    client.do(*[XAdd(b"s", encode_fields((b"a", b"x" * 5000)))] * 135)
+    ask(client, line)
+    assert ask(client, "XLEN s") == 10
+
+
 def test_a_fixed_setting_may_be_set_to_the_value_that_it_has(client: FakeClient) -> None:
     assert ask(client, "CONFIG SET maxmemory-policy NOEVICTION") == b"OK"
     assert ask(client, "CONFIG SET appendonly yes slowlog-max-len 7") == b"OK"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from riverbus._native import node_entries
 from riverbus.core import queries
 from riverbus.core.state.channels.history import dropped_until, pieces_from
 from riverbus.core.state.machine import StateMachine
@@ -47,6 +48,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.LongRead: lambda machine, query, now_ms: machine.query_in_steps(query.command, now_ms),
     queries.KeyVersion: lambda machine, query, now_ms: machine.version(query.key, now_ms),
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
+    queries.NodeEntries: lambda machine, it, _: node_entries(machine.channel(it.key), it.most, it.first_bytes),
     queries.KeyCount: lambda machine, query, _: machine.keyspace.sizes(query.database)[0],
     queries.LatestRules: lambda machine, *_: machine.rules,
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),

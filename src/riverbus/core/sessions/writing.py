@@ -29,6 +29,8 @@ from riverbus.commands import (
 )
 from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.delivery.outbox import Owner, PendingReply, error_reply
+from riverbus.core.levels import DERIVED_NODES
+from riverbus.core.queries import NodeEntries
 from riverbus.core.rules import MEMORY, QUORUM
 from riverbus.core.sessions.inflight import InFlight
 from riverbus.core.steps import NOTHING
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
 # A write in several steps. Each step yields a command for some shards, and gets their results. It returns the reply.
 Plan: TypeAlias = Generator[dict[int, Command], Sequence[Result], Result]
 
+_TRIM_NODES = 100  # the default LIMIT of `~`, in nodes of the configured size
 _WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
 
 
@@ -64,6 +67,7 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
         or backend.view.full_shards
         or backend.view.has_special_rules
         or session.registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
+        or min(backend.view.levels) < DERIVED_NODES
     )
     database = session.database if owner is session.pipeline else 0  # EXEC has prefixed the keys of its commands
     # A subscriber gets its own message after the reply, which therefore must not wait for another shard.
@@ -126,11 +130,19 @@ def _ack(session: Session, owner: Owner, command: Command) -> str | ErrorReply:
 
 
 def with_node_size(session: Session, command: Command) -> Command:
-    """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit."""
-    most = session.registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
-    if most != limits.STREAM_NODE_ENTRIES and isinstance(command, XAdd | XTrim) and command.trim is not None:
-        return command._replace(trim=command.trim._replace(node_entries=most))
-    return command
+    """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
+
+    Large entries make smaller nodes. Below level 7 the replicas don't derive that size, so the command carries it.
+    """
+    if not isinstance(command, (XAdd, XTrim)) or (trim := command.trim) is None:
+        return command
+    backend, most = session.backend, session.registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
+    if trim.is_approximate and min(backend.view.levels) < DERIVED_NODES:
+        query = NodeEntries(command.key, most, len(command.body) if isinstance(command, XAdd) else 0)
+        node = backend.query(backend.shard_of(command.key), query)
+        limit = _TRIM_NODES * most if trim.limit is None and node < most else trim.limit
+        return command._replace(trim=trim._replace(node_entries=node, limit=limit))
+    return command if most == trim.node_entries else command._replace(trim=trim._replace(node_entries=most))
 
 
 def write_to(session: Session, shard: int | None, command: Command) -> Reply:

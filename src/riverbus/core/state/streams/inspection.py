@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from riverbus._native import node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
 from riverbus.core.levels import AT_HOME
@@ -280,7 +281,7 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     first = next(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, False), None)
     length = history.visible_length(channel, _cut_ms(space, channel))
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
-    nodes = -(-length // channel.node_entries(Trim().node_entries)) if space.level >= AT_HOME else 1
+    nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= AT_HOME else 1
     reply: Map = {
         b"length": length,
         b"radix-tree-keys": nodes,
