@@ -9,9 +9,8 @@ use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
 use super::CRLF;
 use crate::nouns::Id;
 use crate::payloads::{damaged, items, length_of, LENGTH_BYTES};
+use crate::runs::KIND_XADD;
 
-/// `Kind.XADD`: the body of such a message holds fields.
-const XADD: u8 = 2;
 /// A string of this size bypasses the buffer, so that it is copied only once.
 const LARGE_BYTES: usize = 512;
 
@@ -246,7 +245,7 @@ impl<'a, 'py> Output<'a, 'py> {
             self.check_room(body.len()?)?;
             self.buffer.extend_from_slice(b"*2\r\n");
             self.id(id);
-            if kind == XADD {
+            if kind == KIND_XADD {
                 self.fields(body.extract()?).ok_or_else(damaged)?;
             } else {
                 self.buffer.extend_from_slice(b"*2\r\n$7\r\nmessage\r\n");

@@ -126,3 +126,11 @@ def test_rules_as_bytes_are_canonical() -> None:
     for bad in (b"", b"[]", b'{"unknown": 1}', b'{"shard_bytes_max": 0}', b'{"default": {"age_ms": -1}}'):
         with pytest.raises(ValueError):
             rules_from_bytes(bad)
+
+
+def test_nodes_of_one_process_never_share_or_confuse_a_checked_batch() -> None:
+    one, other = batch_of((b"a", 0, [b"1"])), batch_of((b"b", 0, [b"2"]))  # with the same header
+    assert contents(decode_batch(one).ops) == [(b"a", 0, b"1")]
+    assert contents(decode_batch(other).ops) == [(b"b", 0, b"2")]
+    entry = encode_entry(1, [batch_of((b"a", 0, [b"1"]))])
+    assert decode_entry(entry).batches[0].ops is not decode_entry(entry).batches[0].ops

@@ -7,12 +7,11 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Answered, Command
+from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.limits import DATABASES
 from riverbus.messages import SEQ_MAX, ErrorReply
 from riverbus.wire.redis.makers import NO_CONTAINER, ONE, SECOND, always, container, row, row_of
 from riverbus.wire.redis.parsing import (
-    INT64_MAX,
-    INT64_MIN,
     SYNTAX_ERROR,
     CommandError,
     bad_expire_time,
@@ -93,7 +92,7 @@ def _expire(command: str, unit_ms: int, *, is_absolute: bool) -> Callable[[list[
     def parse(args: list[bytes]) -> Command:
         condition = _expire_condition(args[3:]) if len(args) > 3 else ""
         ms = integer(args[2])
-        if not INT64_MIN <= ms * unit_ms <= INT64_MAX:
+        if not I64_MIN <= ms * unit_ms <= I64_MAX:
             raise bad_expire_time(command)
         return commands.Expire(checked_channel(args[1]), ms * unit_ms, is_absolute, condition, command)
 

@@ -13,6 +13,7 @@ import re
 from collections.abc import Callable, Container, Iterator
 
 from riverbus._native import Ids
+from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.commands.databases import OTHERS
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
@@ -20,8 +21,7 @@ from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 SYNTAX_ERROR = "ERR syntax error"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
-INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
-BLOCK_MS_MAX = INT64_MAX - 2**42  # Redis refuses a timeout that does not fit 63 bits when the time is added
+BLOCK_MS_MAX = I64_MAX - 2**42  # Redis refuses a timeout that does not fit 63 bits when the time is added
 RESERVED_PREFIX = b"__riverbus__:"  # the bus itself uses these channels; nobody else may publish there
 GAP_CHANNEL = RESERVED_PREFIX + b"gap"
 
@@ -79,16 +79,16 @@ def options_of(
             raise error(argument)
 
 
-def in_range(argument: bytes, least: int, text: str, most: int = INT64_MAX) -> int:
+def in_range(argument: bytes, least: int, text: str, most: int = I64_MAX) -> int:
     """An integer, with the error `text` if it is outside the range."""
     if not least <= (value := integer(argument)) <= most:
         raise CommandError(text)
     return value
 
 
-def integer(argument: bytes, text: str = NOT_AN_INTEGER, at_least: int = INT64_MIN) -> int:
+def integer(argument: bytes, text: str = NOT_AN_INTEGER, at_least: int = I64_MIN) -> int:
     """A canonical decimal of 64 bits. Raises CommandError(text)."""
-    if not _INTEGER.fullmatch(argument) or not at_least <= (value := int(argument)) <= INT64_MAX:
+    if not _INTEGER.fullmatch(argument) or not at_least <= (value := int(argument)) <= I64_MAX:
         raise CommandError(text)
     return value
 

@@ -6,10 +6,9 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Command
+from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.wire.redis.makers import ONE, row, row_of
 from riverbus.wire.redis.parsing import (
-    INT64_MAX,
-    INT64_MIN,
     SYNTAX_ERROR,
     CommandError,
     bad_expire_time,
@@ -41,7 +40,7 @@ def _expiry(given: dict[bytes, bytes], command: str) -> tuple[int | None, bool]:
 
 def _positive_ms(value: bytes, unit_ms: int, command: str) -> int:
     amount = integer(value)
-    if amount <= 0 or amount * unit_ms > INT64_MAX:
+    if amount <= 0 or amount * unit_ms > I64_MAX:
         raise bad_expire_time(command)
     return amount * unit_ms
 
@@ -83,7 +82,7 @@ def parse_incr(args: list[bytes]) -> Command:
     command = args[0].lower().decode()
     by = integer(args[2]) if len(args) == 3 else 1
     if command.startswith("decr"):
-        if by == INT64_MIN:
+        if by == I64_MIN:
             raise CommandError("ERR decrement would overflow")
         by = -by
     return commands.Increase(writable_key(args[1]), by, command)
