@@ -46,6 +46,7 @@ SLOWLOG_ENTRIES_MAX = 10_000  # the highest CONFIG SET slowlog-max-len; an entry
 ERROR_CODES_MAX = 128  # counted apart, as in Redis: INFO errorstats has a line for each
 SCRIPTS_BYTES_MAX = 8 * MIB  # the scripts known for EVALSHA; the longest unused one is forgotten first
 SCRIPT_CPU_S = 0.25  # the processor time of one script; only the node's other scripts wait meanwhile
+SCRIPT_SUSPECT_CPU_S = 0.025  # of several running scripts, SCRIPT KILL aborts those that need more
 SCRIPT_SILENT_S = 5.0  # by the clock, for an interpreter that hangs: its process is stopped, or gets no processor
 SCRIPT_MEMORY_BYTES = 64 * MIB  # the memory of all scripts, with garbage that is not collected yet
 SCRIPT_COMMANDS_BYTES_MAX = 12 * MIB  # the commands of one script: they are one operation, with the watched keys

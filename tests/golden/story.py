@@ -174,7 +174,7 @@ _ROSTER = (
 _RULES = Rules(default=ChannelRule(count=50, age_ms=100_000), shard_bytes_max=10_000_000)
 TOO_MUCH = Transaction((), (Del((b"only",)), SetString(b"large", bytes(12_000))))
 OVERTAKEN = Transaction((), (Increase(b"runs", 1), XAdd(b"raced", _X, _id(0))))
-_STAMP = pack("<5Q", 122, 1700000000840, 0, 2, 123)  # of `wide`, before its script
+_STAMP = pack("<6Q", 122, 1700000000840, 0, 2, 8, 123)  # of `wide`, before its script
 _DIGESTS = (0, 2760472423071612736)  # any result, then the id `_id(9000)`
 
 ENTRIES: tuple[NamedTuple | Rules, ...] = (

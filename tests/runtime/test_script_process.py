@@ -32,10 +32,10 @@ class Caller:
     def ended(self, reply):
         self.result.set_result(reply.text if isinstance(reply, ErrorReply) else reply.data.split()[-1].decode())
 
-    def stopped(self, error):
+    def stopped(self, error, is_suspect=False):
         if error is None:
             assert not self.script.is_exclusive
-            self.script.is_exclusive = True
+            self.script.is_exclusive, self.script.is_suspect = True, is_suspect
             self._process.run(self.script, self)
         else:
             self.ended(error)
@@ -112,6 +112,22 @@ async def test_a_script_catches_no_memory_error_that_others_cause(process):
     callers = [Caller(process, text, b"%d" % number) for number in range(7)]
     assert await results(*callers) == ["true"] * 7
     assert any(caller.script.is_exclusive for caller in callers)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("step", ["", GET])
+async def test_a_kill_ends_the_runaway_script_and_spares_the_others(process, step):
+    await results(Caller(process, "return 1"))
+    descriptors = len(os.listdir("/dev/fd"))
+    callers = [Caller(process, f"while true do {step} end"), Caller(process, f"return {GET}")]
+    callers[1].call = lambda command, answer: None
+    await asyncio.sleep(0)
+    assert process.stop()
+    del callers[1].call
+    runaway, harmless = await results(*callers)
+    assert "SCRIPT KILL" in runaway
+    assert harmless == "k"
+    assert len(os.listdir("/dev/fd")) <= descriptors
 
 
 async def test_an_interpreter_that_hangs_is_given_up_and_the_next_script_runs(process, monkeypatch):

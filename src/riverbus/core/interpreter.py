@@ -18,6 +18,7 @@ class Script(msgspec.Struct, gc=False):
     protocol: int = 2  # the client's
     is_read_only: bool = False
     is_exclusive: bool = False  # no other script may run meanwhile
+    is_suspect: bool = False  # SCRIPT KILL found it among others, and aborts it unless it now ends quickly
 
 
 class Caller(Protocol):
@@ -31,7 +32,7 @@ class Caller(Protocol):
     def ended(self, reply: Reply) -> None:
         """What the script returned, or its error. What it did before an error counts, as in Redis."""
 
-    def stopped(self, error: ErrorReply | None) -> None:
+    def stopped(self, error: ErrorReply | None, is_suspect: bool = False) -> None:
         """The script was aborted, and must have no effect. Without an error it has to run again, exclusively."""
 
 

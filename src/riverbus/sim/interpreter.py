@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from riverbus.core.interpreter import Caller, Script
@@ -20,18 +20,14 @@ class SimInterpreter:
         self._defer = defer
 
     def run(self, script: Script, caller: Caller) -> None:
-        lines = iter(script.text.splitlines() if script.call else ())
+        self._answer(script, caller, iter(script.text.splitlines() if script.call else ()), None)
 
-        def answer(reply: Reply) -> None:
-            self._defer(partial(step, reply))
-
-        def step(reply: Reply) -> None:
-            if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
-                caller.ended(reply)
-            else:
-                caller.call(noun_in_script(line.split(), script.is_read_only), answer)
-
-        answer(None)
+    def _answer(self, script: Script, caller: Caller, lines: Iterator[bytes], reply: Reply) -> None:
+        if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
+            self._defer(partial(caller.ended, reply))
+        else:
+            command = noun_in_script(line.split(), script.is_read_only)
+            self._defer(partial(caller.call, command, partial(self._answer, script, caller, lines)))
 
     def stop(self) -> bool:
         return False

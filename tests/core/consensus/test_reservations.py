@@ -37,6 +37,15 @@ def test_a_client_s_writes_keep_their_order_and_wait_for_no_later_reservation():
     assert node.freed == [BUSY, QUIET]
 
 
+def test_a_write_without_a_client_does_not_overtake_one_that_was_just_freed():
+    node, later = Node(OTHER), SetString(b"busy", b"later")
+    assert node.reservations.parks(Write([BUSY], None))
+    node.reservations.on_batch(SimpleNamespace(origin=OTHER, ops=[SCRIPT], outcomes=[()]), 1)
+    assert node.reservations.parks(Write([later], None))
+    node.reservations.end_turn()
+    assert node.freed == [BUSY, later]
+
+
 def test_scripts_of_several_nodes_take_turns_in_log_order():
     assert not Node(OWN, OTHER).parks(SCRIPT)
     assert Node(OTHER, OWN).parks(SCRIPT)

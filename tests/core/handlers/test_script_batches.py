@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 from collections.abc import Generator
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 
 from riverbus.commands import Eval, GetString
+from riverbus.core.handlers.scripting.batches import ScriptBatch
 from riverbus.messages import NotAccepted, Reply
 from riverbus.sim.interpreter import SimInterpreter
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
@@ -64,6 +66,89 @@ def test_a_script_claims_no_entry_that_became_idle_before_its_commit():
     client.node.settle()
     assert client.read() == [[]]
     assert ask(client, "XPENDING b g")[3] == [[b"ann", b"1"]]
+
+
+@pytest.mark.parametrize("line", ["XLEN b", "XREVRANGE b + - COUNT 1", "XTRIM b MAXLEN 1"])
+def test_a_script_that_uses_no_group_does_not_conflict_with_consumers(line, monkeypatch):
+    client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
+    monkeypatch.delattr(ScriptBatch, "conflicted")
+    overtaken(client, [eval_of("XADD b 2 f 2", line)], "XREADGROUP GROUP g ann STREAMS b >")
+    assert ask(client, "XRANGE b 2 2") == [[b"2-0", [b"f", b"2"]]]
+
+
+def test_a_script_may_use_any_number_of_groups():
+    client = connect("XADD b 1 f 1", *[f"XGROUP CREATE b {group} 0" for group in range(8)])
+    reads = [f"XREADGROUP GROUP {group} ann STREAMS b >" for group in range(8)]
+    assert client.do(eval_of("XADD b 2 f 2", *reads, "XACK b 0 1 2 3")) == 2
+
+
+def test_a_suspect_of_script_kill_runs_again_as_one():
+    client, runs = connect(), []
+    client.node.registry.script_scheduler.interpreter.run = lambda *run: runs.append(run)
+    client.do(eval_of("PING"))
+    runs[0][1].stopped(None, True)
+    client.node.settle()
+    assert [script.is_suspect for script, _ in runs] == [False, True]
+
+
+def together(node, scripts, delay_s=0.0):
+    """The replies to scripts that each come on their own connection."""
+    clients = [node.connect() for _ in scripts]
+    for client, script in zip(clients, scripts, strict=True):
+        client.session.handle([script])
+    node.end_turn()
+    node.release_reads()
+    node.advance(delay_s)
+    node.settle()
+    return [client.read()[0] for client in clients]
+
+
+def test_scripts_that_add_and_publish_to_one_name_share_a_commit(node, client):
+    def announce(keys, arguments):
+        id_ = yield from commands("XADD b MAXLEN ~ 500 * f 1")
+        yield from commands(f"PUBLISH b {id_.decode()}", "EXPIRE b 60")
+        return id_
+
+    def commands(*lines):
+        for command in nouns(*lines):
+            reply = yield command
+        return reply
+
+    with_scripts(node, announce=announce)
+    listener = node.connect()
+    ask(listener, "SUBSCRIBE b")
+    before = node.machine(b"b").applied_index
+    ids = together(node, [call("announce", b"b")] * 20, delay_s=0.01)
+    assert node.machine(b"b").applied_index == before + 1
+    assert [id_ for id_, fields in ask(client, "XRANGE b - +") if fields[0] == b"f"] == ids
+    assert [message[2] for message in listener.read()] == ids
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_no_script_notices_that_publishes_come_last(seed):
+    dice = random.Random(seed)
+    rare = ["XLEN b", "DEL b", "EXPIRE b 0", "SET b 1", "RENAME b a", "XADD b MAXLEN 2 * f 1", "XTRIM b MAXLEN 3"]
+    lines = [*rare, *["XADD b * f 1\nPUBLISH b 1", "PUBLISH b 2", "EXPIRE b 60"] * 4]
+    serial, client = connect(memory=10**9), connect(memory=10**9)
+    for _ in range(10):
+        scripts = [
+            eval_of(*dice.choices(lines, k=dice.randint(1, 2)), dice.choice(["PING", "TYPE b"])) for _ in range(4)
+        ]
+        scripts.append(eval_of("XLEN b"))
+        assert repr(together(client.node, scripts)) == repr([serial.do(script) for script in scripts])
+
+
+def test_scripts_leave_no_reference_cycles():
+    client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
+    scripts = [eval_of("INCR a", line) for line in ("XACK b g 1", "DBSIZE", "PUBLISH small 12345", "DEL b")]
+    gc.collect()
+    gc.disable()
+    try:
+        overtaken(client, scripts[:1], "INCR a")
+        client.do(*scripts)
+        assert gc.collect() == 0
+    finally:
+        gc.enable()
 
 
 LINES = (

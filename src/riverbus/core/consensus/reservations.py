@@ -77,8 +77,9 @@ class Reservations:
         return self._park(write, {each for command in write.commands for each in self._ahead_of(command)})
 
     def _park(self, write: Write, ahead: set[_Reservation]) -> bool:
+        """Between a release and the end of the turn every write waits, as it could overtake those that were freed."""
         client = write.client
-        if not ahead and (client is None or client.id not in self._clients):
+        if not ahead and not self._has_released and (client is None or client.id not in self._clients):
             return False
         self._parked.append((write, ahead))
         if client is not None:
@@ -102,7 +103,7 @@ class Reservations:
         if not self._has_released:
             return
         parked, self._parked, self._clients = self._parked, [], set()
-        free = [write for write, ahead in parked if not self._park(write, self._live.keys() & ahead)]
         self._has_released, self.is_active = False, bool(self._live)
+        free = [write for write, ahead in parked if not self._park(write, self._live.keys() & ahead)]
         for write in free:
             self._submit(write)

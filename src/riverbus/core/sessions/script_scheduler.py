@@ -67,8 +67,10 @@ class ScriptScheduler:
         blocked: set[bytes | int] = set()
         pools: dict[frozenset[int], int] = {}
         for job in waiting:
-            at, *others = set(map(forming.__getitem__, forming.keys() & job.locks)) or (len(batches),)
-            is_free = not others and self._locked.isdisjoint(job.locks) and blocked.isdisjoint(job.locks)
+            is_free = blocked.isdisjoint(job.locks) and self._locked.isdisjoint(job.locks)
+            if is_free:
+                at, *others = {forming[lock] for lock in job.locks if lock in forming} or (len(batches),)
+                is_free = not others
             if is_free and at == len(batches) and job.may_pool:
                 if job.shards in pools and len(batches[pools[job.shards]]) < self._pool_size:
                     at = pools[job.shards]

@@ -25,6 +25,9 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.messages import MessageId
 
+Parts = frozenset[bytes | str]  # of a stream; bytes are the name of a group
+ENTRIES: Parts = frozenset({"entries"})
+WHOLE: Parts = ENTRIES | {"all groups and producers"}
 _EPOCH = -1  # no shard has it, so whatever a copy shares with its original is copied before it changes
 
 
@@ -79,27 +82,27 @@ class Overlay(Keyspace):
         self.count = self.bytes = 0
         self._expiries = Expiries()
 
-    def borrow(self, name: bytes, real: Keyspace, *, is_deep: bool = True) -> None:
-        """Copies a key with its channel. A shallow copy of a stream has neither entries nor groups."""
+    def borrow(self, name: bytes, real: Keyspace, parts: Parts = WHOLE) -> None:
+        """Copies a key with its channel, but of a stream only these parts."""
         store = self.store
         store.sources[name] = real.store
         key, channel = real.find(name), real.store.get(name)
-        if channel is not None and isinstance(key, StreamKey) and not is_deep:
-            key = replace(key, groups={}, flushes=0)
-            copy = store.partitions[0][name] = Channel(
-                channel.queued, name, channel.rule, None, _EPOCH, channel.last_id
-            )
-            copy.is_explicit, copy.stream = True, key
-        else:
-            key = None if key is None else key.frozen()
-            if channel is not None:
-                copy = store.partitions[0][name] = channel.frozen()
+        if isinstance(key, StreamKey) and not parts >= WHOLE:
+            key = replace(key, groups={group: key.groups[group].frozen() for group in key.groups.keys() & parts})
+        elif key is not None:
+            key = key.frozen()
+        if channel is not None:
+            if isinstance(key, StreamKey) and not parts >= ENTRIES:
+                copy = Channel(channel.queued, name, channel.rule, None, _EPOCH, channel.last_id)
+            else:
+                copy = channel.frozen()
                 copy.rule, copy.home, copy.epoch = store.window_for(name), None, _EPOCH
-                if isinstance(key, StreamKey):
-                    key.flushes, copy.stream = 0, key
-                elif real.store.is_hidden(channel):
-                    copy.stream = channel.stream
-                    make_implicit(store, copy, self.time_ms)
+            store.partitions[0][name] = copy
+            if isinstance(key, StreamKey):
+                key.flushes, copy.stream, copy.is_explicit = 0, key, True
+            elif real.store.is_hidden(channel):
+                copy.stream = channel.stream
+                make_implicit(store, copy, self.time_ms)
         if key is not None:
             key.epoch = _EPOCH
             self.adopt(key)

@@ -12,7 +12,7 @@ from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 
-_pack = Struct("<5Q").pack
+_pack = Struct("<6Q").pack
 WITHOUT_GROUPS = slice(-8)
 ALWAYS = b""
 NEVER = b"\xff" * 16
@@ -22,7 +22,8 @@ def stamp_of(space: Keyspace, name: bytes, now_ms: int) -> bytes:
     key, channel = space.see(name, now_ms), space.store.get(name)
     version = 0 if key is None else key.version + 1
     if channel is None:
-        return _pack(version, *unpack(space.store.tombstones.get(name) or 0), 0, 0)
+        return _pack(version, *unpack(space.store.tombstones.get(name) or 0), 0, 0, 0)
     if type(key) is StreamKey:
-        return _pack(version, channel.last_ms, channel.last_seq, channel.length, max(key.version, key.revision))
-    return _pack(version, channel.last_ms, channel.last_seq, 0, 0)
+        revision = max(key.version, key.revision)
+        return _pack(version, channel.last_ms, channel.last_seq, channel.length, channel.added, revision)
+    return _pack(version, channel.last_ms, channel.last_seq, 0, 0, 0)

@@ -8,9 +8,12 @@ and only the one that ends the process again fails.
 from __future__ import annotations
 
 import asyncio
+import os
+import select
 import sys
 from collections import deque
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from functools import partial
 from importlib.util import find_spec
 from itertools import count
@@ -22,7 +25,7 @@ from typing import cast
 from msgspec import msgpack
 
 from riverbus.core.interpreter import Caller, Script
-from riverbus.limits import SCRIPT_CPU_S, SCRIPT_MEMORY_BYTES, SCRIPT_SILENT_S
+from riverbus.limits import SCRIPT_CPU_S, SCRIPT_MEMORY_BYTES, SCRIPT_SILENT_S, SCRIPT_SUSPECT_CPU_S
 from riverbus.messages import Encoded, ErrorReply, Reply
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import noun_in_script, noun_to_check
@@ -36,6 +39,7 @@ _TOO_LONG = ErrorReply(
 _SILENT = ErrorReply("ERR the script was ended: its interpreter did not go on. Nothing of it was carried out")
 _FAILED = ErrorReply("ERR the script was ended: it took too much memory. Nothing of it was carried out")
 _SLICE_S = 0.002  # the commands of scripts get so much of one turn
+_WAIT_MS, _WAIT_FOR_MAX = 1, 4  # so few scripts usually answer in less time than another turn would take
 _CONCURRENT_MAX = 256
 
 _Request = tuple[int, bytes, list[bytes]]  # a script's number, and a request as sandbox.lua describes it
@@ -56,6 +60,9 @@ class ScriptProcess(asyncio.SubprocessProtocol):
         self._process: asyncio.SubprocessTransport | None = None
         self._starting: asyncio.Task[None] | None = None
         self._ended: asyncio.Future[None] | None = None
+        self._pipe = -1  # its output, which asyncio could not read within a turn
+        self._poll = select.poll()
+        self._cleanup = ExitStack()
         self._numbers = count()
         self._queued: deque[tuple[Script, Caller]] = deque()
         self._running: dict[int, tuple[Script, Caller]] = {}
@@ -83,11 +90,14 @@ class ScriptProcess(asyncio.SubprocessProtocol):
     # --- the process --------------------------------------------------------------------------------------------------
 
     async def _start(self) -> None:
-        program = [sys.executable, "-P", "-m", _PROGRAM, str(SCRIPT_CPU_S), str(SCRIPT_MEMORY_BYTES)]
+        program = [sys.executable, "-P", "-m", _PROGRAM, str(SCRIPT_MEMORY_BYTES)]
         self._ended = self._loop.create_future()
         try:
-            await self._loop.subprocess_exec(lambda: self, *program, stderr=asyncio.subprocess.DEVNULL)
+            await self._loop.subprocess_exec(
+                lambda: self, *program, stdout=self._open_pipe(), stderr=asyncio.subprocess.DEVNULL
+            )
         except OSError as error:  # no memory, or too many processes
+            self._cleanup.close()
             self._ended.set_result(None)
             refusal = ErrorReply(f"ERR the interpreter of scripts can't start: {error.strerror}")
             while self._queued:
@@ -96,13 +106,23 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             self._starting = None
             self._want_exchange()
 
+    def _open_pipe(self) -> int:
+        self._pipe, output = os.pipe()
+        self._poll.register(self._pipe, select.POLLIN)
+        self._loop.add_reader(self._pipe, self._exchange)
+        self._cleanup.callback(os.close, output)
+        for undo in (os.close, self._poll.unregister, self._loop.remove_reader):
+            self._cleanup.callback(undo, self._pipe)
+        return output
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._process = cast(asyncio.SubprocessTransport, transport)  # uvloop's is of a class of its own
 
     def _kill(self, reason: ErrorReply) -> None:
         if self._process is not None:
             self._reason = reason
-            self._process.kill()
+            with suppress(ProcessLookupError):
+                self._process.kill()
 
     def _watch(self) -> None:
         """Kills a process that owes an answer for too long."""
@@ -116,6 +136,7 @@ class ScriptProcess(asyncio.SubprocessProtocol):
         assert self._ended is not None
         error = self._reason or (_TOO_LONG if self._process.get_returncode() == -SIGPROF else _FAILED)
         self._process.close()
+        self._cleanup.close()
         self._ended.set_result(None)
         running, self._running = self._running, {}
         self._process, self._reason, self._unanswered = None, None, 0
@@ -123,13 +144,13 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             buffer.clear()
         for script, caller in running.values():
             is_guilty = script.is_exclusive or (len(running) == 1 and error is not _FAILED)  # garbage may be another's
-            self._take(caller.stopped, error if is_guilty else None)
+            reason = _KILLED if script.is_suspect and error is _TOO_LONG else error
+            self._take(caller.stopped, reason if is_guilty else None, error is _KILLED)
         self._want_exchange()
 
     async def close(self) -> None:
         self._queued.clear()
         self._running.clear()
-        self._requests.clear()
         if self._starting is not None:
             await self._starting
         self._kill(_KILLED)
@@ -140,21 +161,15 @@ class ScriptProcess(asyncio.SubprocessProtocol):
 
     # --- the exchange -------------------------------------------------------------------------------------------------
 
-    def pipe_data_received(self, fd: int, data: bytes | str) -> None:
-        assert isinstance(data, bytes)
-        if self._process is None or self._reason is not None:
-            return
+    def _receive(self) -> None:
         received = self._received
-        received += data
+        received += os.read(self._pipe, 1 << 16)
         self._heard_at = monotonic()
         while len(received) >= _SIZE.size and len(received) >= (end := _SIZE.size + _SIZE.unpack_from(received)[0]):
             requests = _decode(received[_SIZE.size : end])
             del received[:end]
             self._unanswered -= len(requests)
             self._requests += requests
-        if not self._is_exchange_due:
-            self._is_exchange_due = True
-            self._exchange()
 
     def _want_exchange(self) -> None:
         if not self._is_exchange_due:
@@ -162,15 +177,21 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             self._loop.call_soon(self._exchange)
 
     def _exchange(self) -> None:
-        if self._requests:
-            self._take(self._serve)
-        self._is_exchange_due = False
-        if self._starting is not None or self._reason is not None:
-            return
-        if self._process is not None:
+        self._is_exchange_due, wait_ms, end = True, 0, monotonic() + _WAIT_MS / 1000
+        while self._process is not None and self._starting is None:
+            if self._poll.poll(wait_ms):
+                self._receive()
+            if self._reason is not None:
+                break
+            if self._requests:
+                self._take(self._serve)
             self._admit()
             self._send(cast(asyncio.WriteTransport, self._process.get_pipe_transport(0)))
-        elif self._queued:
+            if not 0 < self._unanswered <= _WAIT_FOR_MAX or monotonic() > end:
+                break
+            wait_ms = _WAIT_MS
+        self._is_exchange_due = False
+        if self._queued and self._process is None and self._starting is None:
             self._starting = self._loop.create_task(self._start(), name="script interpreter")
 
     def _admit(self) -> None:
@@ -181,7 +202,9 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             number, self._is_exclusive = next(self._numbers), script.is_exclusive
             self._running[number] = self._queued.popleft()
             inputs = () if script.call is None else (script.call.keys, script.call.arguments)
-            self._outgoing.append((number, (script.text, script.digest, script.protocol, script.is_exclusive, inputs)))
+            cpu_s = SCRIPT_SUSPECT_CPU_S if script.is_suspect else SCRIPT_CPU_S
+            message = script.text, script.digest, script.protocol, script.is_exclusive, inputs, cpu_s
+            self._outgoing.append((number, message))
 
     def _send(self, pipe: asyncio.WriteTransport) -> None:
         if not self._outgoing or pipe.is_closing():

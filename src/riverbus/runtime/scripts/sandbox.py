@@ -89,7 +89,7 @@ def receive() -> Any:
 class Sandbox:
     """A message from the node has a script's number, and either the script or the reply to its last request."""
 
-    def __init__(self, cpu_s: float, memory_bytes: int) -> None:
+    def __init__(self, memory_bytes: int) -> None:
         lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
         here = Path(__file__)
         libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(to_bytes, of_bytes, bitwise)
@@ -97,7 +97,6 @@ class Sandbox:
         program = lua.compile(here.with_suffix(".lua").read_bytes())
         self._start, self._continue = program(self._exchange, sha1hex, rand48, new_cjson, *libraries)
         self._table = lua.table
-        self._cpu_s = cpu_s
         self._left_s: dict[int, float] = {}  # processor time, by suspended script
         self._number = 0  # of the running script
         self._deadline = inf
@@ -109,7 +108,7 @@ class Sandbox:
             if now - flushed > FLUSH_S:
                 send(requests)
                 requests, flushed = [], now
-            left_s = self._left_s.pop(self._number, self._cpu_s)
+            left_s = self._left_s.pop(self._number) if isinstance(message, bytes) else message.pop()
             self._deadline = now + left_s - STEP_S
             signal.setitimer(signal.ITIMER_PROF, left_s)
             if isinstance(message, bytes):
@@ -138,14 +137,14 @@ class Sandbox:
         return cast(bytes, reply)
 
 
-def main(cpu_s: float, memory_bytes: int) -> None:
+def main(memory_bytes: int) -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the node
-    sandbox = Sandbox(cpu_s, memory_bytes)
+    sandbox = Sandbox(memory_bytes)
     while True:
         sandbox.serve(receive())
 
 
 if __name__ == "__main__":
-    main(float(sys.argv[1]), int(sys.argv[2]))
+    main(int(sys.argv[1]))

@@ -15,13 +15,14 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import CHECKED, first_refusal
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.scripting.commits import Effect, effect_of
+from riverbus.core.handlers.scripting.commits import Effect
 from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.sources import fetch, script_of
 from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.admission import LIMIT_ERRORS
+from riverbus.core.state.execute import ON_STREAMS
 from riverbus.core.state.replies import Deferred
-from riverbus.messages import OK, XADD, BusError, ErrorReply, Reply, reply_bytes
+from riverbus.messages import OK, XADD, BusError, ErrorReply, MessageId, Reply, reply_bytes
 
 if TYPE_CHECKING:
     from riverbus.core.handlers.scripting.batches import ScriptBatch
@@ -79,6 +80,7 @@ class Attempt:
         else:
             self._database = command.database if isinstance(command, Eval) else 0
             script.protocol, script.is_exclusive = self._session.protocol, self.job.is_exclusive
+            script.is_suspect = self.job.is_suspect
             assert registry.script_scheduler.interpreter is not None
             registry.script_scheduler.interpreter.run(script, self)
 
@@ -91,8 +93,8 @@ class Attempt:
         else:
             self._on_reply(reply)
 
-    def stopped(self, error: ErrorReply | None) -> None:
-        self.job.error, self.job.is_exclusive = error, True
+    def stopped(self, error: ErrorReply | None, is_suspect: bool = False) -> None:
+        self.job.error, self.job.is_exclusive, self.job.is_suspect = error, True, is_suspect
         self._batch.expel(self)
         self._batch.on_ended(self)
 
@@ -124,9 +126,9 @@ class Attempt:
         ):
             answer(self._refuse(error))
         elif kind in _REHEARSED:
-            self._rehearse_fresh(command, answer)
+            self._rehearse(command, answer)
         elif kind is Publish and command.kind == XADD:
-            self._rehearse_fresh(XAdd(command.channel, command.payloads[0]), answer)
+            self._rehearse(XAdd(command.channel, command.payloads[0]), answer)
         elif kind is Publish and command.style == "receivers":
             answer(self._count(command) or self._publish(command))
         elif kind is commands.Answered:
@@ -168,21 +170,6 @@ class Attempt:
         self.effects.append(Effect(command, command, (command.channel,), True))
         return self._session.registry.fanout.receivers(command.channel, command.kind)
 
-    def _rehearse_fresh(self, command: Command, answer: Answer) -> None:
-        """A key that the script has not declared may be of a shard whose read index has to be awaited."""
-        backend, names, fresh = self._session.backend, touched_by(command), self._batch.fresh
-        shards = set()
-        for name in names:
-            if name not in self.used:
-                self.used[name] = backend.shard_of(name)
-            shards.add(self.used[name])
-        if len(shards) > 1 and "keys" not in command._fields:
-            answer(self._refuse(refusals.CROSS_SHARD))
-        elif shards <= fresh:
-            answer(self._rehearse(command, names))
-        else:
-            backend.fresh_shards(sorted(shards - fresh), partial(self._on_fresh, shards, command, answer))
-
     def _on_fresh(self, shards: set[int], command: Command, answer: Answer, error: BusError | None) -> None:
         if error is None:
             self._batch.fresh |= shards
@@ -190,19 +177,44 @@ class Attempt:
         else:
             answer(self._refuse(error_reply(error)))
 
-    def _rehearse(self, command: Command, names: Sequence[bytes]) -> Reply:
+    def _rehearse(self, command: Command, answer: Answer) -> None:
+        """A key that the script has not declared may be of a shard whose read index has to be awaited."""
+        batch, backend, names = self._batch, self._session.backend, touched_by(command)
+        shards = set()
+        for name in names:
+            if name not in self.used:
+                self.used[name] = backend.shard_of(name)
+            shards.add(self.used[name])
+            if batch.last_user.get(name, 0) > self.at:
+                batch.expel(self)
+            else:
+                batch.last_user[name] = self.at
+        if len(shards) > 1 and "keys" not in command._fields:
+            answer(self._refuse(refusals.CROSS_SHARD))
+        elif shards <= batch.fresh:
+            batch.rehearsal.time_ms = batch.rehearsal.time_ms or backend.time_ms(self.used[names[0]])
+            answer(self._reply_to(command, names))
+        else:
+            backend.fresh_shards(shards - batch.fresh, partial(self._on_fresh, shards, command, answer))
+
+    def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
         is_plain = commands.is_plain(command)
         command = with_node_size(self._session, command) if is_plain else prepared_for_log(self._session, command, 1)
         if (refusal := self._count(command)) is not None:
             return refusal
-        outcome = self._batch.rehearse(self, command, names)
+        outcome = self._batch.rehearsal.execute(command, names)
         reply = outcome.render() if isinstance(outcome, Deferred) else outcome
         if not is_plain and FACTS[type(command)].order is not _WRITE:
             is_small = reply_bytes(reply) <= limits.OUTBOX_REPLIES_BYTES_MAX
             return reply if is_small else self._refuse(refusals.REPLY_TOO_LARGE)
-        if not isinstance(reply, ErrorReply):
-            published = self.published and self.published & self.used.keys()
-            self.effects.append(effect_of(command, names, is_plain, outcome, published))
-        elif reply in LIMIT_ERRORS:
-            self._refuse(reply)
+        if isinstance(reply, ErrorReply):
+            return self._refuse(reply) if reply in LIMIT_ERRORS else reply
+        effect = Effect(command, command, names, is_plain, outcome, type(command) in ON_STREAMS)
+        if type(command) is XAdd and type(outcome) is bytes and command.key not in self.published:
+            id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
+            effect.command = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))
+        elif effect.is_on_stream and not self.published.isdisjoint(self.used):
+            effect.is_uncertain = True
+            self._batch.rehearsal.order_sensitive.update(names)
+        self.effects.append(effect)
         return reply

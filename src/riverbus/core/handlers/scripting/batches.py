@@ -2,6 +2,9 @@
 
 A job starts once those before it that declare one of its keys have ended. If an undeclared key breaks the order, or a
 job is aborted or refused, the batch is cut there. The jobs before the cut commit, and the others run again.
+
+A published message gets its id from the log, so no later XADD to that name could be told its own. Such a batch puts its
+publishes last. It is cut instead if that would reorder the writes of a connection, or if a command could notice it.
 """
 
 from __future__ import annotations
@@ -18,12 +21,10 @@ from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, release
 from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
 from riverbus.core.levels import STAMPS
-from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.state.rehearsal import Rehearsal
-from riverbus.core.state.replies import Outcome
 from riverbus.core.steps import NOTHING
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply, reply_bytes
 
@@ -70,18 +71,19 @@ def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[
 class ScriptBatch:
     """`load` and `size` are those of all its commands. For the shards in `fresh` it has awaited a read index."""
 
+    rehearsal: Rehearsal  # once the shards are fresh
+
     def __init__(self, jobs: list[Job]) -> None:
         self.jobs = jobs
         self._session = jobs[0].session
         self.load = new_estimate(self._session)
         self.size = 0
         self.fresh = set(jobs[0].shards)
-        self._rehearsal: Rehearsal | None = None
         self._attempts: list[Attempt] = []
         self._cut = len(jobs)
         self._running = 0
         self._busy: set[bytes | int] = set()  # the keys that running jobs declare
-        self._last_user: dict[bytes, int] = {}
+        self.last_user: dict[bytes, int] = {}  # by key: the position of an attempt
         self._is_starting = False
         self._closes_at = 0.0
 
@@ -100,6 +102,7 @@ class ScriptBatch:
         elif watched and any(version_of(self._session, key) != version for key, version in watched.items()):
             self._finish([NULL_ARRAY])
         else:
+            self.rehearsal = Rehearsal(self.load.keyspace_of, 0)
             self._closes_at = self._session.backend.time() + limits.SCRIPT_BATCH_S
             self._advance()
 
@@ -108,7 +111,8 @@ class ScriptBatch:
     def _advance(self) -> None:
         self._is_starting, is_late = True, self._session.backend.time() > self._closes_at
         while (at := len(self._attempts)) < self._cut and self._busy.isdisjoint(keys := self.jobs[at].locks[1:]):
-            if at and (is_late or not self._attempts[-1].published.isdisjoint(keys)):
+            passed = at and self._attempts[-1].published.intersection(keys)
+            if (at and is_late) or (passed and not self._may_pass(at, passed)):
                 self._cut = at
                 break
             self._busy.update(keys)
@@ -119,17 +123,10 @@ class ScriptBatch:
         if not self._running:
             self._commit()
 
-    def rehearse(self, attempt: Attempt, command: Command, names: Sequence[bytes]) -> Outcome:
-        if self._rehearsal is None:
-            backend, registry = self._session.backend, self._session.registry
-            time_ms = max(backend.time_ms(attempt.used[names[0]]), machine_of(registry, names[0]).time_ms)
-            self._rehearsal = Rehearsal(lambda name: machine_of(registry, name).keyspace, time_ms)
-        for name in names:
-            if self._last_user.get(name, 0) > attempt.at:
-                self.expel(attempt)
-            else:
-                self._last_user[name] = attempt.at
-        return self._rehearsal.execute(command, names)
+    def _may_pass(self, at: int, published: set[bytes]) -> bool:
+        """May the writes of this job come before the batch's publishes to these names?"""
+        earlier = [job.session for job in self.jobs[:at]]
+        return self.jobs[at].session not in earlier and published.isdisjoint(self.rehearsal.order_sensitive)
 
     def expel(self, attempt: Attempt) -> None:
         """The attempt does not count, and its job gets a batch of its own."""
@@ -158,20 +155,24 @@ class ScriptBatch:
             self.refused(first.refusal)
             return
         used, effects, published = dict(first.used), first.effects, first.published
-        shards = set(used.values())
+        shards, publishes_last = set(used.values()), False
         for attempt in self._attempts[1 : self._cut]:
-            # The rehearsal lacks published messages. And a script of one shard must not become part of several.
-            own = set(attempt.used.values())
-            if not published.isdisjoint(attempt.used) or (own != shards and len(own | shards) > 1):
+            own, passes = set(attempt.used.values()), publishes_last or not published.isdisjoint(attempt.used)
+            published |= attempt.published
+            is_spread = own != shards and len(own | shards) > 1  # a script of one shard must stay atomic
+            if is_spread or (passes and not self._may_pass(attempt.at, published)):
                 self._cut = attempt.at
                 break
             shards |= own
             used |= attempt.used
             effects += attempt.effects
-            published |= attempt.published
-        Commit(self, first.job, self._rehearsal, used, effects, is_shared=self._cut > 1).begin()
+            publishes_last = passes
+        if publishes_last:
+            effects.sort(key=lambda effect: type(effect.command) is Publish)
+        Commit(self, used, effects, is_shared=self._cut > 1).begin()
 
     def committed(self, error: ErrorReply | None) -> None:
+        """An error replaces the replies."""
         counted = self._attempts[: self._cut]
         self._finish([error or (each.replies[0] if each.job.watched is None else each.replies) for each in counted])
 

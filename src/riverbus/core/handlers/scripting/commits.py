@@ -8,12 +8,12 @@ results have changed. Below the level `STAMPS`, versions and digests of results 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from riverbus._native import size_of
-from riverbus.commands import Command, Transaction, XAdd
+from riverbus.commands import Command, Transaction
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.parts import by_shard
@@ -23,12 +23,13 @@ from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.rules import NONE
 from riverbus.core.state.admission import ANY_RESULT, digest_of
-from riverbus.core.state.execute import ON_STREAMS
-from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import ALWAYS, NEVER
 from riverbus.core.writes import Result, Write, ack_of
-from riverbus.messages import NULL_ARRAY, BusError, DiskFull, ErrorReply, MessageId, OutcomeUnknown
+from riverbus.messages import NULL_ARRAY, BusError, DiskFull, ErrorReply, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from riverbus.core.handlers.scripting.batches import ScriptBatch
 
 _DIVERGED = ErrorReply(
     "UNKNOWN all writes of the script are done, but another client came between its shards, so ids or results differ "
@@ -46,51 +47,21 @@ class Effect(msgspec.Struct, gc=False):
     is_uncertain: bool = False  # its rehearsal lacked messages that the script had published to its own keys
 
 
-def effect_of(command: Any, names: Sequence[bytes], is_plain: bool, outcome: Outcome, published: set[bytes]) -> Effect:
-    """`published` are the script's keys to which it has published."""
-    if type(command) not in ON_STREAMS:
-        return Effect(command, command, names, is_plain)
-    pinned = command
-    if type(command) is XAdd and type(outcome) is bytes and command.key not in published:
-        id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
-        pinned = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))
-    return Effect(command, pinned, names, is_plain, outcome, True, bool(published) and pinned is command)
-
-
-class Committer(Protocol):
-    """Is told once how a commit has ended."""
-
-    def committed(self, error: ErrorReply | None) -> None:
-        """An error replaces the replies."""
-
-    def refused(self, refusal: ErrorReply) -> None: ...
-
-    def conflicted(self) -> None: ...
-
-
 class Commit:
-    """`job` is the first of its batch. `used` has the keys that were read or written, with their shards."""
+    """Tells `batch` once how it has ended. `used` has the keys that were read or written, with their shards."""
 
-    def __init__(
-        self,
-        batch: Committer,
-        job: Job,
-        rehearsal: Rehearsal | None,
-        used: Mapping[bytes, int],
-        effects: Iterable[Effect],
-        is_shared: bool,
-    ) -> None:
+    def __init__(self, batch: ScriptBatch, used: Mapping[bytes, int], effects: list[Effect], is_shared: bool) -> None:
         self._batch = batch
-        self._job = job
-        self._session = session = job.session
+        self._job = batch.jobs[0]
+        self._session = session = self._job.session
         self._client = None if is_shared else session
-        self._rehearsal: Any = rehearsal
+        self._rehearsal = rehearsal = batch.rehearsal
         self._stamps: dict[int, list[tuple[bytes, bytes]]] = {}
         self._parts: dict[int, list[Effect]] = {}
         self._ephemeral: list[Command] = []
         self._has_diverged = False
         for name, shard in used.items():
-            if rehearsal is not None and name in rehearsal.stamps:
+            if name in rehearsal.stamps:
                 self._stamps.setdefault(shard, []).append((name, rehearsal.stamps[name]))
         backend = session.backend
         for effect in effects:

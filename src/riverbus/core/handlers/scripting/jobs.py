@@ -34,7 +34,8 @@ class Job(msgspec.Struct, eq=False):
     start_batch: Callable[[list[Job]], None]
     is_alone: bool
     may_pool: bool
-    is_exclusive: bool = False  # in the interpreter
+    is_exclusive: bool = False  # see `Script` for these two
+    is_suspect: bool = False
     error: ErrorReply | None = None  # why it was aborted
     conflicts: int = 0
     reserved: frozenset[bytes] = frozenset()  # by conflicts of batches that began with it
