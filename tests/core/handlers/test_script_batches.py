@@ -138,6 +138,25 @@ def test_no_script_notices_that_publishes_come_last(seed):
         assert repr(together(client.node, scripts)) == repr([serial.do(script) for script in scripts])
 
 
+@pytest.mark.parametrize("steps_before", range(6))
+def test_a_batch_outlives_the_connection_of_its_first_script(steps_before):
+    gone, steps = connect(), []
+    node, client = gone.node, gone.node.connect()
+    node.registry.script_scheduler.interpreter = SimInterpreter(steps.append)
+    gone.session.handle([eval_of("INCR a", "DBSIZE", "INCR a")])
+    client.send(eval_of("INCR b", "GET a"))
+    for number in range(20):
+        if number == steps_before:
+            gone.disconnect()
+            node.advance(2)
+        node.settle()
+        if steps:
+            steps.pop(0)()
+    assert not hasattr(gone.session, "pipeline")
+    assert client.read() in ([None], [b"2"])
+    assert ask(client, "GET b") == b"1"
+
+
 def test_scripts_leave_no_reference_cycles():
     client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
     scripts = [eval_of("INCR a", line) for line in ("XACK b g 1", "DBSIZE", "PUBLISH small 12345", "DEL b")]

@@ -64,9 +64,9 @@ class ScriptLine(Execution):
     def finish(self, job: Job, reply: Reply) -> None:
         self._jobs -= 1
         self._command_bytes -= job.size
-        if not self._jobs:
-            self._session.pipeline.execution = None
         if not self._session.is_closed:
+            if not self._jobs:
+                self._session.pipeline.execution = None
             job.pending.resolve(reply)
 
     def advance(self) -> None:
