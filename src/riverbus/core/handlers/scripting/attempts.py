@@ -106,7 +106,9 @@ class Attempt:
 
     def call(self, command: Any, answer: Answer) -> None:
         session = self._session
-        if session.rights is not None and not session.is_closed and (denial := session.rights.denial(command)) is not None:
+        if session.is_closed:
+            answer(self._refuse(refusals.NO_SCRIPT_RUNS))
+        elif session.rights is not None and (denial := session.rights.denial(command)) is not None:
             session.on_denied(denial, "lua")
             answer(denial.reply(session.user))
         elif type(command) in _MAY_BLOCK and command.block_ms is not None:
