@@ -7,6 +7,7 @@ import pytest
 from riverbus.core.sessions.session import Session
 from riverbus.wire.redis.table import noun_of
 from tests.core.fakes import ask, words_of
+from tests.core.handlers.test_admission import connect, eval_of
 
 
 @pytest.mark.parametrize(
@@ -45,3 +46,17 @@ def test_a_connection_that_ends_before_its_replies_is_freed(node, client, lines,
         assert Session not in map(type, gc.get_objects(0))
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("lines", [["INCR a"], ["GET a"], ["DBSIZE", "PING", "INCR a"]])
+@pytest.mark.parametrize("turns", range(4))
+def test_scripts_outlive_the_session_that_sent_them(lines, turns):
+    client = connect("SET a 0")
+    leaver = client.node.connect()
+    leaver.send(eval_of(*lines), eval_of(*lines))
+    for _ in range(turns):
+        client.node.release_reads()
+        client.node.end_turn()
+    leaver.session.on_closed()
+    client.node.end_turn()
+    assert client.do(eval_of("INCR a")) in (1, 2, 3)
