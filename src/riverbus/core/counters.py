@@ -90,9 +90,9 @@ class Latency:
         self.usec = 0.0
         self.counts = [0] * 64
 
-    def observe(self, usec: float) -> None:
-        self.usec += usec
-        self.counts[int(usec).bit_length()] += 1
+    def observe(self, usec: float, times: int = 1) -> None:
+        self.usec += usec * times
+        self.counts[int(usec).bit_length()] += times
 
     def add(self, other: Latency) -> None:
         self.usec += other.usec

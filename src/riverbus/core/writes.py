@@ -7,7 +7,7 @@ submit a `Write`. It is not atomic: that takes a `Transaction`, which is one com
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import compress
+from itertools import accumulate, compress, repeat
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
@@ -69,15 +69,18 @@ class Write(msgspec.Struct, eq=False):
 
 def hand_out(writes: Iterable[Write], results: Sequence[Result], messages: Sequence[int], counters: Counters) -> None:
     """Ends the writes of a batch. Each of their commands has a result, and a number of messages that it published."""
-    has_errors = any([issubclass(kind, (BusError, ErrorReply)) for kind in set(map(type, results))])  # noqa: C419
-    counters.published_messages += sum(messages)
+    has_errors = any(map(issubclass, set(map(type, results)), repeat((BusError, ErrorReply))))
+    totals, is_mixed = [0, *accumulate(messages)], 0 in messages
+    counters.published_messages += totals[-1]
     end = 0
     for write in writes:
         start, end = end, end + len(write.commands)
-        if (client := write.client) is not None and (count := sum(own := messages[start:end])):
-            client.published += count
-            client.published_bytes += sum(map(size_of, compress(write.commands, own))) if 0 in own else write.size
         write.results, write.may_have_errors, write.is_final = results[start:end], has_errors, True
+        if (client := write.client) is not None and (count := totals[end] - totals[start]):
+            client.published += count
+            client.published_bytes += (
+                sum(map(size_of, compress(write.commands, messages[start:end]))) if is_mixed else write.size
+            )
         write.done(write)
 
 

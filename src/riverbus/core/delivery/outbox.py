@@ -58,8 +58,8 @@ class PendingReply(msgspec.Struct, eq=False):
     asked: Command | None = None  # the command, for SLOWLOG; none if it waits by its nature
     began: float = 0.0
     writes: Sequence[Command] = ()  # all commands of a batch or a transaction
-    calls: dict[str, int] | None = None  # of a batch: `count` by the commands' names
-    names: Sequence[bytes] = ()  # keys and channels: see `InFlight`
+    others: dict[str, int] | None = None  # of a batch: the part of `count` that has other names than `name`
+    names: Sequence[bytes] | None = None  # keys and channels, once they are indexed by `InFlight`
     ordinal: int = 0
     parts: list[bytes] | None = None
     reply_bytes: int = 0
@@ -84,7 +84,6 @@ class Outbox:
     __slots__ = (
         "_ordinal",
         "_sink",
-        "_waiting",
         "encoder",
         "held_bytes",
         "inbox",
@@ -93,6 +92,7 @@ class Outbox:
         "stream",
         "unsent",
         "unsent_bytes",
+        "waiting",
     )
 
     def __init__(self, session: Subscriber, encoder: ReplyEncoder) -> None:
@@ -104,14 +104,14 @@ class Outbox:
         self.stream = self.unsent
         self.inbox: Inbox = self.unsent
         self.is_dirty = False
-        self._waiting: deque[PendingReply] = deque()
+        self.waiting: deque[PendingReply] = deque()
         self._sink: PendingReply | None = None  # its `parts` are the stream now
         self._ordinal = 0
 
     @property
     def is_settled(self) -> bool:
         """True when no command waits for its reply."""
-        return not self._waiting
+        return not self.waiting
 
     @property
     def is_holding(self) -> bool:
@@ -124,7 +124,7 @@ class Outbox:
 
     def add(self, data: bytes) -> None:
         """Adds a reply that is known at once."""
-        waiting = self._waiting
+        waiting = self.waiting
         if not waiting:
             self.unsent.append(data)
             self.unsent_bytes += len(data)
@@ -143,7 +143,7 @@ class Outbox:
         """Gives `pending` the next place in line."""
         self._ordinal += 1
         pending.ordinal = self._ordinal
-        self._waiting.append(pending)
+        self.waiting.append(pending)
 
     def hold_behind(self, pending: PendingReply) -> None:
         """From here on nothing is delivered before the reply of `pending`."""
@@ -155,7 +155,7 @@ class Outbox:
 
     def fill(self, pending: PendingReply, data: bytes) -> None:
         """The reply of a place in line is known: write it, and all behind it that waited only for this."""
-        waiting = self._waiting
+        waiting = self.waiting
         pending.is_filled = True
         if waiting[0] is not pending:
             self.hold_behind(pending)
@@ -194,13 +194,13 @@ class Outbox:
     def clear(self) -> None:
         """The connection is gone: drops all output."""
         self.unsent.clear()
-        self._waiting.clear()
+        self.waiting.clear()
         self.stream = self.inbox = _NOWHERE
         self.unsent_bytes = self.held_bytes = 0
         self._sink = None
 
     def invariants(self) -> None:
-        waiting = list(self._waiting)
+        waiting = list(self.waiting)
         assert not waiting or not waiting[0].is_filled, "a reply is known and was not written"
         assert [p.ordinal for p in waiting] == sorted(p.ordinal for p in waiting)
         assert self.held_bytes == sum(p.reply_bytes for p in waiting)

@@ -6,6 +6,8 @@ that it does at the same time.
 
 from __future__ import annotations
 
+from collections.abc import Reversible
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from riverbus._native import size_of
@@ -22,47 +24,54 @@ _FREE, _WRITE, _AFTER_WRITES, _READ = Order.FREE, Order.WRITE, Order.AFTER_WRITE
 class InFlight:
     """Commands that have started and have no reply yet. Pipelined publishes count one by one in `commands`."""
 
-    __slots__ = ("_unindexed", "bytes", "commands", "names", "reads", "unnamed", "writes")
+    __slots__ = ("_line", "bytes", "commands", "names", "reads", "unnamed", "writes")
 
-    def __init__(self) -> None:
+    def __init__(self, line: Reversible[PendingReply]) -> None:
+        """`line` has their slots. Names are indexed only once reads and writes meet."""
+        self._line = line
         self.reads = 0
         self.writes = 0
         self.names: dict[bytes, int] = {}  # keys and channels: how many writes of each, or below 0, how many reads
         self.unnamed = 0  # reads and writes that may be about any of them
-        self._unindexed: dict[PendingReply, bool] = {}  # names are counted only once reads and writes meet
         self.commands = 0
         self.bytes = 0
 
     def add(self, pending: PendingReply) -> None:
-        self.writes += pending.order is _WRITE
-        self.reads += pending.order is _READ
+        if pending.order is _WRITE:
+            self.writes += 1
+        elif pending.order is _READ:
+            self.reads += 1
         self.commands += pending.count
         self.bytes += pending.charge_bytes
-        self._unindexed[pending] = True
+
+    def add_unlisted(self, pending: PendingReply, names: list[bytes]) -> None:
+        """A write that has its reply already, and so is in no line."""
+        self.add(pending)
+        pending.names = names
+        self._count_names(pending, 1)
 
     def remove(self, pending: PendingReply) -> None:
-        self.writes -= pending.order is _WRITE
-        self.reads -= pending.order is _READ
+        if pending.order is _WRITE:
+            self.writes -= 1
+        elif pending.order is _READ:
+            self.reads -= 1
         self.commands -= pending.count
         self.bytes -= pending.charge_bytes
-        if not self._unindexed.pop(pending, False):
+        if pending.names is not None:
             self._count_names(pending, -1)
-        elif not self._unindexed:
-            self._unindexed.clear()  # frees its table: most connections are idle
 
-    def _index(self) -> None:
-        for pending in self._unindexed:
-            each = [touched_by(command) for command in pending.writes or (pending.asked,) if command is not None]
-            pending.names = [name for names in each for name in names] if all(each) else ()
+    def _index(self, pending: PendingReply) -> None:
+        each = [touched_by(command) for command in pending.writes or (pending.asked,) if command is not None]
+        pending.names = [name for names in each for name in names] if all(each) else ()
+        if not pending.is_filled:
             self._count_names(pending, 1)
-        self._unindexed.clear()
 
     def _count_names(self, pending: PendingReply, more: int) -> None:
         if pending.order is not _READ and pending.order is not _WRITE:
             return
         if not pending.names:
             self.unnamed += more
-        for name in pending.names:
+        for name in pending.names or ():
             if held := self.names.pop(name, 0) + (more if pending.order is _WRITE else -more):
                 self.names[name] = held
 
@@ -80,7 +89,8 @@ class InFlight:
 
     def _is_elsewhere(self, names: tuple[bytes, ...], sign: int) -> bool:
         """Is no command of the other kind, which has this sign, about these names?"""
-        self._index()
+        for pending in takewhile(lambda each: each.names is None, reversed(self._line)):
+            self._index(pending)
         return bool(names) and not self.unnamed and all(self.names.get(name, 0) * sign <= 0 for name in names)
 
     def invariants(self) -> None:

@@ -103,7 +103,7 @@ class Pipeline:
         self._is_muted = False  # the present command is not answered
         self.owner: Owner = self  # who puts the present command in line
         self.execution: Execution | None = None
-        self.inflight = InFlight()
+        self.inflight = InFlight(session.outbox.waiting)
         self.is_closed = False  # nobody is owed anything: the session's
         self.reply_mode = "on"  # on | off | skip (the next reply)
 

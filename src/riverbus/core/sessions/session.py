@@ -267,12 +267,16 @@ class Session(Subscriber):
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
         """Counts how long its commands have waited. The errors within a batch are counted by writing.py."""
         usec = (self.backend.time() - pending.began) * 1e6
-        for name, count in pending.calls.items() if pending.calls else ((pending.name, pending.count),):
-            latency = self.counters.latencies[name]
-            latency.usec += usec * count
-            latency.counts[int(usec).bit_length()] += count
+        latencies, count = self.counters.latencies, pending.count
+        if pending.others:
+            for name, times in pending.others.items():
+                latencies[name].observe(usec, times)
+                count -= times
+        latencies[pending.name].observe(usec, count)
         if 0 <= (slow_usec := self.registry.settings.slow_usec) <= usec and pending.asked is not None:
-            for command in pending.writes if pending.calls and not slow_usec else (pending.asked,):
+            for command in (
+                pending.writes if pending.writes and pending.count > 1 and not slow_usec else (pending.asked,)
+            ):
                 self.registry.slowlog.add(command, usec, self)
         if type(reply) is ErrorReply:
             self.counters.count_error(reply)

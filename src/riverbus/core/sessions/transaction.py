@@ -136,7 +136,7 @@ class Execution:
         self._whole = whole
         self._items: list[Reply] = []  # None stands in for a reply that is not known yet
         self._places: dict[PendingReply, int] = {}  # the place of each missing reply in `_items`
-        self.inflight = InFlight()
+        self.inflight = InFlight(self._places)
         self._reply_bytes = 0
         self.is_ready = True
 
@@ -229,7 +229,7 @@ class Execution:
 
     def on_closed(self) -> None:
         """The connection is gone. Its unanswered commands would be reference cycles."""
-        self._places, self.inflight = {}, InFlight()
+        self._places.clear()
 
     def end(self, reply: Reply) -> None:
         self._session.pipeline.execution = None

@@ -73,8 +73,8 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
     # A subscriber gets its own message after the reply, which therefore must not wait for another shard.
     end = at if at < len(behind) and owner is session.pipeline and session.is_subscriber else len(behind)
     batch: list[Command] = []
-    calls: dict[str, int] = {}
-    ack, count, size = QUORUM, 0, 0
+    others: dict[str, int] | None = None
+    ack, count, size, first_name = QUORUM, 0, 0, ""
     while (is_plain := (facts := FACTS[type(command)]).is_plain) and (is_plain is True or is_plain(command)):
         if is_checked:
             admitted = _admit(session, owner, command)
@@ -90,8 +90,13 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
             name, times = PUBLISH_NAMES[command.kind, command.style], len(command.payloads)
         else:
             name, times = facts.name if isinstance(facts.name, str) else facts.name(command), 1
+        if not batch:
+            first_name = name
+        elif name != first_name:
+            others = others or {}
+            others[name] = others.get(name, 0) + times
+        session.counters.commands[name] += times
         batch.append(command)
-        calls[name] = calls.get(name, 0) + times
         count += times
         size += more
         if at == end or count >= limits.BATCH_COMMANDS_MAX:
@@ -99,11 +104,9 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
         command = behind[at]
         at += 1
     if batch:
-        for name, times in calls.items():
-            session.counters.commands[name] += times
         if owner is session.pipeline:
             session.last_command = name
-        pending = PendingReply(owner, _WRITE, count, size, name, batch[0], session.active_at, batch, calls)
+        pending = PendingReply(owner, _WRITE, count, size, first_name, batch[0], session.active_at, batch, others)
         owner.reserve(pending)
         backend.submit(Write(batch, _on_written, session, pending, ack, count, size))
     return len(batch)
@@ -172,8 +175,8 @@ def _on_written(write: Write) -> None:
         reply = results[0] if len(results) == 1 else Several(results)
     if not write.is_final:
         session.counters.early_answers += pending.count
-        write.slot = PendingReply(None, _WRITE, 0, pending.charge_bytes, writes=write.commands)
-        session.pipeline.inflight.add(write.slot)
+        write.slot = PendingReply(None, _WRITE, 0, pending.charge_bytes)
+        session.pipeline.inflight.add_unlisted(write.slot, [command[0] for command in write.commands])
     pending.resolve(reply)
 
 
