@@ -303,7 +303,7 @@ class Bus:
         from now on. The channel then keeps a message until all its groups have acknowledged it and its rule lets it go.
         """
         reader = Commander(self._dialer, self._deadline, self.observer)
-        return self._opened(Group(self.execute, self.observer, reader, channel, name, since, lost_after, prefetch))
+        return self._opened(Group(self, reader, channel, name, since, lost_after, prefetch))
 
     async def execute(self, *command: str | bytes | int, is_read: bool = False) -> Any:
         """Run any other command, and return its reply in RESP3's types (bytes, int, list, dict, None ...).

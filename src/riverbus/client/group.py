@@ -15,9 +15,8 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import deque
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from riverbus.client.channel import Channel, name_of
 from riverbus.client.commander import Commander
@@ -27,8 +26,10 @@ from riverbus.client.history import Position, message_of
 from riverbus.client.items import Item, Items
 from riverbus.client.lifetime import Home
 from riverbus.client.nouns import Message, Name, Refused, Unreachable, id_from, log_gap, logger, name_from_bytes
-from riverbus.client.observer import Observer
 from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable
+
+if TYPE_CHECKING:
+    from riverbus.client.bus import Bus
 
 BLOCK_S = 1.0  # one question waits so long for messages: the connection counts as dead after a little more
 LEAVE_S = 2.0  # the time for giving back unfinished messages, at the end
@@ -51,8 +52,7 @@ class Group(Items[Item]):
 
     def __init__(
         self,
-        execute: Callable[..., Awaitable[Any]],
-        observer: Observer | None,
+        bus: Bus,
         reader: Commander,
         channel: Name | Channel[Any],
         name: Name,
@@ -65,8 +65,8 @@ class Group(Items[Item]):
             raise ValueError(f"lost_after is above 0, and prefetch at least 1: not {lost_after!r} and {prefetch!r}")
         self._channel, self._group = name_of(channel), name_of(name)
         decoders = {name_from_bytes(self._channel): channel.decode} if isinstance(channel, Channel) else {}
-        super().__init__(log_gap, decoders, observer)
-        self._execute = execute
+        super().__init__(log_gap, decoders, bus.observer)
+        self._bus = bus
         self._reader = reader
         self._since = b"$" if since is None else id_from(since).to_bytes()
         self._lost_ms = round(lost_after * 1000)
@@ -183,7 +183,7 @@ class Group(Items[Item]):
             consumers = await self._say("XINFO CONSUMERS")
             if any(each[b"pending"] == 0 and each[b"idle"] > self._lost_ms for each in consumers):
                 sweep = ("EVAL", _SWEEP, 1, self._channel, self._group, self._lost_ms)
-                await self._execute(*sweep, is_read=True)
+                await self._bus.execute(*sweep, is_read=True)
 
     async def _keep(self) -> None:
         """Keeps this consumer's messages. Others take over a message that has been idle for `lost_after` seconds."""
@@ -197,4 +197,4 @@ class Group(Items[Item]):
 
     async def _say(self, verb: str, *words: str | bytes | int) -> Any:
         """A command about the group, which may be repeated."""
-        return await self._execute(*verb.split(), self._channel, self._group, *words, is_read=True)
+        return await self._bus.execute(*verb.split(), self._channel, self._group, *words, is_read=True)

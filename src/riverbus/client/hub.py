@@ -15,7 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
-from typing import Any, Literal, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from riverbus.client.channel import Channel, Decode, name_of
 from riverbus.client.items import GapChoice, Item, Items
@@ -25,25 +25,19 @@ from riverbus.client.subscription import Subscription
 from riverbus.limits import HUB_READS_MAX, HUB_WINDOW_BYTES_MAX, HUB_WINDOW_COUNT_MAX
 from riverbus.messages import ID_MIN, BusError, MessageId
 
+if TYPE_CHECKING:
+    from riverbus.client.bus import Bus
+
 T = TypeVar("T")
 
 BEHIND = -1  # the place of a reader that begins in the past
 QUIET_S = 1.0  # a read of history that brings nothing for so long may have reached its end
 
 
-class _Source(Protocol):
-    """What a hub needs of its bus."""
-
-    observer: Observer | None
-
-    async def history(self, channel: str, *, limit: int, reverse: bool) -> list[Message]: ...
-    def subscribe(self, channel: str, /, *, since: MessageId, on_gap: Literal["yield"]) -> Subscription[Any]: ...
-
-
 class Hub:
     """Made by `Bus.hub`. It belongs to one event loop, and connects when somebody subscribes."""
 
-    def __init__(self, bus: _Source, open_subscription: Callable[[], Subscription[Any]]) -> None:
+    def __init__(self, bus: Bus, open_subscription: Callable[[], Subscription[Any]]) -> None:
         self._bus = bus
         self._open_subscription = open_subscription
         self._subscription: Subscription[Any] | None = None
