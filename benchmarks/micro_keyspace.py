@@ -15,7 +15,7 @@ from riverbus.commands.fields import encode_fields
 from riverbus.core.rules import UNLIMITED, Rules
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Deferred
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 
@@ -29,7 +29,7 @@ def new_bus() -> StateMachine:
     return StateMachine(Rules(shard_bytes_max=UNLIMITED))
 
 
-def entries_of(machine: StateMachine, nouns: Sequence[Noun], per_entry: int = PER_ENTRY) -> list[bytes]:
+def entries_of(machine: StateMachine, nouns: Sequence[AnyCommand], per_entry: int = PER_ENTRY) -> list[bytes]:
     found: list[bytes] = []
     for at in range(0, len(nouns), per_entry):
         batch = encode_batch(1, 1, nouns[at : at + per_entry])

@@ -62,7 +62,7 @@ class Waiting:
     def submit(self, write: Write) -> None:
         self.waiters.append(write)
 
-    def fresh_shards(self, numbers: Iterable[int], done: Done) -> None:
+    def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         done(None)
 
     def shard_of(self, channel: bytes) -> int:

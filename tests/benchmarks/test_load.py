@@ -48,8 +48,8 @@ class FakeServer:
                     connection.sendall(b"+PONG\r\n")
                 elif request == b"*2\r\n":
                     stream.read(len(b"$9\r\nSUBSCRIBE\r\n$5\r\nbench\r\n"))
+                    self._subscriber = connection  # before the confirmation, which lets the publisher begin
                     connection.sendall(b"*3\r\n$9\r\nsubscribe\r\n$5\r\nbench\r\n:1\r\n")
-                    self._subscriber = connection
                 else:
                     body = stream.read(PUBLISH_BYTES - len(request))
                     connection.sendall(self._answer)

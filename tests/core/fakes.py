@@ -30,7 +30,7 @@ from riverbus.limits import COMMAND_DEADLINE_S
 from riverbus.messages import BusError, Kind
 from riverbus.runtime.embedded.node import NoLinks
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
-from riverbus.wire.redis.table import ROWS, noun_of
+from riverbus.wire.redis.table import ROWS, command_of
 from riverbus.wire.redis.users import categories_of
 from tests.core.lone_node import LoneNode
 
@@ -167,7 +167,7 @@ class FakeNode(LoneNode):
         self.questions: list[tuple[bytes, Callable[[list[bytes]], None]]] = []
         for shard in engine.shards:
             shard.route.submit = partial(self._hold_write, shard.number)
-        engine.fresh_shards = self._hold_read
+        engine.await_read_index = self._hold_read
         engine.ask_peers = lambda question, done: self.questions.append((question, done))
         engine.leads = lambda _: self.is_leader
         engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)
@@ -187,7 +187,7 @@ class FakeNode(LoneNode):
         if self.refusal is not None:
             done(self.refusal)
         else:
-            self.waiting_reads.append(partial(Engine.fresh_shards, self.engine, list(shards), done))
+            self.waiting_reads.append(partial(Engine.await_read_index, self.engine, list(shards), done))
 
     # --- what a test lets happen ------------------------------------------------------------------------------------
 
@@ -331,7 +331,7 @@ def _plain(item: Any) -> Any:
 
 def ask(client: FakeClient, line: str) -> Any:
     """A command as a client writes it; words are split at spaces, `_` in a word stands for one."""
-    return client.do(noun_of(words_of(line)))
+    return client.do(command_of(words_of(line)))
 
 
 def words_of(line: str) -> list[bytes]:

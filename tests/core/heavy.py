@@ -46,7 +46,7 @@ from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import StringKey
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import FOREVER, START_MS, machine_at
@@ -247,8 +247,8 @@ def set_user(meter, count):
     client = node.connect()
     patterns = [b"~%x" % number for number in range(count)]
     with node.measured(meter):
-        assert client.do(noun_of([b"ACL", b"SETUSER", b"u", *patterns])) == b"OK"
-    assert client.do(noun_of([b"ACL", b"GETUSER", b"u"]))[7] == b" ".join(patterns)
+        assert client.do(command_of([b"ACL", b"SETUSER", b"u", *patterns])) == b"OK"
+    assert client.do(command_of([b"ACL", b"GETUSER", b"u"]))[7] == b" ".join(patterns)
 
 
 def flush(meter, keys, has_snapshot):

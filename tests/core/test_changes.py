@@ -16,9 +16,9 @@ def test_a_change_that_may_be_in_the_log_is_not_called_refused_when_the_majority
     backend.time.return_value = 0.0
     change = Change(backend, Mock(roster=founded({1: "1" * 32}, {}, LEVEL)), lambda roster: roster.invite(2), changed)
     change.begin()
-    backend.fresh_shards.call_args.args[1](None)
-    change.failed(unknown)
+    backend.await_read_index.call_args.args[1](None)
+    backend.submit.call_args.args[0].fail(unknown)
     backend.time.return_value = CHANGE_DEADLINE_S
     change.begin()
-    backend.fresh_shards.call_args.args[1](NotAccepted("no leader in reach"))
+    backend.await_read_index.call_args.args[1](NotAccepted("no leader in reach"))
     changed.assert_called_once_with(unknown)

@@ -89,10 +89,10 @@ def test_a_long_subscribe_keeps_the_order_of_its_connection_and_lets_others_in_b
 def test_pipelined_questions_to_the_cluster_take_several_turns(make_node) -> None:
     node = make_node()
     client = node.connect()
-    client.send(*[PubsubNumsub((b"c",), False)] * limits.NOUNS_PER_TURN)
-    assert 0 < len(node.questions) < limits.NOUNS_PER_TURN / 2
+    client.send(*[PubsubNumsub((b"c",), False)] * limits.COMMANDS_PER_TURN)
+    assert 0 < len(node.questions) < limits.COMMANDS_PER_TURN / 2
     node.settle()
-    assert client.read() == [[b"c", 0]] * limits.NOUNS_PER_TURN
+    assert client.read() == [[b"c", 0]] * limits.COMMANDS_PER_TURN
 
 
 def test_a_long_subscribe_in_a_transaction_is_answered_in_its_array(make_node) -> None:

@@ -63,7 +63,7 @@ class Worker:
     def query(self, shard, query):
         return {PresenceMembers: self.members, IsPresenceFull: False, LongRead: b"answered"}[type(query)]
 
-    def fresh_shards(self, shards, done):
+    def await_read_index(self, shards, done):
         done(None)
 
     def shard_of(self, name):

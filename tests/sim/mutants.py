@@ -151,15 +151,15 @@ def resume_off_by_one() -> Iterator[None]:
 def read_without_barrier() -> Iterator[None]:
     """A read is served from whatever the local replica has."""
 
-    fresh_shards = Engine.fresh_shards
+    await_read_index = Engine.await_read_index
 
     def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None]) -> None:
         if getattr(done, "__module__", "").startswith("riverbus.core.handlers"):
             done(None)
         else:
-            fresh_shards(engine, shards, done)
+            await_read_index(engine, shards, done)
 
-    with patch.object(Engine, "fresh_shards", at_once):
+    with patch.object(Engine, "await_read_index", at_once):
         yield
 
 

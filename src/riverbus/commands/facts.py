@@ -16,7 +16,7 @@ from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 Command: TypeAlias = NamedTuple
-Noun = TypeVar("Noun", bound=type)
+CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
@@ -78,7 +78,7 @@ def command(
     is_followed: bool = False,
     cost_us: int = 5,
     work: Callable[[Any], int] | None = None,
-) -> Callable[[Noun], Noun]:
+) -> Callable[[CommandType], CommandType]:
     """States the facts of the noun below.
 
     `name` is a function where it depends on the noun; without one the noun's field `command` has it. `keys` is the
@@ -86,7 +86,7 @@ def command(
     Without `work`, each of its `keys` or `ids` counts as one small write.
     """
 
-    def state(noun: Noun) -> Noun:
+    def state(noun: CommandType) -> CommandType:
         keys_of = _keys_of(noun)
         if subjects is not None:
             subjects_of = subjects

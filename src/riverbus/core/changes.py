@@ -44,9 +44,9 @@ class Change:
         self._unknown: OutcomeUnknown | None = None  # a try that may still have its effect
 
     def begin(self) -> None:
-        self._backend.fresh_shards((ROSTER_SHARD,), self._on_fresh)
+        self._backend.await_read_index((ROSTER_SHARD,), self._on_read_index)
 
-    def _on_fresh(self, error: BusError | None) -> None:
+    def _on_read_index(self, error: BusError | None) -> None:
         if error is not None:
             self._retry(error)
             return

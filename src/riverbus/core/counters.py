@@ -24,7 +24,7 @@ API_UNSIGNED = "api_unsigned"  # a request of a backend whose signature is wrong
 API_CROWDED = "api_crowded"  # a backend's connection, the oldest of those that are too many: closed
 EVENTS_UNREAD = "events_unread"  # a keyspace event for a subscriber whose socket was full: it is in no log
 RELAY_DROPPED = "relay_dropped"  # a message of durability none for a node without a link, or that does not keep up
-FLEETING_UNREAD = "fleeting_unread"  # a message of durability none for a full socket, or for too many patterns
+EPHEMERAL_UNREAD = "fleeting_unread"  # a message of durability none for a full socket, or for too many patterns
 CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, which no leader took: more comes twice
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
@@ -51,7 +51,7 @@ REASONS = (
     API_CROWDED,
     EVENTS_UNREAD,
     RELAY_DROPPED,
-    FLEETING_UNREAD,
+    EPHEMERAL_UNREAD,
     CURSORS_UNSAVED,
     DURABLE_UNAVAILABLE,
     MEMORY_UNCONFIRMED,

@@ -135,7 +135,9 @@ class Engine:
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
         is_seated = not settings.is_joining
-        self.regrouping = Regrouping(self.members, self.shards, self.upkeep.successors, self.fresh_shards, is_seated)
+        self.regrouping = Regrouping(
+            self.members, self.shards, self.upkeep.successors, self.await_read_index, is_seated
+        )
         self._look_who_belongs()
         self.leaving = Leaving(self.members, self.shards, self.upkeep, self.change_members, self.unready)
         self._places = Places(settings, self.shards, self.upkeep, self.leaving)
@@ -454,7 +456,7 @@ class Engine:
             if number not in self.turns.dirty:
                 self.mark(number)
 
-    def fresh_shards(self, numbers: Iterable[int], done: Done) -> None:
+    def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """See `Barriers`. `done` is told once: None when all the shards are fresh, or the first error."""
         numbers = sorted(set(numbers))
         one_done = done if len(numbers) == 1 else last_of(len(numbers), done)

@@ -203,7 +203,7 @@ class Backend(Clock, Protocol):
         """The one way into the log, and to the subscribers of a channel of durability none."""
         ...
 
-    def fresh_shards(self, numbers: Iterable[int], done: Done) -> None:
+    def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
         ...
 

@@ -29,7 +29,7 @@ class Regrouping:
         members: Members,
         shards: Sequence[Shard],
         successors: Successors,
-        fresh_shards: Callable[[Sequence[int], Done], None],
+        await_read_index: Callable[[Sequence[int], Done], None],
         is_seated: bool,
     ) -> None:
         """`is_seated`: this node's identity says that its disk has all shards. An empty log is damage from then on, and
@@ -39,7 +39,7 @@ class Regrouping:
         self._shards = shards
         self._successors = successors
         self._serving_since: dict[int, float] = {}  # by peer that was removed
-        self._fresh_shards = fresh_shards
+        self._fresh_shards = await_read_index
         self._ripeness = [Ripeness() for _ in shards]
         self._look_at = 0.0
         self.is_seated = is_seated

@@ -2,8 +2,7 @@
 
 They touch no log, so nothing is promised of them but their order: what one connection publishes to such channels
 arrives in that order, or is missing. They are given up, and counted, for a peer without a link or with too much waiting
-on it (RELAY_DROPPED), and for a subscriber whose socket is full (FLEETING_UNREAD): there is no window to read them from
-later.
+on it (RELAY_DROPPED), and for a subscriber whose socket is full (EPHEMERAL_UNREAD): there is no history to read later.
 
 A turn's messages travel to each peer as one `Relay` frame, in the form that a log's batch has (entries.py).
 """

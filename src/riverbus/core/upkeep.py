@@ -157,10 +157,10 @@ class Upkeep:
             self._write(shard, Tear())
 
     def _write(
-        self, shard: Shard, noun: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | Tear
+        self, shard: Shard, command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | Tear
     ) -> None:
         """Nobody waits for the outcome: no batch of clients has the number 0."""
-        shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [noun]))
+        shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))
         self._mark(shard.number)
 
     def on_rules(self, shard: Shard) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 
 from riverbus.core.interpreter import Caller, Script
 from riverbus.messages import ErrorReply, Reply
-from riverbus.wire.redis.table import noun_in_script
+from riverbus.wire.redis.table import command_in_script
 
 
 class SimInterpreter:
@@ -26,7 +26,7 @@ class SimInterpreter:
         if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
             self._defer(partial(caller.ended, reply))
         else:
-            command = noun_in_script(line.split(), script.is_read_only)
+            command = command_in_script(line.split(), script.is_read_only)
             self._defer(partial(caller.call, command, partial(self._answer, script, caller, lines)))
 
     def stop(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.core.state.backup import Section, slices_of, state_of
-from riverbus.wire.redis.table import ROWS, noun_of
+from riverbus.wire.redis.table import ROWS, command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of
 from tests.core.handlers.test_scripts import call, with_scripts
 from tests.core.sessions.test_rights import KEY, user
@@ -43,7 +43,7 @@ def test_a_write_is_refused_alone_and_in_pipelines_transactions_and_scripts(line
     def script(keys, arguments):
         return (yield noun)
 
-    node, noun = FakeNode(), noun_of(words_of(line))
+    node, noun = FakeNode(), command_of(words_of(line))
     with_scripts(node, script=script)
     owner, reader = prepared(node), user(node, READER)
     before = state(owner)

@@ -27,9 +27,7 @@ class Leader:
         for origin in (OURS, THEIRS):
             self.attendance.change(Attend(origin, (Attendee(b"c", b"%d" % origin), Attendee(b"d", b"x"))), 0)
         self.departed = Departed(self._propose)
-        self.shard: Any = SimpleNamespace(
-            number=0, replica=SimpleNamespace(machine=SimpleNamespace(attendance=self.attendance, pages=self.pages))
-        )
+        self.shard: Any = SimpleNamespace(number=0, replica=SimpleNamespace(machine=SimpleNamespace(keyspace=self)))
 
     def _propose(self, _: object, noun: Attend | PagesLost) -> None:
         if isinstance(noun, Attend):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from tests.core.sessions.test_bundles import say
 
 from riverbus.sim.scenario import Story
+from tests.core.sessions.test_writing import say
 
 FREEING = [
     "XACK s g 1-1",

@@ -7,7 +7,7 @@ from riverbus.commands import Eval
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.messages import DiskFull
 from riverbus.sim.interpreter import SimInterpreter
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of
 
 LARGE = "x" * 2000
@@ -32,7 +32,7 @@ def fill(client, room=0):
 
 
 def nouns(*lines):
-    return [noun_of(words_of(line)) for line in lines]
+    return [command_of(words_of(line)) for line in lines]
 
 
 def eval_of(*lines):

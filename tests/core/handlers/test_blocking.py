@@ -2,13 +2,13 @@
 
 import pytest
 
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import ask, words_of
 from tests.core.shapes import several_shards
 
 
 def send(client, *lines):
-    client.send(*[noun_of(words_of(line)) for line in lines])
+    client.send(*[command_of(words_of(line)) for line in lines])
 
 
 @pytest.mark.parametrize(

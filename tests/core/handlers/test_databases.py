@@ -16,7 +16,7 @@ from riverbus.commands import (
 )
 from riverbus.limits import CHANNEL_BYTES_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import ErrorReply
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 from tests.core.shapes import oldest_level
 from tests.wire.redis.test_keyspace import CASES
@@ -86,7 +86,7 @@ def test_a_reset_connection_is_back_in_database_0(node: FakeNode) -> None:
 def test_flushdb_spares_the_other_databases(node: FakeNode, client: FakeClient) -> None:
     other = of_database(node, 1)
     count = 4 * WRITE_ITEMS_MAX
-    other.do(*[noun_of([b"SET", b"%d" % at, b"v"]) for at in range(count)])
+    other.do(*[command_of([b"SET", b"%d" % at, b"v"]) for at in range(count)])
     ask(client, "SET k v")
     ask(client, "XADD s * f v")
     assert ask(other, "FLUSHDB") == b"OK"
@@ -184,11 +184,11 @@ def test_no_name_leads_to_the_keys_of_another_database() -> None:
         names = keys_of(noun)
         for name in names:
             words = [stored_name(name, 1) if word == name else word for word in line.encode().split()]
-            answer = noun_of(words)
+            answer = command_of(words)
             assert isinstance(getattr(answer, "reply", None), ErrorReply), words
             tried += 1
     assert tried > 50
-    assert isinstance(getattr(noun_of([b"SUBSCRIBE", OTHERS + b"01:k"]), "reply", None), ErrorReply)
+    assert isinstance(getattr(command_of([b"SUBSCRIBE", OTHERS + b"01:k"]), "reply", None), ErrorReply)
 
 
 def test_the_longest_name_is_one_in_every_database(node: FakeNode) -> None:

@@ -40,7 +40,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, NotAccepted, OutcomeUnknown
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish, xadd
 
 NAMES = tuple(b"key:%d" % at for at in range(20))
@@ -207,7 +207,7 @@ def test_keyspace_events_reach_local_subscribers_as_plain_messages(node: FakeNod
     node.advance(2)
     client.do(GetString(b"k"), set_(b"n"))
     assert (b"__keyevent@0__:expired", b"k") in [(message[2], message[3]) for message in listener.read()]
-    client.do(*[noun_of(line.split()) for line in (b"XADD s * f v", b"XADD s MAXLEN 1 * f v", b"XADD s * f v")])
+    client.do(*[command_of(line.split()) for line in (b"XADD s * f v", b"XADD s MAXLEN 1 * f v", b"XADD s * f v")])
     said = [message[3] for message in listener.read() if message[2] == b"__keyspace@0__:s"]
     assert said == [b"xadd", b"xadd", b"xtrim", b"xadd"]
     client.do(ConfigSet(((b"notify-keyspace-events", b"Kg"),)))

@@ -23,7 +23,7 @@ from riverbus.commands import (
     XRange,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.counters import FLEETING_UNREAD
+from riverbus.core.counters import EPHEMERAL_UNREAD
 from riverbus.core.refusals import NO_HISTORY
 from riverbus.core.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
 from riverbus.core.state.entries import encode_entry
@@ -31,7 +31,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.writes import NO_KEYS
 from riverbus.limits import RULES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
 from tests.core.shapes import several_shards
 from tests.core.state.batches import BatchBuilder
@@ -86,7 +86,7 @@ def test_a_subscriber_whose_socket_is_full_misses_them_and_that_is_counted(node:
     node.settle()
     client.do(publish(b"live.a", b"3"))
     assert listener.read() == [[b"message", b"live.a", b"3"]]
-    assert node.registry.counters.dropped[FLEETING_UNREAD] == 2
+    assert node.registry.counters.dropped[EPHEMERAL_UNREAD] == 2
 
 
 def test_bus_subscribe_is_live_only_and_has_no_ids(node: FakeNode, client: FakeClient) -> None:
@@ -140,7 +140,7 @@ def test_what_is_larger_than_the_rule_allows_is_refused_alone(client: FakeClient
 
 
 def rule(client: FakeClient, text: str) -> object:
-    return client.do(noun_of([word.encode() for word in text.split(" ")]))
+    return client.do(command_of([word.encode() for word in text.split(" ")]))
 
 
 @several_shards

@@ -24,7 +24,7 @@ from riverbus.commands import (
 from riverbus.core.sessions.monitors import quoted
 from riverbus.core.sessions.settings import BadSetting, NodeSettings, read_flags, show_flags
 from riverbus.messages import Kind, MessageId, NotAccepted
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 from tests.core.shapes import oldest_level
 
@@ -149,7 +149,7 @@ def test_a_setting_is_the_nodes_own_until_the_upgrade_is_finished(node: FakeNode
 
 def test_the_slowlog_has_what_took_long_without_its_payloads(node: FakeNode, client: FakeClient) -> None:
     ask(client, "CLIENT SETNAME ann")
-    for command in (noun_of([b"PUBLISH", b"news", b"secret"]), noun_of([b"SET", b"k" * 200, b"secret"])):
+    for command in (command_of([b"PUBLISH", b"news", b"secret"]), command_of([b"SET", b"k" * 200, b"secret"])):
         client.send(command)
         node.advance(0.15)
         node.settle()
@@ -165,7 +165,7 @@ def test_the_slowlog_has_what_took_long_without_its_payloads(node: FakeNode, cli
 
 
 def test_what_waits_by_its_nature_is_not_slow(node: FakeNode, client: FakeClient) -> None:
-    client.send(noun_of([b"XREAD", b"BLOCK", b"500", b"STREAMS", b"s", b"$"]))
+    client.send(command_of([b"XREAD", b"BLOCK", b"500", b"STREAMS", b"s", b"$"]))
     node.settle()
     node.advance(1)
     node.settle()

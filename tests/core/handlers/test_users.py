@@ -10,7 +10,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import FACTS, Command, Eval, Order, command, name_of
 from riverbus.wire.redis.row import CommandRow
-from riverbus.wire.redis.table import ROWS, noun_of
+from riverbus.wire.redis.table import ROWS, command_of
 from tests.core import heavy
 from tests.core.fakes import CATEGORIES, FakeNode, ask, error_text
 from tests.core.meters import Lines
@@ -35,7 +35,7 @@ def test_getuser_and_list_have_redis_shapes(node: FakeNode) -> None:
             {b"commands": b"-@all +set", b"keys": b"%W~y*", b"channels": b""},
         ],
     }
-    client.send(noun_of([b"ACL", b"GETUSER", b"b"]))
+    client.send(command_of([b"ACL", b"GETUSER", b"b"]))
     node.release_reads()
     node.end_turn()
     assert b"flags\r\n~1\r\n$2\r\non\r\n" in client.output.data
@@ -124,7 +124,7 @@ def test_the_log_tells_who_was_refused_what(node: FakeNode) -> None:
 def test_rules_beyond_the_bound_are_refused_before_they_are_anyones_work(node: FakeNode) -> None:
     client = node.connect()
     rules = [b"~%d" % number for number in range(limits.ACL_USER_BYTES_MAX // 4)]
-    client.send(noun_of([b"ACL", b"SETUSER", b"u", *rules, *rules]))
+    client.send(command_of([b"ACL", b"SETUSER", b"u", *rules, *rules]))
     assert not any(node.queues), "it would be in the log, and carried out on every node"
     assert "would take more than" in error_text(client.read()[0])
 
@@ -164,9 +164,9 @@ def test_who_was_right_before_comes_in_while_others_at_the_same_address_guess_wi
     for number in range(2000):
         for guesser in guessers:
             if guesser.session.pipeline.is_idle:
-                guesser.send(noun_of([b"AUTH", b"%d-%d" % (guesser.session.id, number)]))
+                guesser.send(command_of([b"AUTH", b"%d-%d" % (guesser.session.id, number)]))
     client = node.connect()
-    client.send(noun_of([b"AUTH", b"pw"]))
+    client.send(command_of([b"AUTH", b"pw"]))
     node.advance(1.0)
     assert client.read() == [b"OK"]
 
@@ -273,7 +273,7 @@ def sample(row: CommandRow) -> Command | None:
     if not words:
         words = row.name.upper().split("|")
         words += [f"a{number}" for number in range(abs(row.arity) - len(words))]
-    return noun_of([word.encode() for word in words])
+    return command_of([word.encode() for word in words])
 
 
 @pytest.mark.parametrize("row", rows(), ids=lambda row: row.name)

@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from riverbus.core.access.redis_names import ABSENT
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode
 from tests.kit.redis_server import redis_server
 
@@ -135,7 +135,7 @@ def theirs(server: redis.Redis, *words: str) -> Any:
 
 
 def ours(client: FakeClient, *words: str) -> Any:
-    return client.do(noun_of([word.encode() for word in words]))
+    return client.do(command_of([word.encode() for word in words]))
 
 
 def text(reply: Any) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.limits import HUNG_UP_S
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, words_of
 
 NAMES = [f"k{number}" for number in range(6)]  # of both shards
@@ -23,7 +23,7 @@ NAMES = [f"k{number}" for number in range(6)]  # of both shards
 def test_all_of_it(node: FakeNode, client: FakeClient, lines: list[str]) -> None:
     if lines[0].startswith("MSET"):  # level 1 has none
         node.finish_upgrade()
-    client.session.handle([noun_of(words_of(line)) for line in lines])
+    client.session.handle([command_of(words_of(line)) for line in lines])
     client.disconnect()
     assert not client.session.is_closed
     node.settle()
@@ -35,7 +35,7 @@ def test_all_of_it(node: FakeNode, client: FakeClient, lines: list[str]) -> None
 def test_a_full_socket_does_not_keep_what_is_behind_a_long_reply(node: FakeNode, client: FakeClient) -> None:
     ask(client, "SET k0 " + "x" * 10_000)
     client.session.on_blocked()
-    client.session.handle([noun_of(words_of(line)) for line in ("XRANGE s - +", "GET k0", "SET k1 1")])
+    client.session.handle([command_of(words_of(line)) for line in ("XRANGE s - +", "GET k0", "SET k1 1")])
     client.disconnect()
     node.settle()
     assert client.session.is_closed
@@ -44,7 +44,7 @@ def test_a_full_socket_does_not_keep_what_is_behind_a_long_reply(node: FakeNode,
 
 def test_it_has_a_deadline(node: FakeNode, client: FakeClient) -> None:
     ask(node.connect(), "CLIENT PAUSE 60000")
-    client.send(noun_of(words_of("SET k0 1")))
+    client.send(command_of(words_of("SET k0 1")))
     client.disconnect()
     node.advance(HUNG_UP_S / 2)
     assert not client.session.is_closed
@@ -55,7 +55,7 @@ def test_it_has_a_deadline(node: FakeNode, client: FakeClient) -> None:
 def test_one_that_is_killed_meanwhile_is_forgotten(node: FakeNode, client: FakeClient) -> None:
     for is_lost in (False, True):
         client = node.connect()
-        client.session.handle([noun_of([b"SET", b"k0", b"1"])])
+        client.session.handle([command_of([b"SET", b"k0", b"1"])])
         hung_up = node.registry.hung_up
         (hung_up.on_lost if is_lost else hung_up.on_half_closed)(client.session)
         node.end_turn()
@@ -65,7 +65,7 @@ def test_one_that_is_killed_meanwhile_is_forgotten(node: FakeNode, client: FakeC
 
 
 def test_what_waits_for_a_leader_is_given_up(node: FakeNode, client: FakeClient) -> None:
-    client.send(noun_of([b"SET", b"k0", b"1"]))
+    client.send(command_of([b"SET", b"k0", b"1"]))
     node.leaders = [0, 1]
     client.disconnect()
     assert client.session.is_closed

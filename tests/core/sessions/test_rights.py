@@ -11,7 +11,7 @@ from riverbus.core.access.rules import read_user
 from riverbus.core.counters import USER_REVOKED
 from riverbus.messages import NotAccepted
 from riverbus.wire.redis.protocol import RedisProtocol
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 
 KEY = "NOPERM No permissions to access a key"
@@ -181,7 +181,9 @@ def test_nothing_but_logging_in_is_done_before_auth(node: FakeNode) -> None:
     assert {refused(client, line) for line in lines} == {"NOAUTH Authentication required."}
     aborted = "EXECABORT Transaction discarded because of: NOAUTH Authentication required."
     assert refused(client, "EXEC") == aborted
-    nouns = [noun_of(line.encode().split()) for line in ("HELLO 3 AUTH default no", "SET a 1", "PUBLISH c m", "PING")]
+    nouns = [
+        command_of(line.encode().split()) for line in ("HELLO 3 AUTH default no", "SET a 1", "PUBLISH c m", "PING")
+    ]
     assert [str(each).partition(" ")[0] for each in client.do(*nouns)] == ["WRONGPASS", "NOAUTH", "NOAUTH", "NOAUTH"]
     assert all(machine.applied_index == 0 or machine.key_count == 0 for machine in node.machines)
     assert node.machine(b"c").length(b"c") == 0
@@ -191,7 +193,7 @@ def test_a_pipelined_login_covers_only_what_follows_it(node: FakeNode) -> None:
     ask(node.connect(), "ACL SETUSER u on >pw ~a +set +auth")
     node.users = {"default": b"other"}
     client = node.connect()
-    nouns = [noun_of(line.encode().split()) for line in ("SET a 1", "AUTH u pw", "SET a 2", "SET b 3")]
+    nouns = [command_of(line.encode().split()) for line in ("SET a 1", "AUTH u pw", "SET a 2", "SET b 3")]
     assert [str(each) for each in client.do(*nouns)] == ["NOAUTH Authentication required.", "b'OK'", "b'OK'", KEY]
 
 
@@ -199,14 +201,14 @@ def test_a_slow_login_holds_up_what_follows_it_and_nobody_else(node: FakeNode) -
     node.users = {"default": b"pw"}
     node.is_slow_to_check = True
     client, other = node.connect(), node.connect()
-    client.send(*(noun_of(line.encode().split()) for line in ("AUTH pw", "SET a 1")))
+    client.send(*(command_of(line.encode().split()) for line in ("AUTH pw", "SET a 1")))
     node.settle()
     assert client.read() == []
     assert refused(other, "PING").startswith("NOAUTH")
     node.release_passwords()
     node.settle()
     assert client.read() == [b"OK", b"OK"]
-    client.send(noun_of([b"AUTH", b"wrong"]))
+    client.send(command_of([b"AUTH", b"wrong"]))
     client.disconnect()
     node.release_passwords()  # nobody is there any more
     node.settle()
@@ -267,7 +269,7 @@ def test_a_deleted_user_is_disconnected_and_its_subscription_ends(node: FakeNode
     idle = user(node, "~* &* +@all", name="v")
     ask(subscriber, "SUBSCRIBE c")
     blocked = user(node, "~* &* +@all", name="w")
-    blocked.send(noun_of(b"XREAD BLOCK 0 STREAMS s $".split()))
+    blocked.send(command_of(b"XREAD BLOCK 0 STREAMS s $".split()))
     node.settle()
     admin = node.connect()
     assert ask(admin, "ACL DELUSER u nobody v w") == 3
@@ -325,7 +327,7 @@ def test_a_monitor_that_lost_its_right_sees_no_more(node: FakeNode) -> None:
 
 def test_a_blocked_reader_that_loses_its_key_is_told(node: FakeNode) -> None:
     client = user(node, "~* &* +@all")
-    client.send(noun_of(b"XREAD BLOCK 0 STREAMS s $".split()))
+    client.send(command_of(b"XREAD BLOCK 0 STREAMS s $".split()))
     node.settle()
     ask(node.connect(), "ACL SETUSER u resetkeys ~t")
     node.settle()
@@ -379,7 +381,7 @@ def test_a_configured_user_has_its_rules(node: FakeNode) -> None:
 def test_a_node_that_has_not_caught_up_lets_no_replicated_user_in(node: FakeNode) -> None:
     ask(node.connect(), "ACL SETUSER u on >pw +ping")
     client = node.connect()
-    client.send(noun_of([b"AUTH", b"u", b"pw"]), noun_of([b"PING"]))
+    client.send(command_of([b"AUTH", b"u", b"pw"]), command_of([b"PING"]))
     assert client.read() == []
     node.refusal = NotAccepted("no leader")
     other = node.connect()
@@ -387,5 +389,5 @@ def test_a_node_that_has_not_caught_up_lets_no_replicated_user_in(node: FakeNode
     node.refusal = None
     node.settle()
     assert client.read() == [b"OK", b"PONG"]
-    other.send(noun_of([b"AUTH", b"u", b"pw"]))
+    other.send(command_of([b"AUTH", b"u", b"pw"]))
     assert other.read() == [b"OK"], "once is enough"

@@ -5,7 +5,7 @@ import gc
 import pytest
 
 from riverbus.core.sessions.session import Session
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import ask, words_of
 from tests.core.handlers.test_admission import connect, eval_of
 
@@ -33,7 +33,7 @@ def test_a_connection_that_ends_before_its_replies_is_freed(node, client, lines,
     gc.disable()
     try:
         leaver = node.connect()
-        leaver.send(*[noun_of(words_of(line)) for line in lines.split(";")])
+        leaver.send(*[command_of(words_of(line)) for line in lines.split(";")])
         for _ in range(turns):
             node.commit()
             node.release_reads()

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from riverbus import limits
 from riverbus.core.sessions import tracking
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, words_of
 
 KEYS = ("a", "b", "c")
@@ -30,7 +30,7 @@ class Cache:
     def read(self, key: str) -> None:
         if key not in self.values:
             self._asked.append(key)
-            self._client.send(noun_of(words_of(f"GET {key}")))
+            self._client.send(command_of(words_of(f"GET {key}")))
 
     def listen(self) -> None:
         for item in self._client.read():
@@ -45,7 +45,7 @@ class Cache:
 
 
 def change(client: FakeClient, line: str) -> None:
-    client.send(noun_of(words_of(line)))
+    client.send(command_of(words_of(line)))
 
 
 key = st.sampled_from(KEYS)

@@ -24,7 +24,7 @@ from riverbus.commands import (
     XRange,
 )
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, NotAccepted
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
 from tests.core.shapes import several_shards
 
@@ -112,7 +112,7 @@ def test_errors_that_do_not_abort_it(client: FakeClient) -> None:
 
 def test_exec_that_is_refused_ends_the_transaction(node: FakeNode, client: FakeClient) -> None:
     aborted = "EXECABORT Transaction discarded because of: "
-    wrong = noun_of([b"EXEC", b"x"])
+    wrong = command_of([b"EXEC", b"x"])
     replies = client.do(Watch((b"a",)), Multi(), publish(b"a", b"1"), wrong, XLen(b"a"))
     assert error_text(replies[3]) == aborted + "wrong number of arguments for 'exec' command"
     assert replies[4] == 0

@@ -14,11 +14,11 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
-from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, NOUNS_PER_TURN, PUBLISH_RUN_BYTES_MAX
+from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, COMMANDS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
 from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.scenario import Story
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.fakes import CATEGORIES
 from tests.core.seeds import seeds
 
@@ -138,7 +138,7 @@ def test_a_publish_of_durability_none_keeps_its_place_among_others() -> None:
 
 @pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
 def test_a_pipeline_that_is_longer_than_the_shard_has_room_for(form: str) -> None:
-    compare(f"ann: {in_turn('xyz', NOUNS_PER_TURN + 500, form)} ; XLEN x", least=NOUNS_PER_TURN)
+    compare(f"ann: {in_turn('xyz', COMMANDS_PER_TURN + 500, form)} ; XLEN x", least=COMMANDS_PER_TURN)
 
 
 @pytest.mark.parametrize("form", [FORMS[0], CAPPED])
@@ -313,7 +313,7 @@ def test_a_client_that_leaves_while_its_batch_waits_leaves_nothing_behind(
     assert engine is not None
     session, route = next(iter(engine.registry.by_id.values())), engine.shards[0].route
     commands = frame.format(in_turn(names, 6, form))
-    session.handle([noun_of(each.encode().split()) for each in commands.split(" ; ")])
+    session.handle([command_of(each.encode().split()) for each in commands.split(" ; ")])
     assert len(route._queue) == 1
     if is_sent:
         assert clock.run_until(clock.now + 1, lambda: route.flying_bytes > 0)

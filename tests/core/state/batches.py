@@ -14,12 +14,12 @@ def packed(payloads):
     return pack(f"<{len(payloads)}I", *map(len, payloads)) + b"".join(payloads)
 
 
-def encode_noun(noun):
+def encode_command(noun):
     code, encode = ENCODERS[type(noun)]
     return code, encode(noun)
 
 
-def decode_noun(code, fields):
+def decode_command(code, fields):
     builder = BatchBuilder(1)
     builder.add_encoded(code, fields)
     return decode_batch(builder.finish(1)).ops[0]
@@ -35,7 +35,7 @@ class BatchBuilder:
         self._ops[-1][2].extend(payloads)
 
     def add_write(self, noun):
-        self.add_encoded(*encode_noun(noun))
+        self.add_encoded(*encode_command(noun))
 
     def add_encoded(self, code, fields):
         self._ops.append(pack("<BBI", 3, code, len(fields)) + fields)

@@ -11,7 +11,7 @@ from riverbus.core.results import AppliedEntry
 from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry, message_fields
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.messages import NULL_ARRAY, Entries, ErrorReply, Kind, MessageId, Status
 from tests.core.state.batches import BatchBuilder, Result, results_in
 
@@ -77,14 +77,14 @@ class Shard:
         self.machine.invariants()
         return self.applied
 
-    def do(self, noun: Noun) -> object:
+    def do(self, noun: AnyCommand) -> object:
         builder = BatchBuilder(1)
         builder.add_write(noun)
         [result] = results_in(self.apply(builder))
         self.last = result
         return plain(result.reply)
 
-    def ask(self, noun: Noun, later_ms: int = 0) -> object:
+    def ask(self, noun: AnyCommand, later_ms: int = 0) -> object:
         return plain(self.machine.query(noun, self.at_ms + later_ms))
 
     def publish(self, channel: bytes, *payloads: bytes, kind: int = Kind.PUBLISH) -> object:

@@ -15,7 +15,7 @@ from riverbus.core.state import attendance, hook_queue
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from tests.core.state.batches import decode_noun, encode_noun
+from tests.core.state.batches import decode_command, encode_command
 from tests.core.state.shard import Shard
 
 ANN, BOB = Attendee(b"c", b"ann", b"1"), Attendee(b"c", b"bob", b"2")
@@ -94,7 +94,7 @@ def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
     for noun in (come(-1, ANN), come(1, ANN._replace(member=bytes(2000))), Attend(1, gone=((bytes(2000), b""),))):
         with pytest.raises(DamagedEntry):
-            decode_noun(*encode_noun(noun))
+            decode_command(*encode_command(noun))
 
 
 attendees = st.builds(

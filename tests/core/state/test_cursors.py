@@ -21,7 +21,7 @@ from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.restore import Restore
 from riverbus.limits import DURABLE_EXACT_MAX
 from riverbus.messages import MessageId
-from tests.core.state.batches import decode_noun, encode_noun
+from tests.core.state.batches import decode_command, encode_command
 from tests.core.state.shard import FOREVER, START_MS, Shard, plain
 
 KEEP_MS = 1000
@@ -158,7 +158,7 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
 )
 def test_what_is_malformed_never_reaches_the_state(noun: DurableOpen | DurableSave) -> None:
     with pytest.raises(DamagedEntry):
-        decode_noun(*encode_noun(noun))
+        decode_command(*encode_command(noun))
 
 
 @pytest.fixture

@@ -173,6 +173,7 @@ def test_a_transaction_is_one_operation_with_one_array_of_replies(shard: Shard) 
     assert shard.last.reply[2:4] == [Receivers(b"c", 0), Receivers(b"c", 0)]
     assert [(run.channel, run.first) for run in shard.last.runs] == [
         (b"c", MessageId(shard.at_ms, 0)),
+        (b"s", MessageId(1, 0)),
         (b"c", MessageId(shard.at_ms, 2)),
         (b"c", MessageId(shard.at_ms, 3)),
     ]

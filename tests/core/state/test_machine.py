@@ -13,7 +13,7 @@ from riverbus.core.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId
 from tests.core.state.batches import BatchBuilder, results_in
@@ -268,7 +268,7 @@ def test_new_rules_reach_idle_channels_bit_by_bit_and_never_bring_back_what_was_
 
 
 @pytest.mark.parametrize("entries", [[(RuleSet(b"a", 5), MemoryShare(1))], [(RuleSet(b"a", 5),), (MemoryShare(1),)]])
-def test_new_rules_and_less_memory_may_come_together(entries: list[tuple[Noun, ...]]) -> None:
+def test_new_rules_and_less_memory_may_come_together(entries: list[tuple[AnyCommand, ...]]) -> None:
     """Then no channel is left that has to move to the new rules."""
     shard = Shard(Rules())
     shard.publish(b"a", b"x" * 3000)

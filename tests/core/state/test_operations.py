@@ -35,7 +35,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, TYPES
 from riverbus.core.state.streams import deliveries
 from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
-from tests.core.state.batches import BatchBuilder, decode_noun, encode_noun
+from tests.core.state.batches import BatchBuilder, decode_command, encode_command
 from tests.core.state.shard import Shard, body, ids
 
 EXAMPLES = [
@@ -79,20 +79,20 @@ def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(execute, "_PLACES", (deliveries, SimpleNamespace(another_xack=another_xack)))
     with pytest.raises(AssertionError, match="XAck is carried out twice"):
-        execute._by_noun(2)
+        execute._by_type(2)
 
 
 @pytest.mark.parametrize("noun", EXAMPLES, ids=lambda noun: type(noun).__name__)
 def test_no_cut_or_changed_byte_does_more_than_raise(noun: NamedTuple) -> None:
-    code, fields = encode_noun(noun)
+    code, fields = encode_command(noun)
     for at in range(min(len(fields), 200)):
         with pytest.raises(DamagedEntry):
-            decode_noun(code, fields[:at])
+            decode_command(code, fields[:at])
         changed = bytearray(fields)
         for bit in (1, 0x80):
             changed[at] ^= bit
             try:
-                decode_noun(code, bytes(changed))
+                decode_command(code, bytes(changed))
             except (DamagedEntry, UnknownEntry):
                 pass
 
@@ -112,7 +112,7 @@ def test_no_cut_or_changed_byte_does_more_than_raise(noun: NamedTuple) -> None:
 )
 def test_what_no_session_sends_is_refused(fields: object) -> None:
     with pytest.raises(DamagedEntry):
-        decode_noun(CODES[XDel], msgspec.msgpack.encode(fields))
+        decode_command(CODES[XDel], msgspec.msgpack.encode(fields))
 
 
 @pytest.mark.parametrize(
@@ -136,15 +136,15 @@ def test_what_no_session_sends_is_refused(fields: object) -> None:
 )
 def test_fields_that_make_no_sense_are_refused(noun: NamedTuple) -> None:
     with pytest.raises(DamagedEntry):
-        decode_noun(*encode_noun(noun))
+        decode_command(*encode_command(noun))
 
 
 def test_what_a_newer_node_wrote_is_told_apart_from_damage() -> None:
     with pytest.raises(UnknownEntry):
-        decode_noun(255, b"\x90")
-    code, fields = encode_noun(XDel(b"s", ()))
+        decode_command(255, b"\x90")
+    code, fields = encode_command(XDel(b"s", ()))
     with pytest.raises(UnknownEntry):
-        decode_noun(code, msgspec.msgpack.encode([*msgspec.msgpack.decode(fields), 1]))
+        decode_command(code, msgspec.msgpack.encode([*msgspec.msgpack.decode(fields), 1]))
     for number, error in ((255, UnknownEntry), (CODES[XDel], DamagedEntry)):
         builder = BatchBuilder(1)
         builder.add_encoded(number, b"\x90")
@@ -161,10 +161,10 @@ def test_until_an_upgrade_is_finished_the_log_takes_what_the_release_before_know
 def test_reads_and_transactions_have_their_places() -> None:
     read = XRange(b"s", ID_MIN, ID_MAX, None, False)
     with pytest.raises(DamagedEntry):
-        decode_noun(*encode_noun(read))
+        decode_command(*encode_command(read))
     nested = Transaction((), (Transaction((), ()),))
     with pytest.raises(DamagedEntry):
-        decode_noun(*encode_noun(nested))
+        decode_command(*encode_command(nested))
 
 
 @settings(max_examples=300, deadline=None)
@@ -172,11 +172,11 @@ def test_reads_and_transactions_have_their_places() -> None:
 def test_any_bytes_are_a_command_or_an_error(code: int, fields: bytes, depth: int) -> None:
     try:
         if depth:
-            [noun] = decode_noun(
+            [noun] = decode_command(
                 CODES[Transaction], msgspec.msgpack.encode(((), [(code, msgspec.Raw(fields))]))
             ).commands
         else:
-            noun = decode_noun(code, fields)
+            noun = decode_command(code, fields)
     except (DamagedEntry, UnknownEntry):
         return
     assert isinstance(noun, codes.TYPES[code])

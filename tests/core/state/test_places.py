@@ -23,7 +23,7 @@ from riverbus.commands import (
 from riverbus.core.presence import PagePlace
 from riverbus.core.rules import Rules
 from riverbus.core.state import hook_queue, places
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.restore import Restore
 from riverbus.limits import PAGE_AWAY_MS, PAGE_SOCKETS_MAX
 from tests.core.state.shard import Shard
@@ -144,7 +144,9 @@ def seen(shard: Shard) -> object:
 
 @settings(max_examples=100, deadline=None)
 @given(before=st.lists(nouns, max_size=12), after=st.lists(nouns, max_size=8), later_ms=st.integers(1, PAGE_AWAY_MS))
-def test_a_snapshot_has_the_places_of_when_it_began(before: list[Noun], after: list[Noun], later_ms: int) -> None:
+def test_a_snapshot_has_the_places_of_when_it_began(
+    before: list[AnyCommand], after: list[AnyCommand], later_ms: int
+) -> None:
     shard, copy = Shard(Rules()), Shard(Rules())
     for noun in before:
         shard.do(noun)

@@ -38,7 +38,7 @@ from riverbus.commands import (
     XSetId,
     XTrim,
 )
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core.state.shard import NO_KEY_FOR_GROUP, TOO_SMALL, Shard, body, id_, ids
 
@@ -69,7 +69,7 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
     ],
     ids=lambda noun: type(noun).__name__,
 )
-def test_a_string_is_no_stream(shard: Shard, noun: Noun) -> None:
+def test_a_string_is_no_stream(shard: Shard, noun: AnyCommand) -> None:
     shard.do(SetString(b"k", b"v"))
     assert shard.do(noun) == WRONG_TYPE
     assert shard.ask(GetString(b"k")) == b"v"
@@ -88,7 +88,7 @@ def test_a_string_is_no_stream(shard: Shard, noun: Noun) -> None:
     ],
     ids=lambda noun: type(noun).__name__,
 )
-def test_a_string_is_not_read_as_a_stream(shard: Shard, noun: Noun) -> None:
+def test_a_string_is_not_read_as_a_stream(shard: Shard, noun: AnyCommand) -> None:
     shard.do(SetString(b"k", b"v"))
     assert shard.ask(noun) == WRONG_TYPE
     assert shard.publish(b"k", b"hello") == MessageId(shard.at_ms, 0)  # pub/sub knows no types

@@ -38,7 +38,7 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.core.rules import ChannelRule, Rules
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import OUT_OF_MEMORY, effect_of
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.state.shard import NO_KEY_FOR_GROUP, TOO_SMALL, Shard, body, entries, entry, id_, ids
@@ -252,7 +252,7 @@ def test_an_expired_stream_takes_publishes_as_a_plain_channel(shard: Shard) -> N
 
 
 def test_events_are_those_of_redis(shard: Shard) -> None:
-    def events(noun: Noun) -> list[str]:
+    def events(noun: AnyCommand) -> list[str]:
         shard.do(noun)
         return [kind + ":" + name for kind, name, _ in shard.events]
 

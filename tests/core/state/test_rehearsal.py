@@ -13,7 +13,7 @@ from riverbus.core.state.execute import query
 from riverbus.core.state.keys import pending
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.state.replies import Deferred
 from riverbus.core.state.stamps import stamp_of
@@ -49,7 +49,7 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
             while writer.next_slice(10_000) is not None:
                 pass
         before = visible(machine)
-        script: list[Noun] = []
+        script: list[AnyCommand] = []
         while len(script) < 4:
             noun = some_noun(dice, machine)
             if touched_by(noun) and not isinstance(noun, _NOT_IN_SCRIPTS):

@@ -41,7 +41,7 @@ from riverbus.commands import (
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import body, plain
@@ -52,7 +52,7 @@ CONSUMERS = [b"ann", b"bob"]
 RULES = Rules(default=ChannelRule(age_ms=2000))
 
 
-def some_noun(dice: random.Random, machine: StateMachine) -> Noun:
+def some_noun(dice: random.Random, machine: StateMachine) -> AnyCommand:
     key, group, consumer = dice.choice(NAMES), dice.choice(GROUPS), dice.choice(CONSUMERS)
     known = [message.id for message in machine.range(key, ID_MIN, ID_MAX, 40)] or [MessageId(1, 1)]
     ids = tuple(dice.choices(known, k=dice.randint(1, 8)))
@@ -87,7 +87,7 @@ def some_noun(dice: random.Random, machine: StateMachine) -> Noun:
     )
 
 
-def some_settings(dice: random.Random) -> list[Noun]:
+def some_settings(dice: random.Random) -> list[AnyCommand]:
     """Most change nothing much, and few leave little memory."""
     return [
         RuleSet(dice.choice([b"a", b"[bc]", b"*"]), dice.randint(1, 40)),

@@ -14,7 +14,7 @@ from riverbus.commands import Described
 from riverbus.runtime.clients.server import ClientConnection
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.wire.redis.protocol import RedisProtocol
-from riverbus.wire.redis.table import ROWS, noun_of
+from riverbus.wire.redis.table import ROWS, command_of
 from tests.core.fakes import RESP2, RESP3, FakeNode, FakeOutput
 from tests.kit.work import Work
 from tests.runtime.clients.serving import serving
@@ -67,7 +67,7 @@ def test_whatever_a_stranger_sends_costs_little_for_each_byte() -> None:
 
 @pytest.mark.parametrize("line", [b"COMMAND", b"COMMAND DOCS", b"COMMAND LIST", b"ACL CAT read"])
 def test_a_long_answer_is_made_when_it_is_due_and_encoded_once(line: bytes) -> None:
-    noun = noun_of(line.split())
+    noun = command_of(line.split())
     assert isinstance(noun, Described)
     for encoder in (RESP2, RESP3):
         first, second = (encoder.encode(noun.make(*noun.arguments)) for _ in range(2))
@@ -200,6 +200,6 @@ async def test_many_who_send_much_work_at_once_share_a_turn(monkeypatch: pytest.
             assert await other.ask(b"PING") == b"+PONG"
         before, turns = counters.error_replies, server.turns
         assert await other.ask(b"PING") == b"+PONG"
-        pieces = (counters.error_replies - before) / limits.NOUNS_PER_TURN
+        pieces = (counters.error_replies - before) / limits.COMMANDS_PER_TURN
         assert pieces <= 4 * (server.turns - turns + 1), "not of all in each turn"
         await server.until(lambda: counters.error_replies == 30 * 4_000)

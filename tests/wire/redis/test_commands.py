@@ -9,8 +9,8 @@ from riverbus.commands import Answered, Command, Publish
 from riverbus.commands.fields import DamagedFields, decode_fields, encode_fields
 from riverbus.limits import (
     CHANNEL_BYTES_MAX,
+    COMMANDS_PER_TURN,
     MESSAGE_BYTES_MAX,
-    NOUNS_PER_TURN,
     PUBLISH_RUN_BYTES_MAX,
     PUBLISH_RUN_MESSAGES_MAX,
 )
@@ -21,7 +21,7 @@ from riverbus.wire.redis.keys import KEYS
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.strings import STRINGS
-from riverbus.wire.redis.table import ROWS, noun_in_script, noun_of
+from riverbus.wire.redis.table import ROWS, command_in_script, command_of
 from tests.wire.redis.answers import answer_of
 from tests.wire.redis.slow_reader import encode
 
@@ -220,7 +220,7 @@ def test_errors_that_are_ours_or_newer(line: str, text: str) -> None:
 
 def test_a_script_is_told_which_command_is_unknown() -> None:
     text = "ERR Unknown Redis command called from script: 'hset', with args beginning with: 'k' 'a' 'b'"
-    assert noun_in_script([b"hset", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
+    assert command_in_script([b"hset", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
 
 
 def test_what_is_too_large_is_refused_alone() -> None:
@@ -338,7 +338,7 @@ def test_noun_of_never_raises_on_any_arity() -> None:
             name = [part.encode() for part in one.name.split("|")]
             for count in range(8):
                 for word in (b"", b"0", b"*", b"\xff", b"x" * 300, b"COUNT", b"STREAMS"):
-                    noun_of(name + [word] * count)
+                    command_of(name + [word] * count)
 
 
 # --- fields -----------------------------------------------------------------------------------------------------------
@@ -363,4 +363,4 @@ def test_a_chunk_of_many_small_commands_is_read_in_parts(request_: bytes) -> Non
     while protocol.has_more:
         sizes.append(len(protocol.receive_data(b"")))
     assert sum(sizes) == 10_000
-    assert max(sizes) < 1.1 * NOUNS_PER_TURN
+    assert max(sizes) < 1.1 * COMMANDS_PER_TURN

@@ -18,8 +18,8 @@ from riverbus.wire.redis.parsing import CommandError, stream_id, stream_ids
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.strings import STRINGS
-from riverbus.wire.redis.table import noun_of
-from tests.core.state.batches import decode_noun, encode_noun
+from riverbus.wire.redis.table import command_of
+from tests.core.state.batches import decode_command, encode_command
 from tests.wire.redis.slow_reader import encode
 
 BODY = encode_fields([b"f", b"v"])
@@ -31,7 +31,7 @@ LONG = b"x" * (CHANNEL_BYTES_MAX + 1)
 
 
 def noun(line: str) -> Command:
-    return noun_of(line.encode().split())
+    return command_of(line.encode().split())
 
 
 def error(line: str) -> str:
@@ -157,8 +157,8 @@ def test_each_command_becomes_its_noun(line: str, expected: Command) -> None:
 )
 def test_each_noun_can_be_in_the_log(expected: Command) -> None:
     """But XREAD's `+`, for which EXEC puts in the id that it means."""
-    logged = Transaction((), (expected,)) if encode_noun(expected)[0] in ONLY_IN_TRANSACTIONS else expected
-    assert decode_noun(*encode_noun(logged)) == logged
+    logged = Transaction((), (expected,)) if encode_command(expected)[0] in ONLY_IN_TRANSACTIONS else expected
+    assert decode_command(*encode_command(logged)) == logged
 
 
 def test_the_cases_above_cover_the_table() -> None:
@@ -260,13 +260,13 @@ def test_many_ids_are_read_as_each_alone(arguments: list[bytes]) -> None:
 def test_names_and_values_have_limits() -> None:
     for line in (b"GET", b"DEL a", b"XPENDING a", b"XGROUP DESTROY a", b"XREADGROUP GROUP", b"WATCH", b"XRANGE"):
         args = [*line.split(), LONG, b"b", b"c"]
-        answered = noun_of(args)
+        answered = command_of(args)
         assert isinstance(answered, Answered), line
     value = b"x" * (MESSAGE_BYTES_MAX + 1)
-    answered = noun_of([b"SET", b"a", value])
+    answered = command_of([b"SET", b"a", value])
     assert isinstance(answered, Answered)
     assert "the limit is" in str(answered.reply)
-    answered = noun_of([b"BUS.PUBLISH", b"c", b"m", b"KEY", b"k" * (IDEMPOTENCY_KEY_BYTES_MAX + 1)])
+    answered = command_of([b"BUS.PUBLISH", b"c", b"m", b"KEY", b"k" * (IDEMPOTENCY_KEY_BYTES_MAX + 1)])
     assert isinstance(answered, Answered)
 
 

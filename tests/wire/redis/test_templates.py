@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, REPEATS_MAX
-from riverbus.wire.redis.table import ROWS, noun_of, parse
+from riverbus.wire.redis.table import ROWS, command_of, parse
 from tests.kit.work import Work
 
 COMMON = [  # each # is data
@@ -31,15 +31,15 @@ def args_of(line, number=1):
 
 
 def check(args):
-    assert repr(noun_of(args)) == repr(parse(args)), args
+    assert repr(command_of(args)) == repr(parse(args)), args
 
 
 @pytest.mark.parametrize("line", COMMON)
 def test_a_command_with_known_options_runs_no_python(line):
-    noun_of(args_of(line))
+    command_of(args_of(line))
     args = args_of(line, 22)
     with Work() as work:
-        noun_of(args)
+        command_of(args)
     assert work.lines == 1, "the line that stops the count"
     check(args)
 
@@ -86,13 +86,13 @@ def test_a_command_that_only_resembles_its_layout_misleads_no_other(first, secon
 def test_the_limit_of_a_value_holds_to_the_byte(line, overhead):
     for size in (1, MESSAGE_BYTES_MAX - overhead, MESSAGE_BYTES_MAX - overhead + 1):
         args = [*args_of(line), bytes(size)]
-        assert noun_of(args) == parse(args)
+        assert command_of(args) == parse(args)
 
 
 def test_the_cache_is_bounded_and_keeps_no_data():
     tracemalloc.start()
     for seconds in range(1, 10_000):
-        noun_of([b"SET", b"k", bytes(10_000), b"EX", b"%d" % seconds])
+        command_of([b"SET", b"k", bytes(10_000), b"EX", b"%d" % seconds])
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert peak < MIB / 2

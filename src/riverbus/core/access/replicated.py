@@ -26,16 +26,16 @@ class AclState:
         self._sizes: dict[str, int] = {}
         self._bytes = 0
 
-    def set_user(self, noun: AclSetUser) -> Reply:
+    def set_user(self, command: AclSetUser) -> Reply:
         """Make or change a user; whole, or not at all."""
-        name = text_of(noun.name)
+        name = text_of(command.name)
         base = self.users.get(name)
         if base is None:
             if len(self.users) >= ACL_USERS_MAX:
                 return ErrorReply(f"ERR there are {ACL_USERS_MAX} users already")
             base = default_user() if name == DEFAULT else User(name)
         try:
-            user = changed(base, map(text_of, noun.rules))
+            user = changed(base, map(text_of, command.rules))
         except RuleError as error:
             return ErrorReply(error.describe())
         size = len(user.describe())
@@ -45,10 +45,10 @@ class AclState:
         self.changes += 1
         return OK
 
-    def delete_users(self, noun: AclDelUser) -> Reply:
+    def delete_users(self, command: AclDelUser) -> Reply:
         """Deletes users. Returns how many of them existed."""
         gone = 0
-        for name in map(text_of, noun.names):
+        for name in map(text_of, command.names):
             if name != DEFAULT and self.users.pop(name, None) is not None:
                 self._bytes -= self._sizes.pop(name)
                 gone += 1

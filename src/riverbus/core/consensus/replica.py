@@ -28,7 +28,7 @@ from riverbus.messages import NotAccepted, Overloaded
 from riverbus.peer_messages import Proposed, Rejected
 
 _ENTRY_FRAMING_BYTES = 32  # what an entry costs in the log besides its data, about
-_new = tuple.__new__  # makes a noun in half the time
+_new = tuple.__new__  # makes a named tuple in half the time
 
 
 class Early(NamedTuple):

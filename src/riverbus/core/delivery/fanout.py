@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from riverbus.core.counters import FLEETING_UNREAD
+from riverbus.core.counters import EPHEMERAL_UNREAD
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.glob import Glob
@@ -205,7 +205,7 @@ class Fanout:
             self.runs = []
             self._deliver(joined)
 
-    def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str = FLEETING_UNREAD) -> None:
+    def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str = EPHEMERAL_UNREAD) -> None:
         """Delivers ephemeral messages, whose id is 0-0. The counter `unread` counts those that full sockets lose.
 
         BUS.SUBSCRIBE receives what was published, and no events.
@@ -214,7 +214,7 @@ class Fanout:
         audience = self._audience(channel, kind)
         spans: list[Span] = [(ID_MIN, payloads)]
         if audience and audience[-1].space == "bus":
-            if unread is FLEETING_UNREAD:
+            if unread is EPHEMERAL_UNREAD:
                 spans = [(ID_MIN, (payload,)) for payload in payloads]
             else:
                 audience = audience[:-1]

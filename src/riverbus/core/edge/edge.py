@@ -178,15 +178,15 @@ class Edge:
 
     # --- the log has something for pages (PagesOfNode) ----------------------------------------------------------------
 
-    def on_write(self, noun: Command, outcome: object) -> None:
-        if isinstance(noun, Attend):
+    def on_write(self, command: Command, outcome: object) -> None:
+        if isinstance(command, Attend):
             changes = cast("list[MemberChange]", outcome)
-            self.presence.on_attend(noun, changes)
+            self.presence.on_attend(command, changes)
             self.users.on_changes(changes)
-        elif isinstance(noun, Dismiss):
-            self.users.on_dismiss(noun)
-        elif isinstance(noun, PagesLost):
-            self.returns.on_lost(noun)
+        elif isinstance(command, Dismiss):
+            self.users.on_dismiss(command)
+        elif isinstance(command, PagesLost):
+            self.returns.on_lost(command)
         self.hooks.look()
 
     def on_state_replaced(self, shard: int) -> None:

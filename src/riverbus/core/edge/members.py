@@ -246,9 +246,9 @@ class Presence:
         """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
         return present.origins == (self._origin,) and bool(local.pages) and present.info != local.info
 
-    def _write(self, shard: int, noun: Attend) -> None:
+    def _write(self, shard: int, command: Attend) -> None:
         self._writing.add(shard)
-        write(self._backend, shard, noun, partial(self._on_written, shard))
+        write(self._backend, shard, command, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
         """A write has ended, and may or may not be in the log. The shard is compared again."""
@@ -342,12 +342,12 @@ class Presence:
         name = channel[len(session.app.prefix) :].decode()
         self._list_for(session, channel).give(session, name, self._backend.history.last_id(channel))
 
-    def on_attend(self, noun: Attend, changes: Sequence[MemberChange]) -> None:
+    def on_attend(self, command: Attend, changes: Sequence[MemberChange]) -> None:
         """Some node's pages have come or gone, as the log says now."""
         # Perhaps a leader took this node for dead, or pages have moved on since; or another node has no page of a user
         # any more, and what was signed for that one is old.
-        came = [each[:2] for each in noun.come] if noun.origin == self._origin else []
-        for pair in [pair for pair in noun.gone if pair in self._local] + [p for p in came if p not in self._local]:
+        came = [each[:2] for each in command.come] if command.origin == self._origin else []
+        for pair in [pair for pair in command.gone if pair in self._local] + [p for p in came if p not in self._local]:
             self._look_at(pair)
         for channel, some in groupby(changes, lambda change: change.channel):
             self._lists.pop(channel, None)

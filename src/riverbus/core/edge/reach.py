@@ -25,7 +25,7 @@ class Reach:
 
     def look(self) -> None:
         """Call it once a second."""
-        self._backend.fresh_shards((0,), self._on_answer)
+        self._backend.await_read_index((0,), self._on_answer)
 
     def _on_answer(self, error: BusError | None) -> None:
         self._failures = 0 if error is None else self._failures + 1

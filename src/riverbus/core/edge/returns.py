@@ -179,15 +179,15 @@ class Returns(Checkpoints[NamedSession]):
             greet()
             return
         if not self._is_at_level(session.page):  # or this node has just started, and does not know yet
-            self._backend.fresh_shards((session.shard,), partial(self._on_fresh, session, greet))
+            self._backend.await_read_index((session.shard,), partial(self._on_read_index, session, greet))
             return
-        noun = PageOpen(session.page, session.socket_id.encode(), self._origin, self.mark)
-        write(self._backend, session.shard, noun, partial(self._on_opened, session, greet), AT_HOME)
+        command = PageOpen(session.page, session.socket_id.encode(), self._origin, self.mark)
+        write(self._backend, session.shard, command, partial(self._on_opened, session, greet), AT_HOME)
 
     def _is_at_level(self, page: bytes) -> bool:
         return self._backend.view.levels[self._backend.shard_of(page)] >= AT_HOME
 
-    def _on_fresh(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
+    def _on_read_index(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
         if not session.page:
             greet()
         elif error is not None:
@@ -235,17 +235,17 @@ class Returns(Checkpoints[NamedSession]):
         self._lagging.pop(session, None)
         if not self._is_at_level(page):
             return
-        noun = PageLeft(page, session.socket_id.encode())
+        command = PageLeft(page, session.socket_id.encode())
         if session.number:
-            noun = noun._replace(mark=session.mark, digests=session.digests_now())
+            command = command._replace(mark=session.mark, digests=session.digests_now())
         else:
             self._unsure[session] = session.shard
-        self._leaving[session] = noun
+        self._leaving[session] = command
         self.save_now(session)  # ahead of the PageOpen of the client's next connection
 
-    def on_lost(self, noun: PagesLost) -> None:
+    def on_lost(self, command: PagesLost) -> None:
         """This node was only cut off: its clients are still here, and the next flush says so."""
-        for page in noun.pages if noun.origin == self._origin else ():
+        for page in command.pages if command.origin == self._origin else ():
             if (session := self._pages.get(page)) is not None:
                 self._lagging.pop(session, None)
                 self.want_saved(session)
@@ -321,7 +321,7 @@ class Returns(Checkpoints[NamedSession]):
             return
         oldest = tuple(map(min, zip(*marks, strict=True)))
         for shard, number in self._numbers.items():
-            noun = PagesAt(self._origin, number, oldest)
-            if shard not in self._unsure.values() and noun != self._told.get(shard):
-                self._told[shard] = noun
-                write(self._backend, shard, noun, level=AT_HOME)
+            command = PagesAt(self._origin, number, oldest)
+            if shard not in self._unsure.values() and command != self._told.get(shard):
+                self._told[shard] = command
+                write(self._backend, shard, command, level=AT_HOME)

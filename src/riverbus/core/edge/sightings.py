@@ -107,8 +107,8 @@ class Sightings:
         sequence, some = self._writing[shard]
         hooks = tuple([each.hook for each in some])
         is_known = self._backend.view.levels[shard] >= AT_HOME
-        noun = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
-        write(self._backend, shard, noun, partial(self._on_written, shard))
+        command = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
+        write(self._backend, shard, command, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
         """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""

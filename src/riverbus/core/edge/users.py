@@ -129,9 +129,9 @@ class SignedIn:
 
     # --- all pages of a user are to go --------------------------------------------------------------------------------
 
-    def on_dismiss(self, noun: Dismiss) -> None:
+    def on_dismiss(self, command: Dismiss) -> None:
         """pusher-js does not come back by itself."""
-        for session in self._presence.pages_of((noun.user, _USER)):
+        for session in self._presence.pages_of((command.user, _USER)):
             session.fail(Failure(_REFUSED, "the app has ended all connections of this user"))
 
 

@@ -13,9 +13,9 @@ if TYPE_CHECKING:
     from riverbus.core.ports import Backend, Done
 
 
-def write(backend: Backend, shard: int, noun: Command, done: Done = lambda error: None, level: int = PAGES) -> None:
+def write(backend: Backend, shard: int, command: Command, done: Done = lambda error: None, level: int = PAGES) -> None:
     """Like `submit_one`, for a command that needs `level`. `done` is called once: with None if it is applied."""
     if backend.view.levels[shard] < level:
         done(NotAccepted(UPGRADE_IS_UNDER_WAY))
     else:
-        submit_one(backend, shard, noun, lambda result: done(result if isinstance(result, BusError) else None))
+        submit_one(backend, shard, command, lambda result: done(result if isinstance(result, BusError) else None))

@@ -45,7 +45,7 @@ def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply |
 
 def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> ErrorReply | None:
     """Why a shard would refuse its part, by the state of this node's replica."""
-    for shard, noun in parts:
-        if isinstance(error := refusal_of(machines_of(session.registry)[shard].keyspace, noun), ErrorReply):
+    for shard, command in parts:
+        if isinstance(error := refusal_of(machines_of(session.registry)[shard].keyspace, command), ErrorReply):
             return error
     return None

@@ -40,13 +40,13 @@ class Operation(NamedTuple):
     """`places` are the queued commands in this operation. A command with keys of several shards is in several."""
 
     shard: int
-    noun: commands.Transaction
+    transaction: commands.Transaction
     places: list[int]
 
 
 _FLUSHES = (commands.FlushAll, commands.FlushDatabase)
-PARTS = {noun for noun, facts in FACTS.items() if facts.log is not None and names_keys(noun)} | set(_FLUSHES)
-_WRITES = {noun for noun in PARTS if FACTS[noun].order is Order.WRITE and noun is not Publish}
+PARTS = {kind for kind, facts in FACTS.items() if facts.log is not None and names_keys(kind)} | set(_FLUSHES)
+_WRITES = {kind for kind in PARTS if FACTS[kind].order is Order.WRITE and kind is not Publish}
 
 
 def atomic_plan(
@@ -89,8 +89,8 @@ def atomic_plan(
         estimate.work = len(watched) // 4
         if not estimate.add(prepared):
             return too_long or _refusal_of_publishes(session, queued)
-        noun = commands.Transaction(tuple(watched.items()), prepared)
-        operations.append(Operation(shard, noun, [at for at, _ in some]))
+        transaction = commands.Transaction(tuple(watched.items()), prepared)
+        operations.append(Operation(shard, transaction, [at for at, _ in some]))
     return _refusal_of_publishes(session, outside) or _admitted(session, operations)
 
 
@@ -101,9 +101,9 @@ def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation |
         return None
     if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
         return None
-    noun = commands.Transaction((), tuple([with_node_size(session, command) for command in queued]))
+    transaction = commands.Transaction((), tuple([with_node_size(session, command) for command in queued]))
     is_small = Publish not in map(type, queued) or new_estimate(session).add(queued)
-    return Operation(shards.pop(), noun, list(range(len(queued)))) if is_small else None
+    return Operation(shards.pop(), transaction, list(range(len(queued)))) if is_small else None
 
 
 def _names_of(plain: Sequence[Command]) -> set[bytes]:
@@ -120,9 +120,12 @@ def _admitted(session: Session, operations: list[Operation]) -> list[Operation] 
     if len(operations) < 2:
         return operations or None
     first, *later = operations
-    if (refusal := foreseen_refusal(session, [(each.shard, each.noun) for each in later])) is not None:
+    if (refusal := foreseen_refusal(session, [(each.shard, each.transaction) for each in later])) is not None:
         return aborted(refusal.text)
-    return [first, *(each._replace(noun=each.noun._replace(ignores_memory=admits_whole(session))) for each in later)]
+    return [
+        first,
+        *(each._replace(transaction=each.transaction._replace(ignores_memory=admits_whole(session))) for each in later),
+    ]
 
 
 def _publishes_to_streams(session: Session, queued: Sequence[Command]) -> list[Operation] | ErrorReply | None:

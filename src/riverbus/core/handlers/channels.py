@@ -51,7 +51,7 @@ def bus_channels(session: Session, command: BusChannels) -> Reply:
     session.pipeline.expect(pending)
 
     def on_answers(answers: list[bytes]) -> None:
-        backend.fresh_shards(backend.view.shards, lambda error: on_fresh(answers, error))
+        backend.await_read_index(backend.view.shards, lambda error: on_fresh(answers, error))
 
     def on_fresh(answers: list[bytes], error: BusError | None) -> None:
         if session.is_closed:

@@ -64,9 +64,11 @@ class GroupRead(BlockingCommand):
         if len(self._parts) == 1:
             self._submit(self._parts)
         else:
-            self._session.backend.fresh_shards(map(self._session.backend.shard_of, self.channels), self._on_fresh)
+            self._session.backend.await_read_index(
+                map(self._session.backend.shard_of, self.channels), self._on_read_index
+            )
 
-    def _on_fresh(self, error: BusError | None) -> None:
+    def _on_read_index(self, error: BusError | None) -> None:
         if error is not None:
             self._on_error(error)
         elif (wrong := self._without_group()) is not None:

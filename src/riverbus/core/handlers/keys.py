@@ -31,7 +31,7 @@ from riverbus.commands import (
 )
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.parts import LOOKUP_US, bounded, by_shard, in_turn, joined, parts_of, put_together, together
-from riverbus.core.handlers.reads import read_fresh, read_shards
+from riverbus.core.handlers.reads import read_keys, read_shards
 from riverbus.core.levels import AT_HOME
 from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.queries import KeyCount, LongRead
@@ -55,7 +55,7 @@ _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
 def write(session: Session, command: Any) -> Reply:
-    """Carries out any noun that changes the one key it names."""
+    """Carries out any command that changes the one key it names."""
     return write_to(session, None, bounded(session, command))
 
 
@@ -110,10 +110,10 @@ def rename(session: Session, command: Rename) -> Reply:
 
 
 def read(session: Session, command: Any) -> Reply:
-    """Carries out any noun that asks about the one key it names."""
+    """Carries out any command that asks about the one key it names."""
     backend, key = session.backend, command.key
     shard = backend.shard_of(key)
-    return read_fresh(session, (key,), lambda: backend.query(shard, LongRead(command)))
+    return read_keys(session, (key,), lambda: backend.query(shard, LongRead(command)))
 
 
 # --- of several -------------------------------------------------------------------------------------------------------
@@ -142,7 +142,7 @@ def mset(session: Session, command: MSet) -> Reply:
     if (no := foreseen_refusal(session, whole)) is not None:
         return no
     if admits_whole(session):
-        parts = {shard: noun._replace(ignores_memory=True) for shard, noun in whole}
+        parts = {shard: transaction._replace(ignores_memory=True) for shard, transaction in whole}
     return write_by_plan(session, command, together(parts))
 
 

@@ -168,7 +168,7 @@ def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
     if _is_full(session):
         return SUBSCRIPTIONS_FULL
     if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
-        return NO_HISTORY if since is not None else _bus_subscribe_fleeting(session, channel)
+        return NO_HISTORY if since is not None else _bus_subscribe_ephemeral(session, channel)
     start = session.backend.history.end(channel) if since is None else since
     session.subscribe("bus", channel)
     session.need_catch_up().restart(("bus", channel, None), start)
@@ -177,7 +177,7 @@ def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
     return Several((Push((b"bus.subscribe", channel, start.to_bytes())),))
 
 
-def _bus_subscribe_fleeting(session: Session, channel: bytes) -> Reply:
+def _bus_subscribe_ephemeral(session: Session, channel: bytes) -> Reply:
     """Subscribes to a channel of durability none. It has no history to begin from, and its messages have no ids."""
     session.subscribe("bus", channel)
     session.pipeline.update_plain()

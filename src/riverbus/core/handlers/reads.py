@@ -33,17 +33,17 @@ def answer_by_task(session: Session, make: Callable[[], Steps], *, is_alone: boo
     return NOTHING
 
 
-def read_fresh(session: Session, keys: Sequence[bytes], produce: Callable[[], Reply]) -> Reply:
+def read_keys(session: Session, keys: Sequence[bytes], produce: Callable[[], Reply]) -> Reply:
     """Answer with `produce()` once the local replicas of these keys' shards are fresh."""
     done = _expect(session, produce)
-    session.backend.fresh_shards(map(session.backend.shard_of, keys), done)
+    session.backend.await_read_index(map(session.backend.shard_of, keys), done)
     return NOTHING
 
 
 def read_shards(session: Session, shards: Sequence[int], produce: Callable[[], Reply]) -> Reply:
-    """Like `read_fresh`, for whole shards."""
+    """Like `read_keys`, for whole shards."""
     done = _expect(session, produce)
-    session.backend.fresh_shards(shards, done)
+    session.backend.await_read_index(shards, done)
     return NOTHING
 
 
@@ -62,9 +62,9 @@ def _expect(session: Session, produce: Callable[[], Reply]) -> Done:
     return done
 
 
-def query(session: Session, key: bytes, noun: Command) -> Reply:
+def query(session: Session, key: bytes, command: Command) -> Reply:
     """Asks the local replica of the key's shard."""
-    return session.backend.query(session.backend.shard_of(key), noun)
+    return session.backend.query(session.backend.shard_of(key), command)
 
 
 def version_of(session: Session, key: bytes) -> int:

@@ -30,7 +30,7 @@ from riverbus.commands import (
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
-from riverbus.core.handlers.reads import read_fresh
+from riverbus.core.handlers.reads import read_keys
 from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import AppliedIndex, KeyBytes
 from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
@@ -62,7 +62,7 @@ def config_get(session: Session, command: ConfigGet) -> Reply:
         return produce()
     pending = PendingReply(session.pipeline.owner, Order.READ)
     session.pipeline.expect(pending)
-    backend.fresh_shards((SETTINGS_SHARD,), done)
+    backend.await_read_index((SETTINGS_SHARD,), done)
     return NOTHING
 
 
@@ -144,7 +144,7 @@ def histogram(session: Session, command: LatencyHistogram) -> Reply:
 
 def memory_usage(session: Session, command: MemoryUsage) -> Reply:
     backend, key = session.backend, command.key
-    return read_fresh(session, (key,), lambda: backend.query(backend.shard_of(key), KeyBytes(key)))
+    return read_keys(session, (key,), lambda: backend.query(backend.shard_of(key), KeyBytes(key)))
 
 
 def memory_stats(session: Session, _: MemoryStats) -> Reply:

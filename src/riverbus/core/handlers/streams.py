@@ -18,7 +18,7 @@ from riverbus._native import Channel, Excerpt
 from riverbus.commands import NEWEST, Order, Pairs, Type, XLen, XRange, XRead
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
-from riverbus.core.handlers.reads import NO_KEY, query, read_fresh
+from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, LazyArray, streamed
 from riverbus.core.state.channels.history import View
@@ -91,18 +91,18 @@ def xrange(session: Session, command: XRange) -> Reply:
             return query(session, name, command)
         return streamed(LazyArray(_chunks(view, first, last, limit or SEQ_MAX, reverse)))
 
-    return read_fresh(session, (name,), produce)
+    return read_keys(session, (name,), produce)
 
 
 def xlen(session: Session, command: XLen) -> Reply:
     channel = command.channel
-    return read_fresh(session, (channel,), lambda: query(session, channel, command))
+    return read_keys(session, (channel,), lambda: query(session, channel, command))
 
 
 def xread(session: Session, command: XRead) -> Reply:
     if command.block_ms is None or session.pipeline.execution is not None:
-        return read_fresh(session, command.channels, lambda: _read(session, command, starts_of(session, command)))
-    session.backend.fresh_shards(
+        return read_keys(session, command.channels, lambda: _read(session, command, starts_of(session, command)))
+    session.backend.await_read_index(
         map(session.backend.shard_of, command.channels), TailReader(session, command).on_read_index
     )
     return NOTHING

@@ -1,4 +1,4 @@
-"""Finds the function that carries out a command: the one whose second parameter is annotated with its noun.
+"""Finds the function that carries out a command: the one whose second parameter is annotated with its type.
 
 A command that changes, or asks about, the keys that it names and needs nothing more has no function of its own: the
 functions of keys.py serve all such commands.
@@ -36,26 +36,26 @@ def _own() -> dict[type, Handler]:
     for family in FAMILIES:
         for function in vars(family).values():
             if isinstance(function, FunctionType) and function.__module__ == family.__name__:
-                for noun in _carried_out_by(function):
-                    assert noun not in found, f"{noun.__name__} is carried out twice"
-                    found[noun] = function
+                for command in _carried_out_by(function):
+                    assert command not in found, f"{command.__name__} is carried out twice"
+                    found[command] = function
     return found
 
 
 def _carried_out_by(function: FunctionType) -> list[type]:
-    """`function(session: Session, command: Noun) -> Reply`, or of several nouns."""
+    """`function(session: Session, command: SomeCommand) -> Reply`, or of several types."""
     types = list(function.__annotations__.values())
     if function.__name__.startswith("_") or types[::2] != ["Session", "Reply"]:
         return []
-    noun = list(get_type_hints(function, localns={"Session": object}).values())[1]
-    return [each for each in get_args(noun) or (noun,) if each in FACTS]
+    command = list(get_type_hints(function, localns={"Session": object}).values())[1]
+    return [each for each in get_args(command) or (command,) if each in FACTS]
 
 
-def _usual(noun: Any, order: Order) -> Handler:
+def _usual(command: Any, order: Order) -> Handler:
     if order is Order.WRITE:
-        return keys.write_entries if "ids" in noun._fields else keys.write
+        return keys.write_entries if "ids" in command._fields else keys.write
     return keys.read
 
 
 HANDLERS: dict[type, Handler] = _own()
-HANDLERS |= {noun: _usual(noun, facts.order) for noun, facts in FACTS.items() if noun not in HANDLERS and facts.order}
+HANDLERS |= {kind: _usual(kind, facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}

@@ -115,7 +115,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     if plan is not None and transaction.bytes > limits.TRANSACTION_BYTES_MAX:
         return TRANSACTION_TOO_LARGE
     for operation in plan or ():
-        for name in map(name_of, operation.noun.commands):
+        for name in map(name_of, operation.transaction.commands):
             session.counters.commands[name] += 1
     if plan is not None and len(plan) == 1 and len(plan[0].places) == len(queued):
         pending = PendingReply(session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, writes=queued)
@@ -148,7 +148,7 @@ def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
 
 def _as_one(session: Session, operation: Operation) -> Plan:
     """The replies of an operation's commands. Anything but a list says why none of them was carried out."""
-    [result] = yield {operation.shard: operation.noun}
+    [result] = yield {operation.shard: operation.transaction}
     if not isinstance(result, list):
         return aborted(result.text) if isinstance(result, ErrorReply) else result
     for reply in result:
@@ -165,7 +165,7 @@ def _in_turn(session: Session, queued: list[Command], operations: list[Operation
     parts: list[list[Reply]] = [[] for _ in queued]  # the replies to the parts of each command, in order
     result: Reply = []
     for operation in operations:
-        [result] = (yield {operation.shard: operation.noun}) if isinstance(result, list) else [NOT_BEGUN]
+        [result] = (yield {operation.shard: operation.transaction}) if isinstance(result, list) else [NOT_BEGUN]
         if not isinstance(result, list) and operation is operations[0]:
             return aborted(result.text) if isinstance(result, ErrorReply) else result
         result = error_reply(result) if isinstance(result, BusError) else result

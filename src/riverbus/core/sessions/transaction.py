@@ -64,7 +64,7 @@ class QueuedTransaction:
 
     def __init__(self) -> None:
         self.commands: list[Command] = []
-        self.command_count = 0  # as the client counts: a Publish noun counts once for each payload
+        self.command_count = 0  # as the client counts: a Publish counts once for each payload
         self.is_failed = False  # something was refused: EXEC will be, too
         self.bytes = 0
 

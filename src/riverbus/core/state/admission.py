@@ -23,7 +23,7 @@ from riverbus.core.state import execute, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.overlay import Overlay
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import stamp_of
@@ -43,35 +43,37 @@ _IDLE_FIELDS: dict[type, str] = {
 _LIMITED = frozenset((commands.Append, commands.XGroupCreate, *_MAKE_CONSUMERS))
 
 
-def execute_whole(space: Keyspace, noun: Transaction) -> Outcome:
+def execute_whole(space: Keyspace, command: Transaction) -> Outcome:
     """Like `execute`, but all or nothing."""
-    for name, stamp in noun.stamps:
+    for name, stamp in command.stamps:
         if not stamp_of(space, name, space.time_ms).startswith(stamp):
             return NULL_ARRAY
-    if noun.stamps and not _IDLE_FIELDS.keys().isdisjoint(map(type, noun.commands)):
-        noun = noun._replace(commands=tuple(_delayed(each, space.time_ms - noun.time_ms) for each in noun.commands))
-    if (refusal := refusal_of(space, noun)) is not None:
+    if command.stamps and not _IDLE_FIELDS.keys().isdisjoint(map(type, command.commands)):
+        command = command._replace(
+            commands=tuple(_delayed(each, space.time_ms - command.time_ms) for each in command.commands)
+        )
+    if (refusal := refusal_of(space, command)) is not None:
         return refusal
     space.is_admitted = True
     try:
-        return execute.execute(space, noun)
+        return execute.execute(space, command)
     finally:
         space.is_admitted = False
 
 
 @WORK.register
-def _transaction_work(estimate: Estimate, noun: Transaction) -> int:
+def _transaction_work(estimate: Estimate, transaction: Transaction) -> int:
     """Adds its commands. A rehearsal copies their keys, with groups and consumers, and executes them once more."""
     before, space = estimate.work, estimate.keyspace_of(b"")  # only a route weighs it, which has one keyspace
-    estimate.add(noun.commands)
-    if not needs_rehearsal(space, noun):
+    estimate.add(transaction.commands)
+    if not needs_rehearsal(space, transaction):
         return 0
-    keys = map(space.find, {name for command in noun.commands for name in touched_by(command)})
+    keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
     groups = [group for key in keys if isinstance(key, StreamKey) for group in key.groups.values()]
     return estimate.work - before + sum(1 + len(group.consumers) // 4 for group in groups)
 
 
-def _delayed(command: Noun, delay_ms: int) -> Noun:
+def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
     """A claim takes the entries that were idle for long enough when its script ran."""
     field = _IDLE_FIELDS.get(type(command))
     if field is None or not (idle_ms := getattr(command, field)):
@@ -79,20 +81,24 @@ def _delayed(command: Noun, delay_ms: int) -> Noun:
     return command._replace(**{field: max(0, idle_ms + delay_ms)})
 
 
-def refusal_of(space: Keyspace, noun: Transaction) -> Reply:
+def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
     """None if it is admitted, NULL_ARRAY for a conflict, or else an error. The replicated state does not change."""
-    if not needs_rehearsal(space, noun):
+    if not needs_rehearsal(space, transaction):
         return None
-    if execute.has_conflict(space, noun):
+    if execute.has_conflict(space, transaction):
         return NULL_ARRAY
-    overlay, writes = Overlay(space), [command for command in noun.commands if not execute.is_read(command)]
+    overlay, writes = Overlay(space), [command for command in transaction.commands if not execute.is_read(command)]
     for name in dict.fromkeys(name for command in writes for name in touched_by(command)):
         overlay.borrow(name, space)
-    if not noun.ignores_memory:
+    if not transaction.ignores_memory:
         overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
-    expected, unflushed = iter(noun.expected), {None, *range(limits.DATABASES)}
+    expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
     for command in writes:
-        if isinstance(command, commands.FlushAll | commands.FlushDatabase) and unflushed and not noun.ignores_memory:
+        if (
+            isinstance(command, commands.FlushAll | commands.FlushDatabase)
+            and unflushed
+            and not transaction.ignores_memory
+        ):
             _count_flush(space, overlay, command, unflushed)
         elif isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
             overlay.take(command.channel)  # an expired key of that name frees its memory
@@ -110,7 +116,7 @@ def refusal_of(space: Keyspace, noun: Transaction) -> Reply:
     return None
 
 
-def _count_flush(space: Keyspace, overlay: Overlay, command: Noun, unflushed: set[int | None]) -> None:
+def _count_flush(space: Keyspace, overlay: Overlay, command: AnyCommand, unflushed: set[int | None]) -> None:
     """A flush also frees the keys that were not copied. `unflushed` has databases, and None for the whole shard."""
     if isinstance(command, commands.FlushAll) or space.sizes(command.database)[0] == space.count > 0:
         overlay.store.explicit_bytes = space.memory - space.bytes + overlay.bytes
@@ -130,27 +136,27 @@ def digest_of(outcome: Outcome) -> int:
     return 1 + xxh3_64_intdigest(b" ".join(b"%d" % number for number in replies.effect_of(outcome))) // 4
 
 
-def needs_rehearsal(space: Keyspace, noun: Transaction) -> bool:
-    if noun.expected:
+def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
+    if transaction.expected:
         return True
     store, converted = space.store, set[bytes]()  # names whose channel may become a stream
     if store.level < STAMPS:
-        growth = sum([_growth_at_level_6(space, command, converted) for command in noun.commands])
+        growth = sum([_growth_at_level_6(space, command, converted) for command in transaction.commands])
     else:
-        growth = size_of(noun.commands, _ITEM_COST) + _WRITE_COST * len(noun.commands)
+        growth = size_of(transaction.commands, _ITEM_COST) + _WRITE_COST * len(transaction.commands)
         if store.memory_bytes + growth > store.memory_max:
-            for command in noun.commands:
+            for command in transaction.commands:
                 if type(command) is not commands.Publish or command.kind == XADD:
                     converted.update(FACTS[type(command)].keys_of(command))
     for channel in map(store.get, converted):
         if channel is not None and not channel.is_explicit:
             growth += channel.memory()
-    if growth and not noun.ignores_memory and store.explicit_bytes + growth > store.memory_max:
+    if growth and not transaction.ignores_memory and store.explicit_bytes + growth > store.memory_max:
         return True
-    return not _LIMITED.isdisjoint(map(type, noun.commands)) and _is_near_a_limit(space, noun, growth)
+    return not _LIMITED.isdisjoint(map(type, transaction.commands)) and _is_near_a_limit(space, transaction, growth)
 
 
-def _growth_at_level_6(space: Keyspace, command: Noun, streams: set[bytes]) -> int:
+def _growth_at_level_6(space: Keyspace, command: AnyCommand, streams: set[bytes]) -> int:
     """Never changes, as it decides what old entries do. Adds the names that may become streams to `streams`."""
     match command:
         case commands.SetString() | commands.Append():
@@ -179,16 +185,16 @@ def _growth_at_level_6(space: Keyspace, command: Noun, streams: set[bytes]) -> i
             return 0
 
 
-def _is_near_a_limit(space: Keyspace, noun: Transaction, growth: int) -> bool:
+def _is_near_a_limit(space: Keyspace, transaction: Transaction, growth: int) -> bool:
     """Might a command get one of `LIMIT_ERRORS`? All keys count, since they may be renamed on the way."""
-    keys = [space.find(name) for name in {name for command in noun.commands for name in touched_by(command)}]
+    keys = [space.find(name) for name in {name for command in transaction.commands for name in touched_by(command)}]
     streams = [key.groups for key in keys if isinstance(key, StreamKey)]
-    joined = {command.group for command in noun.commands if isinstance(command, _MAKE_CONSUMERS)}
+    joined = {command.group for command in transaction.commands if isinstance(command, _MAKE_CONSUMERS)}
     longest = max((key.size for key in keys if isinstance(key, StringKey)), default=0)
     consumers = max((len(groups[name].consumers) for groups in streams for name in groups.keys() & joined), default=0)
-    new_groups = sum(isinstance(command, commands.XGroupCreate) for command in noun.commands)
+    new_groups = sum(isinstance(command, commands.XGroupCreate) for command in transaction.commands)
     return (
         longest + growth > limits.MESSAGE_BYTES_MAX
         or max(map(len, streams), default=0) + new_groups > limits.GROUPS_PER_STREAM_MAX
-        or consumers + len(noun.commands) > limits.CONSUMERS_PER_GROUP_MAX
+        or consumers + len(transaction.commands) > limits.CONSUMERS_PER_GROUP_MAX
     )

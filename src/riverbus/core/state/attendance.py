@@ -59,20 +59,20 @@ class Attendance:
     def is_held(self, origin: int, pair: Pair) -> bool:
         return pair in self.origins.get(origin, ())
 
-    def change(self, noun: Attend, epoch: int) -> list[MemberChange]:
+    def change(self, command: Attend, epoch: int) -> list[MemberChange]:
         """Applies who has gone and who has come. A member that comes while the shard is full is left out."""
         changes: list[MemberChange] = []
-        for channel, member in noun.gone:
-            if self.is_held(noun.origin, (channel, member)):
-                changes += self._leave(noun.origin, channel, member, epoch)
-        for attendee in noun.come:
-            if not self.is_full and not self.is_held(noun.origin, attendee[:2]):
-                changes += self._come(noun.origin, attendee, epoch)
+        for channel, member in command.gone:
+            if self.is_held(command.origin, (channel, member)):
+                changes += self._leave(command.origin, channel, member, epoch)
+        for attendee in command.come:
+            if not self.is_full and not self.is_held(command.origin, attendee[:2]):
+                changes += self._come(command.origin, attendee, epoch)
         return changes
 
-    def recount(self, noun: CountSubscribers) -> list[tuple[bytes, int]]:
+    def recount(self, command: CountSubscribers) -> list[tuple[bytes, int]]:
         """Stores the counts, and returns those that have changed."""
-        new = [(channel, count) for channel, count in noun.counts if self.counted.get(channel, count) != count]
+        new = [(channel, count) for channel, count in command.counts if self.counted.get(channel, count) != count]
         self.counted.update(new)
         return new
 

@@ -8,24 +8,24 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import Reply
 
 
-def roster_set(space: Keyspace, noun: RosterSet) -> Reply:
+def roster_set(space: Keyspace, command: RosterSet) -> Reply:
     """Of two commands that began with the same roster, one has an effect. The other one has to look again.
 
     The first roster of a log may follow the one that the founders had written down (runtime/disk/identity.py).
     """
-    new = roster.from_bytes(noun.table)
+    new = roster.from_bytes(command.table)
     if space.roster is not None and new.version != space.roster.version + 1:
         return 0
     space.roster = new
     return 1
 
 
-def level_set(space: Keyspace, noun: LevelSet) -> Reply:
-    space.level = max(space.level, noun.level)
+def level_set(space: Keyspace, command: LevelSet) -> Reply:
+    space.level = max(space.level, command.level)
     return space.level
 
 
-def tear(space: Keyspace, noun: Tear) -> Reply:
+def tear(space: Keyspace, command: Tear) -> Reply:
     """The first entry of a shard that was restored from a backup. A second leader may propose it again."""
     store = space.store
     if store.tears.due_since is None:

@@ -89,42 +89,42 @@ class Cursors:
         self.dropped = 0
         self.memory = 0
 
-    def open(self, noun: DurableOpen, time_ms: int, now: Callable[[DurableTarget], DurablePlace]) -> list[object]:
+    def open(self, command: DurableOpen, time_ms: int, now: Callable[[DurableTarget], DurablePlace]) -> list[object]:
         """See DurableOpen. `now` gives the place of a subscriber that has received everything."""
-        owner = (noun.user, noun.durable)
+        owner = (command.user, command.durable)
         replies: list[object] = []
-        for target in noun.targets:
+        for target in command.targets:
             places = self._places(owner, target, time_ms)
             place = reduce(earlier, places.values()) if places else now(target)
-            self._put(owner, target, Cursor(time_ms + noun.keep_ms, {noun.token: place}))
+            self._put(owner, target, Cursor(time_ms + command.keep_ms, {command.token: place}))
             replies.append([place, bool(places)])
         self._tidy(time_ms)
         return replies
 
-    def save(self, noun: DurableSave, time_ms: int, has_one_place: bool) -> int:
+    def save(self, command: DurableSave, time_ms: int, has_one_place: bool) -> int:
         """`has_one_place`: the log is at level AT_HOME."""
-        for cursor in noun.cursors:
+        for cursor in command.cursors:
             self._save(cursor, time_ms, has_one_place)
         self._tidy(time_ms)
         return self.count
 
-    def _save(self, noun: DurableCursor, time_ms: int, has_one_place: bool) -> None:
-        owner = (noun.user, noun.durable)
-        if noun.place is None:
-            cursor = self.names.get(owner, {}).get(noun.target)
-            if cursor is not None and (noun.token in cursor.places or not has_one_place):
-                self._remove(owner, noun.target)
+    def _save(self, command: DurableCursor, time_ms: int, has_one_place: bool) -> None:
+        owner = (command.user, command.durable)
+        if command.place is None:
+            cursor = self.names.get(owner, {}).get(command.target)
+            if cursor is not None and (command.token in cursor.places or not has_one_place):
+                self._remove(owner, command.target)
             return
-        places = dict(self._places(owner, noun.target, time_ms))
+        places = dict(self._places(owner, command.target, time_ms))
         if has_one_place:
-            places = {next(iter(places), noun.token): reduce(further, places.values(), noun.place)}
+            places = {next(iter(places), command.token): reduce(further, places.values(), command.place)}
         else:
-            places.pop(noun.token, None)
-            places[noun.token] = noun.place
+            places.pop(command.token, None)
+            places[command.token] = command.place
         if len(places) > DURABLE_CONNECTIONS_MAX:
             del places[next(iter(places))]
             self.dropped += 1
-        self._put(owner, noun.target, Cursor(time_ms + noun.keep_ms, places))
+        self._put(owner, command.target, Cursor(time_ms + command.keep_ms, places))
 
     def _places(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurablePlace]:
         """None if the cursor has expired."""

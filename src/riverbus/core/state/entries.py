@@ -25,7 +25,7 @@ from riverbus._native import BatchCodec
 from riverbus.commands import Publish
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.commands.fields import decode_fields
-from riverbus.core.state.operations import DECODERS, ENCODERS, Noun, explain
+from riverbus.core.state.operations import DECODERS, ENCODERS, AnyCommand, explain
 from riverbus.core.state.operations import DamagedEntry as DamagedEntry
 from riverbus.core.state.operations import UnknownEntry as UnknownEntry
 from riverbus.messages import XADD
@@ -45,7 +45,7 @@ _CHECKED_BYTES_MAX = 256 * 1024  # of one batch
 class Batch(msgspec.Struct):
     origin: int
     seq: int
-    ops: list[Noun]  # each is a `Run`, `Rules`, or a command
+    ops: list[AnyCommand]  # each is a `Run`, `Rules`, or a command
 
 
 class Entry(msgspec.Struct):
@@ -57,7 +57,7 @@ class Entry(msgspec.Struct):
 _checked: dict[bytes, tuple[bytes, Batch]] = {}
 
 
-def encode_batch(origin: int, seq: int, commands: Sequence[Noun]) -> bytes:
+def encode_batch(origin: int, seq: int, commands: Sequence[AnyCommand]) -> bytes:
     """Raises ValueError unless every replica can read the batch."""
     try:
         data = CODEC.encode(origin, seq, commands, limits.OPERATION_BYTES_MAX)

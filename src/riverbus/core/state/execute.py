@@ -1,9 +1,9 @@
 """Carries out the commands of an entry, alone or in a transaction, and the reads of the local replica.
 
-The annotation of a function's second parameter is the noun of the command that the function carries out. So a new
-command needs a function in one of `_PLACES`, and no line here. A test checks that every noun of the log has one.
+The annotation of a function's second parameter is the type of the command that the function carries out. So a new
+command needs a function in one of `_PLACES`, and no line here. A test checks that every command of the log has one.
 
-A transaction is one noun: nothing comes between its commands, and none of them is carried out if a watched key changed.
+A transaction is one operation: nothing comes between its commands, and none is carried out if a watched key changed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from riverbus.core.state import cluster, publishing, rule_changes
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import CODES, Noun
+from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
 from riverbus.core.state.streams import append, deliveries, done, erasing, groups, inspection, stream, trimming
 from riverbus.core.steps import Steps, whole
@@ -33,50 +33,50 @@ Write = Callable[[Keyspace, Any], Outcome]
 Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is the time of the client that asks
 
 
-def _by_noun(parameter_count: int) -> dict[type[Noun], Any]:
-    """The public functions with so many parameters, by the noun, or each of the nouns, that the second one may be."""
-    table: dict[type[Noun], Any] = {}
+def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
+    """The public functions with so many parameters, by the type, or each of the types, that the second one may be."""
+    table: dict[type[AnyCommand], Any] = {}
     for name, function in (item for place in _PLACES for item in vars(place).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
             continue
         hint = get_type_hints(function).get(function.__code__.co_varnames[1])
-        for noun in hint.__args__ if isinstance(hint, UnionType) else (hint,):
-            if noun in CODES:
-                assert table.setdefault(noun, function) is function, f"{noun.__name__} is carried out twice"
+        for command in hint.__args__ if isinstance(hint, UnionType) else (hint,):
+            if command in CODES:
+                assert table.setdefault(command, function) is function, f"{command.__name__} is carried out twice"
     return table
 
 
-def execute(space: Keyspace, noun: Noun) -> Outcome:
+def execute(space: Keyspace, command: AnyCommand) -> Outcome:
     """Carries out a command of the entry that `space.time_ms` and `space.index` belong to."""
-    return WRITES[type(noun)](space, noun)
+    return WRITES[type(command)](space, command)
 
 
-def query(space: Keyspace, noun: Noun, now_ms: int) -> Reply:
-    answer = _READS[type(noun)](space, noun, now_ms)
+def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
+    answer = _READS[type(command)](space, command, now_ms)
     return whole(answer) if isinstance(answer, GeneratorType) else answer
 
 
-def query_in_steps(space: Keyspace, noun: Noun, now_ms: int) -> Any:
+def query_in_steps(space: Keyspace, command: AnyCommand, now_ms: int) -> Any:
     """Like `query`, but a command that may be long gives a task. Its reply shows the state at the first step."""
-    return _READS[type(noun)](space, noun, now_ms)
+    return _READS[type(command)](space, command, now_ms)
 
 
-def is_read(noun: Noun) -> bool:
-    return type(noun) in _READS
+def is_read(command: AnyCommand) -> bool:
+    return type(command) in _READS
 
 
-def has_conflict(space: Keyspace, noun: Transaction) -> bool:
+def has_conflict(space: Keyspace, command: Transaction) -> bool:
     """Has a watched key changed?"""
-    return any(space.version(name, space.time_ms) != version for name, version in noun.watched)
+    return any(space.version(name, space.time_ms) != version for name, version in command.watched)
 
 
-def _transaction(space: Keyspace, noun: Transaction) -> Outcome:
-    if noun.watched and has_conflict(space, noun):
+def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
+    if transaction.watched and has_conflict(space, transaction):
         return NULL_ARRAY
-    space.work += len(noun.commands)
+    space.work += len(transaction.commands)
     outcomes: list[Outcome] = []
     room = limits.OUTBOX_REPLIES_BYTES_MAX  # each reply may be a copy of 8 MiB, and every replica makes them
-    for command in noun.commands:
+    for command in transaction.commands:
         if type(command) is Publish:
             outcomes += publishing.publish(space, command)
             continue
@@ -95,7 +95,7 @@ def _transaction(space: Keyspace, noun: Transaction) -> Outcome:
     return together(outcomes)
 
 
-WRITES: dict[type[Noun], Write] = _by_noun(2) | {Transaction: _transaction}
-_READS: dict[type[Noun], Read] = _by_noun(3)
+WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
+_READS: dict[type[AnyCommand], Read] = _by_type(3)
 # The commands that may use the entries or groups of a stream. All others treat it as any key.
-ON_STREAMS = frozenset(noun for noun, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)
+ON_STREAMS = frozenset(kind for kind, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)

@@ -26,19 +26,19 @@ class HookQueue:
         self.dropped = 0
         self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each life of a node, the latest last
 
-    def add_seen(self, noun: HooksSeen) -> int:
+    def add_seen(self, command: HooksSeen) -> int:
         """Returns how many were queued."""
-        last = self.sequences.pop(noun.origin, 0)
-        self.sequences[noun.origin] = max(last, noun.sequence)
-        if noun.sequence <= last:
+        last = self.sequences.pop(command.origin, 0)
+        self.sequences[command.origin] = max(last, command.sequence)
+        if command.sequence <= last:
             return 0
         if len(self.sequences) > ORIGINS_MAX:
             del self.sequences[next(iter(self.sequences))]
-        if len(self.waiting) + len(noun.hooks) > HOOKS_MAX // 2 or self.memory > HOOKS_BYTES_MAX // 2:
-            self.dropped += len(noun.hooks)
+        if len(self.waiting) + len(command.hooks) > HOOKS_MAX // 2 or self.memory > HOOKS_BYTES_MAX // 2:
+            self.dropped += len(command.hooks)
             return 0
-        self.add(noun.hooks)
-        return len(noun.hooks)
+        self.add(command.hooks)
+        return len(command.hooks)
 
     def add(self, hooks: Iterable[Hook]) -> None:
         for hook in hooks:

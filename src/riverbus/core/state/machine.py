@@ -34,7 +34,7 @@ from riverbus.core.state.entries import decode_entry
 from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
@@ -44,8 +44,8 @@ from riverbus.messages import XADD, Message, MessageId, Reply
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
-def _transact(space: Keyspace, noun: Transaction) -> Outcome:
-    return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute)(space, noun)
+def _transact(space: Keyspace, command: Transaction) -> Outcome:
+    return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute)(space, command)
 
 
 def _configure(space: Keyspace, rules: Rules) -> Outcome:
@@ -133,16 +133,16 @@ class StateMachine:
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
-    def query(self, noun: Noun, now_ms: int) -> Reply:
+    def query(self, command: AnyCommand, now_ms: int) -> Reply:
         """Answers a read. `now_ms` decides which keys have expired, and for how long entries have been idle.
 
         If it is behind the time of the entries, their time counts.
         """
-        return query(self.keyspace, noun, max(now_ms, self.time_ms))
+        return query(self.keyspace, command, max(now_ms, self.time_ms))
 
-    def query_in_steps(self, noun: Noun, now_ms: int) -> Any:
+    def query_in_steps(self, command: AnyCommand, now_ms: int) -> Any:
         """Like `query`, but a command that may be long gives a task. Entries may be applied between its steps."""
-        return query_in_steps(self.keyspace, noun, max(now_ms, self.time_ms))
+        return query_in_steps(self.keyspace, command, max(now_ms, self.time_ms))
 
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""

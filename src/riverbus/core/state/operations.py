@@ -24,12 +24,12 @@ from riverbus.core import levels, roster
 from riverbus.core.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
 from riverbus.messages import XADD, NotAccepted
 
-Noun = Any  # a NamedTuple of the table below
+AnyCommand = Any  # a NamedTuple of the table below
 
-TYPES: dict[int, type[Noun]] = {facts.log: noun for noun, facts in FACTS.items() if facts.log is not None}
-CODES: dict[type[Noun], int] = {noun: code for code, noun in TYPES.items()}
+TYPES: dict[int, type[AnyCommand]] = {facts.log: kind for kind, facts in FACTS.items() if facts.log is not None}
+CODES: dict[type[AnyCommand], int] = {kind: code for code, kind in TYPES.items()}
 # Outside of a transaction, a read is not logged, and a publish is a run.
-ONLY_IN_TRANSACTIONS = {CODES[noun] for noun in CODES if FACTS[noun].order is Order.READ or noun is commands.Publish}
+ONLY_IN_TRANSACTIONS = {CODES[kind] for kind in CODES if FACTS[kind].order is Order.READ or kind is commands.Publish}
 _AT_HOME_FROM = 101  # codes from here on
 
 
@@ -50,14 +50,14 @@ class _TransactionParts(NamedTuple):
     time_ms: Count = 0
 
 
-def _decode_ack(noun: type[Noun], decode: Callable[[bytes], Noun], fields: bytes) -> Noun:
+def _decode_ack(command: type[AnyCommand], decode: Callable[[bytes], AnyCommand], fields: bytes) -> AnyCommand:
     """The same as `decode`, but with native `Ids`. `decode` gets what has another form, and says what is wrong."""
     try:
         key, group, packed = _decode_ack_parts(fields)
     except ValueError:
         return decode(fields)
     ids = Ids.unpack(bytes(packed))
-    return decode(fields) if ids is None else tuple.__new__(noun, (key, group, ids))
+    return decode(fields) if ids is None else tuple.__new__(command, (key, group, ids))
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=lambda ids: msgspec.Raw(Ids.packed(ids))).encode
@@ -65,22 +65,22 @@ _decode_ack_parts = msgspec.msgpack.Decoder(tuple[Name, Name, msgspec.Raw]).deco
 _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 
 
-def refusal_at(level: int, noun: Noun) -> NotAccepted | None:
+def refusal_at(level: int, command: AnyCommand) -> NotAccepted | None:
     """The refusal of a command that needs a higher level than this one. None if it may be in the log."""
-    if level >= levels.AT_HOME or not _is_of_at_home(noun):
+    if level >= levels.AT_HOME or not _is_of_at_home(command):
         return None
     return NotAccepted(levels.UPGRADE_IS_UNDER_WAY)
 
 
-def _is_of_at_home(noun: Noun) -> bool:
-    if type(noun) is Transaction:
-        return any(map(_is_of_at_home, noun.commands))
-    return CODES[type(noun)] >= _AT_HOME_FROM
+def _is_of_at_home(command: AnyCommand) -> bool:
+    if type(command) is Transaction:
+        return any(map(_is_of_at_home, command.commands))
+    return CODES[type(command)] >= _AT_HOME_FROM
 
 
-def _encode_transaction(noun: Transaction) -> bytes:
-    parts = noun.watched, [(CODES[type(each)], each) for each in noun.commands], *noun[2:]
-    return _encode(parts if noun.stamps else parts[: 4 if any(noun[2:]) else 2])  # as lower levels read it
+def _encode_transaction(command: Transaction) -> bytes:
+    parts = command.watched, [(CODES[type(each)], each) for each in command.commands], *command[2:]
+    return _encode(parts if command.stamps else parts[: 4 if any(command[2:]) else 2])  # as lower levels read it
 
 
 def _decode_transaction(data: bytes) -> Transaction:
@@ -103,52 +103,55 @@ def explain(code: int | None, fields: bytes, error: BaseException) -> BaseExcept
         return error
     if code is None:
         return DamagedEntry(f"rules cannot be read: {error}")
-    if (noun := TYPES.get(code)) is None:
+    if (command := TYPES.get(code)) is None:
         return UnknownEntry(f"command of code {code}")
     if isinstance(error, KeyError):
-        return DamagedEntry(f"{noun.__name__} is out of place")
+        return DamagedEntry(f"{command.__name__} is out of place")
     with suppress(ValueError, RecursionError):
-        if len(msgspec.msgpack.decode(fields, type=list)) > len(noun._fields):
-            return UnknownEntry(f"{noun.__name__} with more fields than this node knows")
-    return DamagedEntry(f"{noun.__name__} cannot be read: {error}")
+        if len(msgspec.msgpack.decode(fields, type=list)) > len(command._fields):
+            return UnknownEntry(f"{command.__name__} with more fields than this node knows")
+    return DamagedEntry(f"{command.__name__} cannot be read: {error}")
 
 
-def _check_kind(noun: commands.Publish | commands.PublishOnce) -> None:
-    if not 0 <= noun.kind <= XADD:
-        raise UnknownEntry(f"message of kind {noun.kind}")
+def _check_kind(command: commands.Publish | commands.PublishOnce) -> None:
+    if not 0 <= command.kind <= XADD:
+        raise UnknownEntry(f"message of kind {command.kind}")
 
 
-def _check_roster(noun: commands.RosterSet) -> None:
-    if (table := roster.from_bytes(noun.table)).level > levels.LEVEL:
+def _check_roster(command: commands.RosterSet) -> None:
+    if (table := roster.from_bytes(command.table)).level > levels.LEVEL:
         raise UnknownEntry(roster.fault_of(table))
 
 
-def _check_level(noun: commands.LevelSet) -> None:
-    if noun.level > levels.LEVEL:
-        raise UnknownEntry(levels.fault_of(noun.level))
+def _check_level(command: commands.LevelSet) -> None:
+    if command.level > levels.LEVEL:
+        raise UnknownEntry(levels.fault_of(command.level))
 
 
-_CHECKS: dict[type[Noun], Callable[[Noun], object]] = {
+_CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
     commands.XAdd: check_xadd,
-    commands.XAddCapped: lambda noun: most_fields(noun.bodies),
-    commands.XTrim: lambda noun: check_trim(noun.trim),
+    commands.XAddCapped: lambda it: most_fields(it.bodies),
+    commands.XTrim: lambda it: check_trim(it.trim),
     commands.Publish: _check_kind,
     commands.PublishOnce: _check_kind,
-    commands.RulesCopy: lambda noun: commanded_from_bytes(noun.commanded),
+    commands.RulesCopy: lambda it: commanded_from_bytes(it.commanded),
     commands.RosterSet: _check_roster,
     commands.LevelSet: _check_level,
 }
 
 
-def _decoder(noun: type[Noun]) -> tuple[Callable[[Any], Noun], Callable[[Noun], object] | None]:
-    decode = msgspec.msgpack.Decoder(noun).decode
-    return partial(_decode_ack, noun, decode) if noun in (commands.XAck, commands.BusAck) else decode, _CHECKS.get(noun)
+def _decoder(command: type[AnyCommand]) -> tuple[Callable[[Any], AnyCommand], Callable[[AnyCommand], object] | None]:
+    decode = msgspec.msgpack.Decoder(command).decode
+    return partial(_decode_ack, command, decode) if command in (
+        commands.XAck,
+        commands.BusAck,
+    ) else decode, _CHECKS.get(command)
 
 
-_IN_TRANSACTIONS = {code: _decoder(noun) for code, noun in TYPES.items() if noun is not Transaction}
+_IN_TRANSACTIONS = {code: _decoder(kind) for code, kind in TYPES.items() if kind is not Transaction}
 
 # The tables of `BatchCodec`. The configured rules have no code.
-ENCODERS: dict[type, Any] = {noun: (code, _encode) for noun, code in CODES.items()}
+ENCODERS: dict[type, Any] = {kind: (code, _encode) for kind, code in CODES.items()}
 ENCODERS |= {Transaction: (CODES[Transaction], _encode_transaction), Rules: (None, rules_to_bytes)}
 DECODERS: dict[int | None, Any] = {code: _IN_TRANSACTIONS.get(code) for code in TYPES.keys() - ONLY_IN_TRANSACTIONS}
 DECODERS |= {CODES[Transaction]: (_decode_transaction, None), None: (rules_from_bytes, None)}

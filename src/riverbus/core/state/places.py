@@ -28,52 +28,52 @@ class PagePlaces:
         self.opened = 0
         self.memory = 0
 
-    def open(self, noun: PageOpen, time_ms: int) -> PagePlace | None:
+    def open(self, command: PageOpen, time_ms: int) -> PagePlace | None:
         """Notes that a page has connected. It may have been taken for lost with its node, or be reported twice."""
         self._forget_old(time_ms)
-        known = self.places.get(noun.page)
-        mark = noun.mark
-        sockets: tuple[bytes, ...] = (noun.socket,)
+        known = self.places.get(command.page)
+        mark = command.mark
+        sockets: tuple[bytes, ...] = (command.socket,)
         digests: tuple[int, ...] | None = ()
         if known is not None:
-            if known.sockets[-1] != noun.socket:
-                sockets = (*known.sockets[1 - PAGE_SOCKETS_MAX :], noun.socket)
+            if known.sockets[-1] != command.socket:
+                sockets = (*known.sockets[1 - PAGE_SOCKETS_MAX :], command.socket)
             elif known.origin:
                 return known
             else:
                 sockets = known.sockets
             mark, digests = self._place(known)
-            self._remove(noun.page)
+            self._remove(command.page)
         elif not self._make_room():
             return None
         self.opened += 1
-        place = PagePlace(mark, sockets, digests, self.opened, noun.origin, 0)
-        self._put(noun.page, place)
+        place = PagePlace(mark, sockets, digests, self.opened, command.origin, 0)
+        self._put(command.page, place)
         return place
 
-    def leave(self, noun: PageLeft, time_ms: int) -> int:
+    def leave(self, command: PageLeft, time_ms: int) -> int:
         """Notes that a page has left. It may have been taken for lost already, though its node was only cut off."""
         self._forget_old(time_ms)
-        known = self.places.get(noun.page)
-        if known is not None and known.sockets[-1] != noun.socket:
+        known = self.places.get(command.page)
+        if known is not None and known.sockets[-1] != command.socket:
             return 0
         if known is None:
-            if not noun.mark or not self._make_room():
+            if not command.mark or not self._make_room():
                 return 0
-            known = PagePlace((), (noun.socket,), (), 0, 0, 0)
+            known = PagePlace((), (command.socket,), (), 0, 0, 0)
         else:
-            self._remove(noun.page)
-        mark, digests = (noun.mark, noun.digests) if noun.mark else (known.mark, known.digests)
-        self._put(noun.page, PagePlace(mark, known.sockets, digests, 0, 0, max(time_ms, 1)))
+            self._remove(command.page)
+        mark, digests = (command.mark, command.digests) if command.mark else (known.mark, known.digests)
+        self._put(command.page, PagePlace(mark, known.sockets, digests, 0, 0, max(time_ms, 1)))
         return 1
 
-    def advance(self, noun: PagesAt) -> int:
-        if noun.origin in self.held:
-            self.floors[noun.origin] = noun.number, noun.mark
+    def advance(self, command: PagesAt) -> int:
+        if command.origin in self.held:
+            self.floors[command.origin] = command.number, command.mark
         return 1
 
-    def lose(self, noun: PagesLost, time_ms: int) -> int:
-        lost = [page for page in noun.pages if page in self.held.get(noun.origin, ())]
+    def lose(self, command: PagesLost, time_ms: int) -> int:
+        lost = [page for page in command.pages if page in self.held.get(command.origin, ())]
         for page in lost:
             known = self.places[page]
             mark, digests = self._place(known)

@@ -15,29 +15,29 @@ from riverbus.core.state.streams.append import append
 from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
 
 
-def publish(space: Keyspace, noun: Publish) -> list[Reply]:
+def publish(space: Keyspace, command: Publish) -> list[Reply]:
     """Returns a reply for each payload."""
-    channel, kind, payloads, style = noun
+    channel, kind, payloads, style = command
     first = append(space, channel, kind, payloads)
     if style == "id" or type(first) is ErrorReply:
         return _ids([(len(payloads), first)])
     return [tuple.__new__(Receivers, (channel, kind))] * len(payloads)
 
 
-def publish_once(space: Keyspace, noun: PublishOnce) -> Reply:
-    digest = PublishKeys.digest(noun.channel, noun.idempotency_key)
-    window_ms = space.store.window_for(noun.channel).rule.window_ms
+def publish_once(space: Keyspace, command: PublishOnce) -> Reply:
+    digest = PublishKeys.digest(command.channel, command.idempotency_key)
+    window_ms = space.store.window_for(command.channel).rule.window_ms
     if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
         return known.to_bytes()
-    first = append(space, noun.channel, noun.kind, (noun.payload,))
+    first = append(space, command.channel, command.kind, (command.payload,))
     if isinstance(first, ErrorReply):
         return ErrorReply(first.text)  # a copy: here the running hash covers the present text (see `effect_of`)
     space.remember_publish(digest, first)
     return first.to_bytes()
 
 
-def publish_run(space: Keyspace, noun: PublishRun) -> Deferred:
-    channel, producer, sequence, payloads = noun
+def publish_run(space: Keyspace, command: PublishRun) -> Deferred:
+    channel, producer, sequence, payloads = command
     parts: list[tuple[int, MessageId | ErrorReply]] = []
     effect: list[int] = []
     for offset, count, known in space.sequences.split(producer, sequence, len(payloads)):
@@ -52,18 +52,18 @@ def publish_run(space: Keyspace, noun: PublishRun) -> Deferred:
     return Deferred(partial(_ids, parts), tuple(effect))
 
 
-def publish_runs(space: Keyspace, noun: PublishRuns) -> Deferred:
-    runs = noun.runs[: len(noun.channels)]
-    *numbers, end = accumulate(map(len, runs), initial=noun.sequence)
-    count = end - noun.sequence
-    singles = map(PublishRun, noun.channels, repeat(noun.producer), numbers, map(tuple, runs))
-    if space.sequences.split(noun.producer, noun.sequence, count) != [(0, count, None)]:
+def publish_runs(space: Keyspace, command: PublishRuns) -> Deferred:
+    runs = command.runs[: len(command.channels)]
+    *numbers, end = accumulate(map(len, runs), initial=command.sequence)
+    count = end - command.sequence
+    singles = map(PublishRun, command.channels, repeat(command.producer), numbers, map(tuple, runs))
+    if space.sequences.split(command.producer, command.sequence, count) != [(0, count, None)]:
         return together([publish_run(space, each) for each in singles])
     # If all numbers are new, all runs are appended before their numbers take memory.
     parts = [(len(each.payloads), append(space, each.channel, PUBLISH, each.payloads)) for each in singles]
     for number, (count, first) in zip(numbers, parts, strict=True):
         if isinstance(first, MessageId):
-            space.remember_run(noun.producer, number, count, first)
+            space.remember_run(command.producer, number, count, first)
     return together([_ids([part]) for part in parts])
 
 

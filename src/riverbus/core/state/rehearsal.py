@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from riverbus.commands import XAck, XAdd, XAutoClaim, XClaim, XDel, XLen, XPending, XRange, XRead, XReadGroup, XTrim
 from riverbus.core.state.execute import ON_STREAMS, WRITES, query
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.overlay import ENTRIES, WHOLE, Overlay, Parts
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import NEVER, WITHOUT_GROUPS, stamp_of
@@ -20,7 +20,7 @@ _KEY_ONLY: Parts = frozenset()
 _PARTS_MAX = 4  # beyond this, streams are copied whole, which bounds the replays
 
 
-def _parts_for(command: Noun) -> Parts:
+def _parts_for(command: AnyCommand) -> Parts:
     """What a stream command reads or changes."""
     if isinstance(command, (XAdd, XTrim)) and command.trim is not None and command.trim.references != "keepref":
         return WHOLE
@@ -43,9 +43,9 @@ class Rehearsal:
         self._keyspace_of = keyspace_of
         self._overlay: Overlay | None = None
         self._parts = _KEY_ONLY
-        self._writes: list[tuple[Noun, Sequence[bytes]]] = []
+        self._writes: list[tuple[AnyCommand, Sequence[bytes]]] = []
 
-    def execute(self, command: Noun, names: Sequence[bytes]) -> Outcome:
+    def execute(self, command: AnyCommand, names: Sequence[bytes]) -> Outcome:
         """`names` are those that the command touches."""
         kind, overlay = type(command), self._overlay
         write = WRITES.get(kind)

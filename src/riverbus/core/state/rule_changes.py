@@ -16,21 +16,21 @@ from riverbus.messages import OK, ErrorReply, Reply
 _FULL = ErrorReply(f"ERR there are {RULES_MAX} rules already: delete some with BUS.RULE DEL")
 
 
-def rule_set(space: Keyspace, noun: RuleSet) -> Reply:
+def rule_set(space: Keyspace, command: RuleSet) -> Reply:
     """Replaces the rule with the same pattern in its place. A new rule comes after the other commanded ones."""
     rules = space.store.latest_rules
     given = {
-        "count": noun.messages,
-        "age_ms": noun.age_ms,
-        "bytes": noun.size,
-        "window_ms": noun.window_ms,
-        "payload": noun.payload,
+        "count": command.messages,
+        "age_ms": command.age_ms,
+        "bytes": command.size,
+        "window_ms": command.window_ms,
+        "payload": command.payload,
     }
     changes = {name: value for name, value in given.items() if value is not None}
     try:
-        match = noun.pattern.decode()
+        match = command.pattern.decode()
         kept = {"count": rules.default.count, "age_ms": rules.default.age_ms, "bytes": rules.default.bytes}
-        rule = ChannelRule(match=match, durability=noun.durability, **{**kept, **changes})
+        rule = ChannelRule(match=match, durability=command.durability, **{**kept, **changes})
     except ValueError as error:
         return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
     known = [each.match for each in rules.commanded]
@@ -44,23 +44,23 @@ def rule_set(space: Keyspace, noun: RuleSet) -> Reply:
     return OK
 
 
-def rule_del(space: Keyspace, noun: RuleDel) -> Reply:
+def rule_del(space: Keyspace, command: RuleDel) -> Reply:
     commanded = space.store.latest_rules.commanded
-    kept = tuple(each for each in commanded if each.match.encode() != noun.pattern)
+    kept = tuple(each for each in commanded if each.match.encode() != command.pattern)
     if len(kept) == len(commanded):
         return 0
     _change(space, kept)
     return 1
 
 
-def rules_copy(space: Keyspace, noun: RulesCopy) -> Reply:
-    if noun.version > space.store.latest_rules.version:
-        _change(space, commanded_from_bytes(noun.commanded), noun.version)
+def rules_copy(space: Keyspace, command: RulesCopy) -> Reply:
+    if command.version > space.store.latest_rules.version:
+        _change(space, commanded_from_bytes(command.commanded), command.version)
     return OK
 
 
-def memory_share(space: Keyspace, noun: MemoryShare) -> Reply:
-    space.store.take_share(noun.size)
+def memory_share(space: Keyspace, command: MemoryShare) -> Reply:
+    space.store.take_share(command.size)
     return OK
 
 

@@ -26,7 +26,7 @@ GIVEN_UP = {
     counters.MONITOR_SLOW: "a client of MONITOR did not keep up: it was disconnected",
     counters.EVENTS_UNREAD: "keyspace events were dropped: their subscriber did not keep up",
     counters.RELAY_DROPPED: "messages of durability none were dropped: another node was away or did not keep up",
-    counters.FLEETING_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
+    counters.EPHEMERAL_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
     counters.DURABLE_UNAVAILABLE: "a durable subscriber found no leader: it was disconnected, to try another node",
     counters.MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
     counters.API_UNSIGNED: "a backend's request was refused: its signature is wrong, or too old",

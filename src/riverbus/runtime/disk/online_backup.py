@@ -55,7 +55,7 @@ class OnlineBackup:
         give_up_at = self._loop.time() + BACKUP_WAIT_S
         while True:
             fresh: asyncio.Future[BusError | None] = self._loop.create_future()
-            self._take(self._engine.fresh_shards, range(len(self._engine.shards)), partial(_tell, fresh))
+            self._take(self._engine.await_read_index, range(len(self._engine.shards)), partial(_tell, fresh))
             if (error := await fresh) is None:  # it takes COMMAND_DEADLINE_S to fail
                 return self._content(on_whole)
             if self._loop.time() > give_up_at:

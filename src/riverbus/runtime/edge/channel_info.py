@@ -92,7 +92,7 @@ class ChannelInfo:
     async def _catch_up(self, channels: list[bytes]) -> None:
         """Waits until this node knows all about these channels that was true when it was asked."""
         if channels:
-            await self._turn.told(self._engine.fresh_shards, map(self._engine.shard_of, channels))
+            await self._turn.told(self._engine.await_read_index, map(self._engine.shard_of, channels))
 
     async def _subscribers(self, channels: list[bytes]) -> list[int]:
         """How many each channel has."""

@@ -28,7 +28,7 @@ from riverbus.core.interpreter import Caller, Script
 from riverbus.limits import SCRIPT_CPU_S, SCRIPT_MEMORY_BYTES, SCRIPT_SILENT_S, SCRIPT_SUSPECT_CPU_S
 from riverbus.messages import Encoded, ErrorReply, Reply
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
-from riverbus.wire.redis.table import noun_in_script, noun_to_check
+from riverbus.wire.redis.table import command_in_script, command_to_check
 
 _SIZE = Struct(">I")  # as in sandbox.py
 _PROGRAM = "riverbus.runtime.scripts.sandbox"
@@ -223,9 +223,9 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             number, kind, words = self._requests.popleft()
             script, caller = self._running[number]
             if (encode := self._encoders.get(kind)) is not None:
-                caller.call(noun_in_script(words, script.is_read_only), partial(self._answer, number, encode))
+                caller.call(command_in_script(words, script.is_read_only), partial(self._answer, number, encode))
             elif kind == b"a":
-                asked = noun_to_check(words)
+                asked = command_to_check(words)
                 reply = asked if isinstance(asked, ErrorReply) else int(caller.is_allowed(asked))
                 self._answer(number, self._encoders[b"c"], reply)
             else:

@@ -14,7 +14,7 @@ from riverbus.wire.redis.parsing import CommandError, stream_id
 
 _COUNT = re.compile(r"-\d{1,20}")
 _ANY = msgspec.Raw(b"{}")
-Noun = TypeVar("Noun")
+AnyCommand = TypeVar("AnyCommand")
 
 
 class _Message(msgspec.Struct):
@@ -27,11 +27,11 @@ _messages = msgspec.json.Decoder(_Message)
 _texts = msgspec.json.Decoder(str)
 
 
-def _noun(kind: type[Noun]) -> Callable[[_Message], Noun]:
+def _noun(kind: type[AnyCommand]) -> Callable[[_Message], AnyCommand]:
     """Its data is an object, or text that has the object as JSON."""
     decoder = msgspec.json.Decoder(kind)
 
-    def read(message: _Message) -> Noun:
+    def read(message: _Message) -> AnyCommand:
         data = bytes(message.data)
         return decode_json(decoder, _texts.decode(data) if data.startswith(b'"') else data)
 

@@ -22,21 +22,21 @@ from riverbus.wire.redis.row import CommandRow
 
 def parse_channels(args: list[bytes]) -> Command:
     """BUS.CHANNELS [MATCH pattern] [SORT name | messages | bytes | rate | subscribers] [LIMIT count]"""
-    noun = commands.BusChannels(None, "name", 100)
+    command = commands.BusChannels(None, "name", 100)
     for at in range(1, len(args), 2):
         if at + 1 == len(args):
             raise CommandError(SYNTAX_ERROR)
         option, value = args[at].upper(), args[at + 1]
         if option == b"MATCH":
-            noun = noun._replace(pattern=checked_pattern(value))
+            command = command._replace(pattern=checked_pattern(value))
         elif option == b"SORT" and (order := value.lower().decode("utf-8", "replace")) in CHANNEL_ORDERS:
-            noun = noun._replace(order=order)
+            command = command._replace(order=order)
         elif option == b"LIMIT":
             limit = integer(value, f"ERR LIMIT must be from 1 to {CHANNELS_LISTED_MAX}", at_least=1)
-            noun = noun._replace(limit=limit)
+            command = command._replace(limit=limit)
         else:
             raise CommandError(SYNTAX_ERROR)
-    return noun
+    return command
 
 
 def parse_erase(args: list[bytes]) -> Command:

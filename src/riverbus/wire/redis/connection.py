@@ -1,4 +1,4 @@
-"""Commands about connections: their parsers, which make a noun of the arguments, and their rows of the table."""
+"""Commands about connections: their parsers, which make a command of the arguments, and their rows of the table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Consumer groups of streams: their parsers, which make a noun of the arguments, and their rows of the table."""
+"""Consumer groups of streams: their parsers, which make a command of the arguments, and their rows of the table."""
 
 from __future__ import annotations
 
@@ -223,30 +223,30 @@ def parse_xclaim(args: list[bytes]) -> Command:
         at += 1
     key, group, consumer = map(checked_channel, args[1:4])
     _check_repeats(ids)
-    noun = commands.XClaim(key, group, consumer, min_idle_ms, tuple(ids))
+    command = commands.XClaim(key, group, consumer, min_idle_ms, tuple(ids))
     valued = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
     for option, value in options_of(args[at:], valued, (b"FORCE", b"JUSTID"), _unknown_claim_option):
-        noun = _claim_option(noun, option, value)
-    return noun
+        command = _claim_option(command, option, value)
+    return command
 
 
 def _unknown_claim_option(option: bytes) -> CommandError:
     return CommandError(f"ERR Unrecognized XCLAIM option '{text_of(option)}'")
 
 
-def _claim_option(noun: commands.XClaim, option: bytes, value: bytes) -> commands.XClaim:
+def _claim_option(command: commands.XClaim, option: bytes, value: bytes) -> commands.XClaim:
     if option == b"FORCE":
-        return noun._replace(force=True)
+        return command._replace(force=True)
     if option == b"JUSTID":
-        return noun._replace(just_id=True)
+        return command._replace(just_id=True)
     if option == b"LASTID":
-        return noun._replace(last_id=stream_id(value))
+        return command._replace(last_id=stream_id(value))
     number = integer(value, f"ERR Invalid {option.decode()} option argument for XCLAIM")
     if option == b"IDLE":
-        return noun._replace(idle_ms=number, time_ms=None)
+        return command._replace(idle_ms=number, time_ms=None)
     if option == b"TIME":
-        return noun._replace(time_ms=number, idle_ms=None)
-    return noun._replace(retry_count=number)
+        return command._replace(time_ms=number, idle_ms=None)
+    return command._replace(retry_count=number)
 
 
 def parse_xautoclaim(args: list[bytes]) -> Command:

@@ -1,4 +1,4 @@
-"""Keys of any type and their expiry: their parsers, which make a noun of the arguments, and their rows."""
+"""Keys of any type and their expiry: their parsers, which make a command of the arguments, and their rows."""
 
 from __future__ import annotations
 
@@ -41,24 +41,24 @@ def parse_scan(args: list[bytes]) -> Command:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"""
     if not args[1].isdigit() or len(args[1]) > 20 or int(args[1]) > SEQ_MAX:
         raise CommandError("ERR invalid cursor")
-    noun = commands.Scan(int(args[1]))
+    command = commands.Scan(int(args[1]))
     for option, value in options_of(args[2:], (b"COUNT", b"MATCH", b"TYPE")):
         if option == b"COUNT":
-            noun = noun._replace(limit=in_range(value, 1, SYNTAX_ERROR))
+            command = command._replace(limit=in_range(value, 1, SYNTAX_ERROR))
         elif option == b"MATCH":
-            noun = noun._replace(pattern=checked_pattern(value))
+            command = command._replace(pattern=checked_pattern(value))
         else:
-            noun = noun._replace(type=value.lower())
-    return noun
+            command = command._replace(type=value.lower())
+    return command
 
 
-def _flush(noun: Command) -> Callable[[list[bytes]], Command]:
+def _flush(command: Command) -> Callable[[list[bytes]], Command]:
     """FLUSHALL | FLUSHDB [ASYNC | SYNC]"""
 
     def parse(args: list[bytes]) -> Command:
         if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
             raise CommandError(SYNTAX_ERROR)
-        return noun
+        return command
 
     return parse
 

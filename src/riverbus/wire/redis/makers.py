@@ -31,8 +31,8 @@ _ARGUMENTS: dict[object, tuple[Callable[[bytes], object], str]] = {
 }
 
 
-def always(noun: Command) -> Parse:
-    return lambda args: noun
+def always(command: Command) -> Parse:
+    return lambda args: command
 
 
 def row(
@@ -79,31 +79,36 @@ def row(
 
 
 def row_of(
-    family: Callable[..., CommandRow], noun: Any, flags: str, *docs: str, fixed: Mapping[str, object] = {}, **more: str
+    family: Callable[..., CommandRow],
+    command: Any,
+    flags: str,
+    *docs: str,
+    fixed: Mapping[str, object] = {},
+    **more: str,
 ) -> CommandRow:
     """The row of a command whose arguments are its required fields: a key and what follows it, or only `keys`.
 
     Name, arity, parser, usage, key positions, layout and the flag `write` or `readonly` follow from the type. `docs`
     are since, complexity and summary. `fixed` gives fields that the name decides. With `denyoom` it may create its key.
     """
-    fields = [field for field in noun._fields if field not in noun._field_defaults and field not in fixed]
-    hints = get_type_hints(noun, include_extras=True)
+    fields = [field for field in command._fields if field not in command._field_defaults and field not in fixed]
+    hints = get_type_hints(command, include_extras=True)
     parsers, words = zip(*[_ARGUMENTS[hints[field]] for field in fields], strict=True)
     if "denyoom" in flags:
         parsers = (writable_key, *parsers[1:])
-    name = name_of(noun(*fields, **fixed))
+    name = name_of(command(*fields, **fixed))
     first, is_variadic = 1 + name.count("|"), fields == ["keys"]
 
     def parse(args: list[bytes]) -> Any:
         if is_variadic:
-            return noun(tuple(map(parsers[0], args[first:])), **fixed)
-        return noun(*[read(arg) for read, arg in zip(parsers, args[first:], strict=True)], **fixed)
+            return command(tuple(map(parsers[0], args[first:])), **fixed)
+        return command(*[read(arg) for read, arg in zip(parsers, args[first:], strict=True)], **fixed)
 
     if is_variadic:
         arity, last, usage = -first - 1, -1, "<key> [<key> ...]"
     else:
         arity, last, usage = first + len(fields), first, " ".join(f"<{field}>" for field in ("key", *fields[1:]))
-    flags = f"{'write' if FACTS[noun].order is Order.WRITE else 'readonly'} {flags}"
+    flags = f"{'write' if FACTS[command].order is Order.WRITE else 'readonly'} {flags}"
     layout = " ".join(takewhile(bool, words)) if first == 1 else None
     return family(name, arity, flags, parse, *docs, usage, keys=(first, last, 1), layout=layout, **more)
 

@@ -2,7 +2,7 @@
 
 A parser takes the whole list of arguments, with the command's name first. Their number has been checked already. Redis
 sometimes looks at the data before it looks at an argument; here a wrong argument is always the first error, so that
-every noun is well-formed.
+every command is well-formed.
 
 Where Redis 7.2 has a text for an error, ours is the same to the byte, because clients compare it.
 """

@@ -17,7 +17,7 @@ from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Traced
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.inline import inline_args
 from riverbus.wire.redis.row import Parse
-from riverbus.wire.redis.table import may_be_shown, noun_of, parse
+from riverbus.wire.redis.table import command_of, may_be_shown, parse
 
 UNAUTHENTICATED_ARGS_MAX = 10  # as in Redis
 UNAUTHENTICATED_BULK_BYTES_MAX = 16 * limits.KIB
@@ -35,7 +35,7 @@ class _Limits(NamedTuple):
     discarded_bytes: int = limits.DISCARDED_BYTES_MAX
     unauthenticated_args: int | None = None
     unauthenticated_bulk_bytes: int | None = None
-    call_commands: int = limits.NOUNS_PER_TURN
+    call_commands: int = limits.COMMANDS_PER_TURN
     call_bytes: int = sys.maxsize
     run_messages: int = limits.PUBLISH_RUN_MESSAGES_MAX
     run_bytes: int = limits.PUBLISH_RUN_BYTES_MAX
@@ -59,7 +59,7 @@ def _malformed(reason: str) -> Command:
 
 
 def _parse_traced(args: list[bytes]) -> Command:
-    command = noun_of(args)
+    command = command_of(args)
     return Traced(args, command) if may_be_shown(args, command) else command
 
 
@@ -74,7 +74,7 @@ class _Mode(NamedTuple):
 
 _MODES = ReadModes(
     unauthenticated=_Mode(_SMALL_LIMITS, partial(parse, is_authenticated=False), stop_after=(Auth, Hello)),
-    normal=_Mode(_Limits(), noun_of),
+    normal=_Mode(_Limits(), command_of),
     traced=_Mode(_Limits(), _parse_traced),
 )
 

@@ -1,4 +1,4 @@
-"""One command as a row of the table: its name, its arguments, who may use it, and how it becomes a noun.
+"""One command as a row of the table: its name, its arguments, who may use it, and how it is parsed.
 
 introspection.py answers all questions of clients about commands from these fields.
 """

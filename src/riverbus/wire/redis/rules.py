@@ -1,4 +1,4 @@
-"""The parser of BUS.RULE, which makes a noun of the arguments. Its errors name the wrong argument."""
+"""The parser of BUS.RULE, which makes a command of the arguments. Its errors name the wrong argument."""
 
 from __future__ import annotations
 

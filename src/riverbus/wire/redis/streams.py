@@ -1,4 +1,4 @@
-"""Streams without their groups: their parsers, which make a noun of the arguments, and their rows of the table."""
+"""Streams without their groups: their parsers, which make a command of the arguments, and their rows of the table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Strings: their parsers, which make a noun of the arguments, and their rows of the table."""
+"""Strings: their parsers, which make a command of the arguments, and their rows of the table."""
 
 from __future__ import annotations
 

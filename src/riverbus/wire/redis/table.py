@@ -1,4 +1,4 @@
-"""The table of all commands, and `parse`, which makes a command of its arguments. `noun_of` is `parse` with a cache.
+"""The table of all commands, and `parse`, which makes a command of its arguments. `command_of` is `parse` with a cache.
 
 Names, numbers of arguments, flags and keys are those of Redis 7.2, because clients plan by them. The answers of
 COMMAND, and the errors for a wrong name or number of arguments, follow from the rows. A command without a row does not
@@ -74,11 +74,11 @@ def parse(args: list[bytes], *, is_authenticated: bool = True) -> Command:
         return Answered(ErrorReply(str(error)), row.name, isinstance(error, LimitError))
 
 
-def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:
-    """The noun of what a script calls; EVAL_RO and EVALSHA_RO are read-only. A refusal becomes `Answered`, too."""
-    noun = noun_of(args)
-    if FACTS[type(noun)].is_plain and not is_read_only:
-        return noun
+def command_in_script(args: list[bytes], is_read_only: bool) -> Command:
+    """The command that a script calls; EVAL_RO and EVALSHA_RO are read-only. A refusal becomes `Answered`, too."""
+    command = command_of(args)
+    if FACTS[type(command)].is_plain and not is_read_only:
+        return command
     row = introspection.find_for(ROWS, args)
     if row is None:
         return Answered(ErrorReply(f"ERR Unknown Redis command called from script: {_beginning_of(args)}".rstrip()))
@@ -86,26 +86,26 @@ def noun_in_script(args: list[bytes], is_read_only: bool) -> Command:
         return Answered(_ARITY_IN_SCRIPT, row.name)
     if "noscript" in row.flags:
         return Answered(_NOT_IN_SCRIPT, row.name)
-    if is_read_only and FACTS[type(noun)].order is Order.WRITE:
+    if is_read_only and FACTS[type(command)].order is Order.WRITE:
         return Answered(_WRITE_IN_SCRIPT, row.name)
-    return noun
+    return command
 
 
-def noun_to_check(args: list[bytes]) -> Command | ErrorReply:
+def command_to_check(args: list[bytes]) -> Command | ErrorReply:
     """The command that `redis.acl_check_cmd` asks about. Its values may be left out, as in `SET key`."""
     row = introspection.find_for(ROWS, args)
     if row is None:
         return ErrorReply("ERR Invalid command passed to redis.acl_check_cmd()")
-    noun = noun_of(args + [b"1"] * (abs(row.arity) - len(args)))
-    if isinstance(noun, Answered) and isinstance(noun.reply, ErrorReply):
-        return noun.reply  # its keys and channels are not known
-    return noun
+    command = command_of(args + [b"1"] * (abs(row.arity) - len(args)))
+    if isinstance(command, Answered) and isinstance(command.reply, ErrorReply):
+        return command.reply  # its keys and channels are not known
+    return command
 
 
-def may_be_shown(args: list[bytes], noun: Command) -> bool:
+def may_be_shown(args: list[bytes], command: Command) -> bool:
     """May MONITOR show it? It hides commands that cannot run, those of admins, and those with a password."""
     row = introspection.find_for(ROWS, args)
-    if row is None or (isinstance(noun, Answered) and not noun.command):
+    if row is None or (isinstance(command, Answered) and not command.command):
         return False
     return "admin" not in row.flags and row.name not in ("auth", "hello")
 
@@ -144,4 +144,4 @@ for _one in _TABLE:
     ROWS[_one.name.encode()] = _one
 
 _LAYOUTS = [(name, row.layout) for name, row in ROWS.items() if row.layout is not None]
-noun_of: Parse = Templates(_LAYOUTS, parse, commands.Publish, _TemplateLimits())
+command_of: Parse = Templates(_LAYOUTS, parse, commands.Publish, _TemplateLimits())

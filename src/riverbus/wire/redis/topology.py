@@ -76,8 +76,8 @@ TOPOLOGY: list[CommandRow] = [
                  "Keys of a slot.", "<slot> <count>"),
     ]),
     *[
-        _cluster(name, 1, flags, always(noun), "3.0.0", "O(1)", summary, categories="connection")
-        for name, flags, noun, summary in (
+        _cluster(name, 1, flags, always(command), "3.0.0", "O(1)", summary, categories="connection")
+        for name, flags, command, summary in (
             ("asking", "fast", Answered(OK, "asking"), "Accepted; no slot is on its way to another node."),
             ("readonly", _FAST, commands.ReadOnly(True), "Accepted; every node answers reads and takes writes."),
             ("readwrite", _FAST, commands.ReadOnly(False), "Accepted; every node answers reads and takes writes."),

@@ -1,6 +1,6 @@
-"""The ACL commands: their parsers, which make a noun of the arguments, and their rows of the table.
+"""The ACL commands: their parsers, which make a command of the arguments, and their rows of the table.
 
-No password gets any further than this file: the noun of SETUSER has digests. Questions about commands are answered from
+No password gets any further than this file: a parsed SETUSER has digests. Questions about commands are answered from
 the command table, which is passed in (`Rows`).
 """
 
@@ -88,7 +88,7 @@ def parse_cat(rows: Rows, args: list[bytes]) -> Command:
     return Described(names_in, (rows, category), "acl|cat")
 
 
-def parse_dryrun(rows: Rows, noun_of: Callable[[list[bytes]], Command], args: list[bytes]) -> Command:
+def parse_dryrun(rows: Rows, command_of: Callable[[list[bytes]], Command], args: list[bytes]) -> Command:
     """ACL DRYRUN user command [arg ...]"""
     asked = args[3:]
     row = find_for(rows, asked)
@@ -98,7 +98,7 @@ def parse_dryrun(rows: Rows, noun_of: Callable[[list[bytes]], Command], args: li
         wrong = ErrorReply(str(wrong_arity(row.name)))
     else:
         wrong = None
-    return commands.AclDryRun(args[2], Unwatch() if wrong else noun_of(asked), wrong)
+    return commands.AclDryRun(args[2], Unwatch() if wrong else command_of(asked), wrong)
 
 
 def categories_of(rows: Rows) -> dict[str, frozenset[str]]:
@@ -114,14 +114,14 @@ _FREE = "noscript loading stale"
 _ADMIN = "admin " + _FREE
 _server = partial(row, group="server")
 
-def acl_rows(rows: Rows, noun_of: Callable[[list[bytes]], Command]) -> CommandRow:
-    """`rows` and `noun_of` are those of table.py."""
+def acl_rows(rows: Rows, command_of: Callable[[list[bytes]], Command]) -> CommandRow:
+    """`rows` and `command_of` are those of table.py."""
     return container(_server("acl", -2, "", NO_CONTAINER, "6.0.0", "", "Users, and what they may do."), "", [
         _server("acl|cat", -2, _FREE, partial(parse_cat, rows), "6.0.0", "O(N) over the commands",
                 "The categories of commands, or the commands of one.", "[<category>]"),
         _server("acl|deluser", -3, _ADMIN, parse_deluser, "6.0.0", "O(1) for each user",
                 "Delete users; their connections are closed.", "<username> [<username> ...]"),
-        _server("acl|dryrun", -4, _ADMIN, partial(parse_dryrun, rows, noun_of), "7.0.0", "O(1)",
+        _server("acl|dryrun", -4, _ADMIN, partial(parse_dryrun, rows, command_of), "7.0.0", "O(1)",
                 "May a user run a command?", "<username> <command> [<arg> ...]"),
         _server("acl|genpass", -2, _FREE, parse_genpass, "6.0.0", "O(1)",
                 "A random password, in hexadecimal digits.", "[<bits>]"),

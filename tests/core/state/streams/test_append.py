@@ -27,7 +27,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import DamagedFields, decode_fields
 from riverbus.core.rules import Rules
-from riverbus.core.state.operations import Noun
+from riverbus.core.state.operations import AnyCommand
 from riverbus.messages import PUBLISH, SEQ_MAX, XADD, MessageId
 from tests.core.seeds import seeds
 from tests.core.state.batches import BatchBuilder, results_in
@@ -36,10 +36,10 @@ from tests.core.state.shard import Shard, body
 NAMES = [b"a", b"b", b"", b"long" * 50]
 
 
-def something_else(dice: Random, at_ms: int) -> list[Noun]:
+def something_else(dice: Random, at_ms: int) -> list[AnyCommand]:
     name = dice.choice(NAMES)
     id_ = MessageId(dice.choice([5, at_ms, at_ms + 30, SEQ_MAX]), dice.choice([0, SEQ_MAX - 2]))
-    choices: list[list[Noun]] = [
+    choices: list[list[AnyCommand]] = [
         [Del((name,))],
         [Del((name,)), XAdd(name, body(b"below the floor"), MessageId(5, 0))],
         [SetString(name, b"text", 20)],

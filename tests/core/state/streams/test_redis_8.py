@@ -11,14 +11,14 @@ import pytest
 
 from riverbus.commands import Answered, Publish
 from riverbus.core.state import execute
-from riverbus.wire.redis.table import noun_of
+from riverbus.wire.redis.table import command_of
 from tests.core.state.shard import Shard, plain
 
 NOTHING_PENDING = [0, None, None, None]
 
 
 def says(shard: Shard, line: str) -> object:
-    noun = noun_of(line.encode().split())
+    noun = command_of(line.encode().split())
     if isinstance(noun, Answered):
         return plain(noun.reply)
     if isinstance(noun, Publish):

@@ -180,10 +180,10 @@ class DurableNames(Checkpoints[DurableProgress]):
 
     # --- what the log did ---------------------------------------------------------------------------------------------
 
-    def on_saves_applied(self, noun: DurableSave) -> None:
+    def on_saves_applied(self, command: DurableSave) -> None:
         """UNSUBSCRIBE gives up a name's cursor: another connection of the name may need it."""
         given_up: dict[tuple[bytes, bytes], list[DurableTarget]] = {}
-        for cursor in noun.cursors:
+        for cursor in command.cursors:
             if cursor.place is None:
                 given_up.setdefault((cursor.user, cursor.durable), []).append(cursor.target)
         if given_up:

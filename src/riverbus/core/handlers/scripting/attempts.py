@@ -172,7 +172,7 @@ class Attempt:
         self.effects.append(Effect(command, command, (command.channel,), True))
         return self._session.registry.fanout.receivers(command.channel, command.kind)
 
-    def _on_fresh(self, shards: set[int], command: Command, answer: Answer, error: BusError | None) -> None:
+    def _on_read_index(self, shards: set[int], command: Command, answer: Answer, error: BusError | None) -> None:
         if error is None:
             self._batch.fresh |= shards
             self._execute(command, answer)
@@ -197,7 +197,7 @@ class Attempt:
             batch.rehearsal.time_ms = batch.rehearsal.time_ms or backend.time_ms(self.used[names[0]])
             answer(self._reply_to(command, names))
         else:
-            backend.fresh_shards(shards - batch.fresh, partial(self._on_fresh, shards, command, answer))
+            backend.await_read_index(shards - batch.fresh, partial(self._on_read_index, shards, command, answer))
 
     def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
         is_plain = commands.is_plain(command)

@@ -93,9 +93,9 @@ class ScriptBatch:
         if first.error is not None or first.session.is_closed:
             batch._finish([first.error])
         else:
-            first.session.backend.fresh_shards(sorted(first.shards), batch._on_fresh)
+            first.session.backend.await_read_index(sorted(first.shards), batch._on_read_index)
 
-    def _on_fresh(self, error: BusError | None) -> None:
+    def _on_read_index(self, error: BusError | None) -> None:
         watched = self.jobs[0].watched
         if error is not None:
             self._finish([error_reply(error)] * len(self.jobs))

@@ -15,7 +15,7 @@ from riverbus.commands.bounds import I64_MAX
 from riverbus.core.history import ReadResult
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Message, MessageId
 
-_new = tuple.__new__  # makes a noun in half the time
+_new = tuple.__new__  # makes a named tuple in half the time
 
 summarize = _native.summarize
 Id = tuple[int, int]

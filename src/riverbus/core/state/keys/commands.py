@@ -61,40 +61,40 @@ def _type_of(key: Key) -> str:
 # --- looking ----------------------------------------------------------------------------------------------------------
 
 
-def exists(space: Keyspace, noun: Exists, now_ms: int) -> Reply:
-    return sum(space.see(name, now_ms) is not None for name in noun.keys)
+def exists(space: Keyspace, command: Exists, now_ms: int) -> Reply:
+    return sum(space.see(name, now_ms) is not None for name in command.keys)
 
 
-def type_(space: Keyspace, noun: Type, now_ms: int) -> Reply:
-    key = space.see(noun.key, now_ms)
+def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
+    key = space.see(command.key, now_ms)
     return Status("none" if key is None else _type_of(key))
 
 
-def keys(space: Keyspace, noun: Keys, now_ms: int) -> Steps:
-    matches = Glob(noun.pattern).matches
+def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
+    matches = Glob(command.pattern).matches
     held: list[Key] = []
     for partition in space.partitions:
         held += partition.values()
     found: list[Reply] = []
     for some in slices(held):
-        page = space.of(noun.database, some)
+        page = space.of(command.database, some)
         names = [key.name for key in page if not NO_EXPIRY < key.expire_ms <= now_ms]
-        if noun.database:
+        if command.database:
             names = list(map(plain_name, names))
         found += [name for name in names if matches(name)]
         yield len(some) // 3
     return found
 
 
-def scan(space: Keyspace, noun: Scan, now_ms: int) -> Reply:
+def scan(space: Keyspace, command: Scan, now_ms: int) -> Reply:
     """Each call reads whole partitions, since nodes have the keys of a partition in different orders."""
-    matches = Glob(noun.pattern).matches if noun.pattern is not None else None
-    wanted = None if noun.type is None else noun.type.decode("utf-8", "replace")
+    matches = Glob(command.pattern).matches if command.pattern is not None else None
+    wanted = None if command.type is None else command.type.decode("utf-8", "replace")
     found: list[Reply] = []
     looked_at = 0
-    number = noun.cursor
-    while number < PARTITIONS and looked_at < noun.limit:
-        for key in space.names(now_ms, number, noun.database):
+    number = command.cursor
+    while number < PARTITIONS and looked_at < command.limit:
+        for key in space.names(now_ms, number, command.database):
             looked_at += 1
             name = plain_name(key.name)
             if (matches is None or matches(name)) and (wanted is None or wanted == _type_of(key)):
@@ -103,28 +103,28 @@ def scan(space: Keyspace, noun: Scan, now_ms: int) -> Reply:
     return [number if number < PARTITIONS else 0, found]
 
 
-def randomkey(space: Keyspace, noun: RandomKey, now_ms: int) -> Reply:
+def randomkey(space: Keyspace, command: RandomKey, now_ms: int) -> Reply:
     for step in range(PARTITIONS):
-        number = (noun.choice + step) % PARTITIONS
-        found = [plain_name(key.name) for key in space.names(now_ms, number, noun.database)]
+        number = (command.choice + step) % PARTITIONS
+        found = [plain_name(key.name) for key in space.names(now_ms, number, command.database)]
         if found:
-            return found[noun.choice // PARTITIONS % len(found)]
+            return found[command.choice // PARTITIONS % len(found)]
     return None
 
 
-def dbsize(space: Keyspace, noun: DbSize, now_ms: int) -> Reply:
-    return space.sizes(noun.database)[0]
+def dbsize(space: Keyspace, command: DbSize, now_ms: int) -> Reply:
+    return space.sizes(command.database)[0]
 
 
-def object_(space: Keyspace, noun: Object, now_ms: int) -> Reply:
-    key = space.see(noun.key, now_ms)
+def object_(space: Keyspace, command: Object, now_ms: int) -> Reply:
+    key = space.see(command.key, now_ms)
     if key is None:
         return None
-    if noun.subcommand == "refcount":
+    if command.subcommand == "refcount":
         return 1
-    if noun.subcommand == "idletime":
+    if command.subcommand == "idletime":
         return 0  # reads are not replicated, so the time of the last read is not known
-    if noun.subcommand == "freq":
+    if command.subcommand == "freq":
         return replies.NO_FREQUENCY
     if isinstance(key, StreamKey):
         return b"stream"
@@ -139,37 +139,37 @@ def integer_of(key: StringKey) -> int | None:
     return number if -I64_MAX - 1 <= number <= I64_MAX else None
 
 
-def ttl(space: Keyspace, noun: Ttl, now_ms: int) -> Reply:
-    key = space.see(noun.key, now_ms)
+def ttl(space: Keyspace, command: Ttl, now_ms: int) -> Reply:
+    key = space.see(command.key, now_ms)
     if key is None:
         return -2
     if key.expire_ms == NO_EXPIRY:
         return -1
-    left_ms = key.expire_ms if noun.is_absolute else max(0, key.expire_ms - now_ms)
-    return (left_ms + 500) // 1000 if noun.in_seconds else left_ms
+    left_ms = key.expire_ms if command.is_absolute else max(0, key.expire_ms - now_ms)
+    return (left_ms + 500) // 1000 if command.in_seconds else left_ms
 
 
-def get(space: Keyspace, noun: GetString, now_ms: int) -> Reply:
-    key = space.see(noun.key, now_ms)
+def get(space: Keyspace, command: GetString, now_ms: int) -> Reply:
+    key = space.see(command.key, now_ms)
     if key is None:
         return None
     return key.value if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
-def strlen(space: Keyspace, noun: StrLen, now_ms: int) -> Reply:
-    key = space.see(noun.key, now_ms)
+def strlen(space: Keyspace, command: StrLen, now_ms: int) -> Reply:
+    key = space.see(command.key, now_ms)
     if key is None:
         return 0
     return key.size if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
-def getrange(space: Keyspace, noun: GetRange, now_ms: int) -> Reply:
-    key = space.see(noun.key, now_ms)
+def getrange(space: Keyspace, command: GetRange, now_ms: int) -> Reply:
+    key = space.see(command.key, now_ms)
     if key is None:
         return b""
     if not isinstance(key, StringKey):
         return replies.WRONG_TYPE
-    start, end = (max(0, at + key.size) if at < 0 else at for at in (noun.start, noun.end))
+    start, end = (max(0, at + key.size) if at < 0 else at for at in (command.start, command.end))
     return key.part(start, end + 1)
 
 
@@ -181,10 +181,10 @@ def _delete(space: Keyspace, key: Key) -> None:
     space.event("g", "del", key.name)
 
 
-def del_(space: Keyspace, noun: Del) -> Reply:
-    space.work += len(noun.keys)
+def del_(space: Keyspace, command: Del) -> Reply:
+    space.work += len(command.keys)
     count = 0
-    for name in noun.keys:
+    for name in command.keys:
         key = space.take(name)
         if key is not None:
             _delete(space, key)
@@ -192,69 +192,69 @@ def del_(space: Keyspace, noun: Del) -> Reply:
     return count
 
 
-def flushall(space: Keyspace, noun: FlushAll) -> Reply:
+def flushall(space: Keyspace, command: FlushAll) -> Reply:
     space.flush()
-    if noun.command == "flushall" and space.level >= AT_HOME:
+    if command.command == "flushall" and space.level >= AT_HOME:
         space.store.forget_messages()
     return OK
 
 
-def flush_database(space: Keyspace, noun: FlushDatabase) -> Reply:
+def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
     """If the shard has keys of this database alone, all go at once. Else whole partitions are looked at, as by SCAN."""
-    number, looked_at = noun.cursor, 0
-    size = space.sizes(noun.database)[0]
+    number, looked_at = command.cursor, 0
+    size = space.sizes(command.database)[0]
     if size and size == space.count:
         space.flush()
         size = 0
-    while size and number < PARTITIONS and (noun.is_whole or looked_at < WRITE_ITEMS_MAX):
+    while size and number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
         partition = space.partitions[number]
         looked_at += 1 + len(partition)
-        for key in sorted(space.of(noun.database, partition.values()), key=attrgetter("name")):
+        for key in sorted(space.of(command.database, partition.values()), key=attrgetter("name")):
             space.remove(key)
             space.changes.append(("g", "del", key.name))
         number += 1
-    if noun.is_whole:
+    if command.is_whole:
         return OK
     return number if size and number < PARTITIONS else 0
 
 
-def rename(space: Keyspace, noun: Rename) -> Reply:
-    key = space.take(noun.key)
+def rename(space: Keyspace, command: Rename) -> Reply:
+    key = space.take(command.key)
     if key is None:
         return replies.NO_SUCH_KEY
-    there = space.take(noun.new_key)
-    if noun.nx and there is not None:
+    there = space.take(command.new_key)
+    if command.nx and there is not None:
         return 0
-    if noun.key != noun.new_key:
+    if command.key != command.new_key:
         if there is not None:
             space.remove(there)
-        _rename(space, key, noun.new_key)
-        space.event("g", "rename_from", noun.key)
-        space.event("g", "rename_to", noun.new_key)
-    return 1 if noun.nx else OK
+        _rename(space, key, command.new_key)
+        space.event("g", "rename_from", command.key)
+        space.event("g", "rename_to", command.new_key)
+    return 1 if command.nx else OK
 
 
-def to_database(space: Keyspace, noun: Move) -> Reply:
+def to_database(space: Keyspace, command: Move) -> Reply:
     """MOVE"""
-    number, name = split_name(noun.key)
-    if noun.to == number or noun.to >= DATABASES:
+    number, name = split_name(command.key)
+    if command.to == number or command.to >= DATABASES:
         return replies.SAME_OBJECT
-    new_name = stored_name(name, noun.to)
-    key = space.take(noun.key)
+    new_name = stored_name(name, command.to)
+    key = space.take(command.key)
     if key is None or space.take(new_name) is not None:
         return 0
     _rename(space, key, new_name)
-    space.event("g", "move_from", noun.key)
+    space.event("g", "move_from", command.key)
     space.event("g", "move_to", new_name)
     return 1
 
 
 @GROWTH.register
-def _rename_growth(estimate: Estimate, noun: Rename | Move) -> None:
+def _rename_growth(estimate: Estimate, command: Rename | Move) -> None:
     """If the new key may stay as it is, the larger of the two counts."""
-    old, new = map(estimate.expect, touched_by(noun))
+    old, new = map(estimate.expect, touched_by(command))
     new.coming.merge(old.coming)
-    replaces = not new.size or (isinstance(noun, Rename) and not noun.nx)
+    replaces = not new.size or (isinstance(command, Rename) and not command.nx)
     if old.size > new.size or (replaces and (old.size or old.groups)):
         new.coming.source = old.name
 
@@ -292,12 +292,12 @@ def _absolute(space: Keyspace, ms: int, is_absolute: bool) -> int | None:
     return at_ms if at_ms <= I64_MAX else None
 
 
-def expire(space: Keyspace, noun: Expire) -> Reply:
-    at_ms = _absolute(space, noun.ms, noun.is_absolute)
+def expire(space: Keyspace, command: Expire) -> Reply:
+    at_ms = _absolute(space, command.ms, command.is_absolute)
     if at_ms is None:
-        return replies.invalid_expire(noun.command)
-    key = space.take(noun.key)
-    if key is None or (noun.condition and not _may_expire(key, at_ms, noun.condition)):
+        return replies.invalid_expire(command.command)
+    key = space.take(command.key)
+    if key is None or (command.condition and not _may_expire(key, at_ms, command.condition)):
         return 0
     _expire_at(space, key, at_ms)
     return 1
@@ -326,8 +326,8 @@ def _expire_at(space: Keyspace, key: Key, at_ms: int) -> None:
             space.event("g", "expire", key.name)
 
 
-def persist(space: Keyspace, noun: Persist) -> Reply:
-    key = space.take(noun.key)
+def persist(space: Keyspace, command: Persist) -> Reply:
+    key = space.take(command.key)
     if key is None or key.expire_ms == NO_EXPIRY:
         return 0
     space.changed(key)
@@ -372,8 +372,8 @@ def set_(space: Keyspace, noun: SetString) -> Reply:
     return 1 if command == "setnx" else old if wants_old else OK
 
 
-def getdel(space: Keyspace, noun: GetDel) -> Reply:
-    key = space.take(noun.key)
+def getdel(space: Keyspace, command: GetDel) -> Reply:
+    key = space.take(command.key)
     if key is None:
         return None
     if not isinstance(key, StringKey):
@@ -382,28 +382,28 @@ def getdel(space: Keyspace, noun: GetDel) -> Reply:
     return key.value
 
 
-def getex(space: Keyspace, noun: GetEx) -> Reply:
+def getex(space: Keyspace, command: GetEx) -> Reply:
     at_ms = None
-    if noun.expire_ms is not None:
-        at_ms = _absolute(space, noun.expire_ms, noun.is_absolute)
-        if at_ms is None or noun.expire_ms <= 0:
+    if command.expire_ms is not None:
+        at_ms = _absolute(space, command.expire_ms, command.is_absolute)
+        if at_ms is None or command.expire_ms <= 0:
             return replies.invalid_expire("getex")
-    key = space.take(noun.key)
+    key = space.take(command.key)
     if key is None:
         return None
     if not isinstance(key, StringKey):
         return replies.WRONG_TYPE
     if at_ms is not None:
         _expire_at(space, key, at_ms)
-    elif noun.persist:
-        persist(space, Persist(noun.key))
+    elif command.persist:
+        persist(space, Persist(command.key))
     return key.value
 
 
 @WORK.register
-def _old_value_work(estimate: Estimate, noun: GetDel | GetEx | SetString) -> int:
-    if isinstance(noun, SetString) and not noun.get:
+def _old_value_work(estimate: Estimate, command: GetDel | GetEx | SetString) -> int:
+    if isinstance(command, SetString) and not command.get:
         return 0
-    key = estimate.expect(noun.key)
+    key = estimate.expect(command.key)
     is_stream = key.channel is not None and key.channel.is_explicit
     return (key.coming.size + (0 if is_stream else key.size)) // estimate.unit_bytes

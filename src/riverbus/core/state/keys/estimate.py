@@ -26,10 +26,10 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class ByType(dict[type, Function]):
-    """Functions by the command types that their parameter `noun` is annotated with."""
+    """Functions by the command types that their second parameter is annotated with."""
 
     def register(self, function: Function) -> Function:
-        hint = get_type_hints(function)["noun"]
+        hint = get_type_hints(function)[function.__code__.co_varnames[1]]
         for kind in get_args(hint) or (hint,):
             assert kind not in self, f"{kind.__name__} is registered twice"
             self[kind] = function

@@ -363,70 +363,70 @@ class Keyspace:
         self._other_bytes += memory
         self.store.charge(memory)
 
-    def change_users(self, noun: AclSetUser | AclDelUser) -> Reply:
-        reply = self.users.set_user(noun) if isinstance(noun, AclSetUser) else self.users.delete_users(noun)
+    def change_users(self, command: AclSetUser | AclDelUser) -> Reply:
+        reply = self.users.set_user(command) if isinstance(command, AclSetUser) else self.users.delete_users(command)
         self.recount()
         return reply
 
-    def change_settings(self, noun: SettingsChange) -> Reply:
-        self.settings = {**self.settings, **dict(noun.settings)}
+    def change_settings(self, command: SettingsChange) -> Reply:
+        self.settings = {**self.settings, **dict(command.settings)}
         self.wants_events = True  # for the rest of this entry: they may have been turned on
         return OK
 
-    def open_cursors(self, noun: DurableOpen) -> Reply:
-        reply = self.cursors.open(noun, self.time_ms, self._place_now)
+    def open_cursors(self, command: DurableOpen) -> Reply:
+        reply = self.cursors.open(command, self.time_ms, self._place_now)
         self.recount()
         return reply
 
-    def save_cursors(self, noun: DurableSave) -> Reply:
-        reply = self.cursors.save(noun, self.time_ms, self.level >= AT_HOME)
+    def save_cursors(self, command: DurableSave) -> Reply:
+        reply = self.cursors.save(command, self.time_ms, self.level >= AT_HOME)
         self.recount()
         return reply
 
-    def attend(self, noun: Attend) -> Reply:
-        changes = self.attendance.change(noun, self.store.epoch)
+    def attend(self, command: Attend) -> Reply:
+        changes = self.attendance.change(command, self.store.epoch)
         self.hooks.add(hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member))
         self.recount()
         return changes
 
-    def queue_hooks(self, noun: QueueHooks) -> Reply:
-        self.hooks.add(noun.hooks)
+    def queue_hooks(self, command: QueueHooks) -> Reply:
+        self.hooks.add(command.hooks)
         self.recount()
         return len(self.hooks.waiting)
 
-    def see_hooks(self, noun: HooksSeen) -> Reply:
-        queued = self.hooks.add_seen(noun)
+    def see_hooks(self, command: HooksSeen) -> Reply:
+        queued = self.hooks.add_seen(command)
         self.recount()
         return queued
 
-    def count_subscribers(self, noun: CountSubscribers) -> Reply:
-        new = self.attendance.recount(noun)
+    def count_subscribers(self, command: CountSubscribers) -> Reply:
+        new = self.attendance.recount(command)
         self.hooks.add(Hook("subscription_count", channel, count_of(count)) for channel, count in new)
         self.recount()
         return len(new)
 
-    def hooks_sent(self, noun: HooksSent) -> Reply:
-        there = self.hooks.remove(noun.numbers)
+    def hooks_sent(self, command: HooksSent) -> Reply:
+        there = self.hooks.remove(command.numbers)
         self.recount()
         return there
 
-    def dismiss(self, noun: Dismiss) -> Reply:
+    def dismiss(self, command: Dismiss) -> Reply:
         """Changes nothing, as the state has no pages. Each node that applies this looks at its own pages."""
         return 1
 
-    def open_page(self, noun: PageOpen) -> Reply:
-        place = self.pages.open(noun, self.time_ms)
+    def open_page(self, command: PageOpen) -> Reply:
+        place = self.pages.open(command, self.time_ms)
         self.recount()
         return place
 
-    def change_pages(self, noun: PageLeft | PagesLost) -> Reply:
+    def change_pages(self, command: PageLeft | PagesLost) -> Reply:
         pages, time_ms = self.pages, self.time_ms
-        changed = pages.leave(noun, time_ms) if isinstance(noun, PageLeft) else pages.lose(noun, time_ms)
+        changed = pages.leave(command, time_ms) if isinstance(command, PageLeft) else pages.lose(command, time_ms)
         self.recount()
         return changed
 
-    def advance_pages(self, noun: PagesAt) -> Reply:
-        return self.pages.advance(noun)
+    def advance_pages(self, command: PagesAt) -> Reply:
+        return self.pages.advance(command)
 
     def _place_now(self, target: DurableTarget) -> DurablePlace:
         last_id = max(self.store.last_id(target.name, self.time_ms), self.store.tears.last)

@@ -22,28 +22,28 @@ _FLOATS = Context(prec=40)  # more than Redis' 80 bits, and the same on every ma
 _FLOAT_MAX = Decimal("1e308")
 
 
-def mget(space: Keyspace, noun: MGet, now_ms: int) -> Reply:
-    keys = [space.see(name, now_ms) for name in noun.keys]
+def mget(space: Keyspace, command: MGet, now_ms: int) -> Reply:
+    keys = [space.see(name, now_ms) for name in command.keys]
     values: list[Reply] = [key.value if isinstance(key, StringKey) else None for key in keys]
-    return Pairs(tuple(zip(noun.keys, values, strict=True))) if noun.is_part else values
+    return Pairs(tuple(zip(command.keys, values, strict=True))) if command.is_part else values
 
 
-def mset(space: Keyspace, noun: MSet) -> Reply:
-    if noun.command == "msetnx" and any(space.take(name) is not None for name in noun.keys):
+def mset(space: Keyspace, command: MSet) -> Reply:
+    if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
         return 0
-    memory = sum(map(len, (*noun.keys, *noun.values))) + KEY_COST * len(noun.keys)
-    only_frees = all(map(space.is_shrunk_by, map(space.see, noun.keys, repeat(space.time_ms)), noun.values))
-    if not (only_frees and len(set(noun.keys)) == len(noun.keys)) and not space.admits(memory):
+    memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
+    only_frees = all(map(space.is_shrunk_by, map(space.see, command.keys, repeat(space.time_ms)), command.values))
+    if not (only_frees and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
         return replies.OUT_OF_MEMORY
-    space.work += len(noun.keys)
-    for name, value in zip(noun.keys, noun.values, strict=False):
+    space.work += len(command.keys)
+    for name, value in zip(command.keys, command.values, strict=False):
         set_(space, SetString(name, value))
-    return 1 if noun.command == "msetnx" else OK
+    return 1 if command.command == "msetnx" else OK
 
 
 @GROWTH.register
-def _mset_growth(estimate: Estimate, noun: MSet) -> None:
-    for name, value in zip(noun.keys, noun.values, strict=False):
+def _mset_growth(estimate: Estimate, command: MSet) -> None:
+    for name, value in zip(command.keys, command.values, strict=False):
         estimate.forecasts[name].size += len(value)
 
 
@@ -60,23 +60,23 @@ def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, e
     return None
 
 
-def increase(space: Keyspace, noun: Increase) -> Reply:
-    key = space.take(noun.key)
+def increase(space: Keyspace, command: Increase) -> Reply:
+    key = space.take(command.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
     if (value := 0 if key is None else integer_of(key)) is None:
         return replies.NOT_AN_INTEGER
-    value += noun.by
+    value += command.by
     if not -I64_MAX - 1 <= value <= I64_MAX:
         return replies.OVERFLOW
-    return _change(space, noun.key, key, b"%d" % value, "incrby") or value
+    return _change(space, command.key, key, b"%d" % value, "incrby") or value
 
 
-def increase_float(space: Keyspace, noun: IncreaseFloat) -> Reply:
-    key = space.take(noun.key)
+def increase_float(space: Keyspace, command: IncreaseFloat) -> Reply:
+    key = space.take(command.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    terms = (b"0" if key is None else key.part(0, _FLOAT_BYTES_MAX + 1), noun.by)
+    terms = (b"0" if key is None else key.part(0, _FLOAT_BYTES_MAX + 1), command.by)
     if not all(len(term) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(term) for term in terms):
         return replies.NOT_A_FLOAT
     total = _FLOATS.add(*(Decimal(term.decode()) for term in terms))
@@ -84,27 +84,27 @@ def increase_float(space: Keyspace, noun: IncreaseFloat) -> Reply:
         return replies.NOT_A_FLOAT
     value = f"{total:.17f}".rstrip("0").rstrip(".").encode()
     value = b"0" if value == b"-0" else value
-    return _change(space, noun.key, key, value, "incrbyfloat") or value
+    return _change(space, command.key, key, value, "incrbyfloat") or value
 
 
-def append(space: Keyspace, noun: Append) -> Reply:
-    key = space.take(noun.key)
+def append(space: Keyspace, command: Append) -> Reply:
+    key = space.take(command.key)
     if isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    size = len(noun.value) + (0 if key is None else key.size)
+    size = len(command.value) + (0 if key is None else key.size)
     if size > MESSAGE_BYTES_MAX:
         return replies.TOO_LONG
     if key is None:
-        return _change(space, noun.key, None, noun.value, "append") or size
-    if not space.admits(len(noun.value)):
+        return _change(space, command.key, None, command.value, "append") or size
+    if not space.admits(len(command.value)):
         return replies.OUT_OF_MEMORY
     space.changed(key)
-    space.charge(len(noun.value))
-    key.append(noun.value)
-    space.event("$", "append", noun.key)
+    space.charge(len(command.value))
+    key.append(command.value)
+    space.event("$", "append", command.key)
     return size
 
 
 @GROWTH.register
-def _value_growth(estimate: Estimate, noun: Append | SetString) -> None:
-    estimate.forecasts[noun.key].size += len(noun.value)
+def _value_growth(estimate: Estimate, command: Append | SetString) -> None:
+    estimate.forecasts[command.key].size += len(command.value)

@@ -71,8 +71,8 @@ def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, c
     return True
 
 
-def xadd(space: Keyspace, noun: XAdd) -> Reply:
-    name, body, given, is_seq_auto, no_mkstream, how, producer, iid = noun
+def xadd(space: Keyspace, command: XAdd) -> Reply:
+    name, body, given, is_seq_auto, no_mkstream, how, producer, iid = command
     if given is not None and given == ID_MIN and not is_seq_auto:
         return replies.ID_ZERO
     store = space.store
@@ -111,20 +111,20 @@ def xadd(space: Keyspace, noun: XAdd) -> Reply:
 
 
 @GROWTH.register
-def _append_growth(estimate: Estimate, noun: XAdd | Publish) -> None:
-    coming = estimate.forecasts[noun[0]]
-    bodies = (noun.body,) if isinstance(noun, XAdd) else tuple(noun.payloads)
+def _append_growth(estimate: Estimate, command: XAdd | Publish) -> None:
+    coming = estimate.forecasts[command[0]]
+    bodies = (command.body,) if isinstance(command, XAdd) else tuple(command.payloads)
     coming.entries += len(bodies)
     coming.size += sum(map(len, bodies))
     coming.largest = max(coming.largest, *map(len, bodies))
-    if isinstance(noun, XAdd) or noun.kind == XADD:
+    if isinstance(command, XAdd) or command.kind == XADD:
         coming.widest = max(coming.widest, most_fields(bodies))
 
 
-def xadd_capped(space: Keyspace, noun: XAddCapped) -> Reply:
+def xadd_capped(space: Keyspace, command: XAddCapped) -> Reply:
     return [
-        xadd(space, XAdd(name, body, trim=Trim(noun.maxlen, None, True, noun.limit, node_entries=node)))
-        for name, body, node in zip(noun.keys, noun.bodies, noun.nodes, strict=False)
+        xadd(space, XAdd(name, body, trim=Trim(command.maxlen, None, True, command.limit, node_entries=node)))
+        for name, body, node in zip(command.keys, command.bodies, command.nodes, strict=False)
     ]
 
 

@@ -33,7 +33,7 @@ from riverbus.core.state.streams.trimming import acknowledge, delete_by_referenc
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, XADD, Entries, EntryRun, ErrorReply, MessageId, Reply
 
-_new = tuple.__new__  # makes a noun in half the time
+_new = tuple.__new__  # makes a named tuple in half the time
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------
 
@@ -56,8 +56,8 @@ class _Budget:
         return self.entries <= 0 or self.bytes <= 0
 
 
-def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
-    group_name, consumer_name, names, afters, limit, _, no_ack, claim_ms = noun
+def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
+    group_name, consumer_name, names, afters, limit, _, no_ack, claim_ms = command
     places = []
     for name in names:
         place = find_group(space, name, group_name)
@@ -76,7 +76,7 @@ def xreadgroup(space: Keyspace, noun: XReadGroup) -> Outcome:
         consumer.seen_ms = space.time_ms
         consumers.append(consumer)
     if claim_ms is not None:
-        return _read_and_claim(space, noun, places, consumers, claim_ms)
+        return _read_and_claim(space, command, places, consumers, claim_ms)
     answers: list[tuple[bytes, Excerpt | list[Reply]]] = []
     effect: list[int] = []
     most = limit if limit and limit < READ_GROUP_ENTRIES_MAX else READ_GROUP_ENTRIES_MAX
@@ -151,21 +151,21 @@ def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: Mess
 
 
 def _read_and_claim(
-    space: Keyspace, noun: XReadGroup, places: Sequence[Place], consumers: Sequence[Consumer], claim_ms: int
+    space: Keyspace, command: XReadGroup, places: Sequence[Place], consumers: Sequence[Consumer], claim_ms: int
 ) -> Outcome:
     """XREADGROUP with CLAIM: first entries that have been idle for long, then new ones. COUNT is for all streams."""
-    budget = _Budget(noun.limit)
+    budget = _Budget(command.limit)
     claimed: list[list[Reply]] = []
-    for place, consumer, after in zip(places, consumers, noun.after, strict=True):
+    for place, consumer, after in zip(places, consumers, command.after, strict=True):
         claimed.append(_claim_idle(space, place, consumer, claim_ms, budget) if after is None else [])
     answers: list[tuple[bytes, list[Reply]]] = []
-    for place, consumer, after, found in zip(places, consumers, noun.after, claimed, strict=True):
+    for place, consumer, after, found in zip(places, consumers, command.after, claimed, strict=True):
         if after is not None:
             if after != ID_MAX:
-                answers.append((place.key.name, _read_history(space, place, consumer, after, _Budget(noun.limit))))
+                answers.append((place.key.name, _read_history(space, place, consumer, after, _Budget(command.limit))))
             continue
         if not budget.is_spent and (new := Excerpt(place.channel, place.group.last_id, budget.entries, budget.bytes)):
-            _hand_out(space, place, consumer, noun.no_ack, new)
+            _hand_out(space, place, consumer, command.no_ack, new)
             budget.take(len(new), new.bytes)
             for (ms, seq), kind, bodies in new.runs(EntryRun):
                 found += [
@@ -201,107 +201,107 @@ def _claim_idle(space: Keyspace, place: Place, consumer: Consumer, claim_ms: int
 # --- acknowledging and claiming ---------------------------------------------------------------------------------------
 
 
-def xack(space: Keyspace, noun: XAck) -> Reply:
-    place = find_group(space, noun.key, noun.group)
+def xack(space: Keyspace, command: XAck) -> Reply:
+    place = find_group(space, command.key, command.group)
     if not isinstance(place, Place):
         return place or 0
     space.touch(place.key)
-    return acknowledge(space, place.key, noun.group, noun.ids)
+    return acknowledge(space, place.key, command.group, command.ids)
 
 
-def xackdel(space: Keyspace, noun: XAckDel) -> Reply:
-    place = find_group(space, noun.key, noun.group)
+def xackdel(space: Keyspace, command: XAckDel) -> Reply:
+    place = find_group(space, command.key, command.group)
     if not isinstance(place, Place):
-        return place or [-1] * len(noun.ids)
+        return place or [-1] * len(command.ids)
     answers = []
-    for id_ in noun.ids:
-        if not acknowledge(space, touched(space, place).key, noun.group, [id_]):
+    for id_ in command.ids:
+        if not acknowledge(space, touched(space, place).key, command.group, [id_]):
             answers.append(-1)
             continue
-        [answer] = delete_by_references(space, Found(place.key, place.channel), [id_], noun.references)
+        [answer] = delete_by_references(space, Found(place.key, place.channel), [id_], command.references)
         answers.append(1 if answer == -1 else answer)
     return answers
 
 
-def xnack(space: Keyspace, noun: XNack) -> Reply:
-    place = find_group(space, noun.key, noun.group)
+def xnack(space: Keyspace, command: XNack) -> Reply:
+    place = find_group(space, command.key, command.group)
     if not isinstance(place, Place):
-        return place or replies.no_group(noun.key, noun.group)
+        return place or replies.no_group(command.key, command.group)
     group = touched(space, place).group
     nobody = group.nobody
-    there = history.read_ids(place.channel, sorted(set(noun.ids))) if noun.force else {}
+    there = history.read_ids(place.channel, sorted(set(command.ids))) if command.force else {}
     before = nobody.seen_ms
-    for id_ in noun.ids:
+    for id_ in command.ids:
         entry = group.pending.find(id_)
         if entry.consumer == NOBODY if entry is not None else id_ not in there:
             continue
         nobody.seen_ms += 1
-        deliveries = _deliveries_after(noun, 0 if entry is None else entry.deliveries)
+        deliveries = _deliveries_after(command, 0 if entry is None else entry.deliveries)
         _give(space, place, nobody, PendingEntry(id_, nobody.seen_ms, deliveries, NOBODY))
     return nobody.seen_ms - before
 
 
-def _deliveries_after(noun: XNack, deliveries: int) -> int:
-    if noun.deliveries is not None:
-        return noun.deliveries
-    if noun.mode == "fatal":
+def _deliveries_after(command: XNack, deliveries: int) -> int:
+    if command.deliveries is not None:
+        return command.deliveries
+    if command.mode == "fatal":
         return DELIVERIES_MAX
-    return max(0, deliveries - (noun.mode == "silent"))
+    return max(0, deliveries - (command.mode == "silent"))
 
 
-def xclaim(space: Keyspace, noun: XClaim) -> Reply:
-    place = find_group(space, noun.key, noun.group)
+def xclaim(space: Keyspace, command: XClaim) -> Reply:
+    place = find_group(space, command.key, command.group)
     if not isinstance(place, Place):
-        return place or replies.no_group(noun.key, noun.group)
+        return place or replies.no_group(command.key, command.group)
     group = touched(space, place).group
     now_ms = space.time_ms
-    if noun.last_id is not None and noun.last_id > group.last_id:
-        group.last_id = noun.last_id
-    time_ms = noun.time_ms
-    if noun.idle_ms is not None:
-        time_ms = now_ms - noun.idle_ms
+    if command.last_id is not None and command.last_id > group.last_id:
+        group.last_id = command.last_id
+    time_ms = command.time_ms
+    if command.idle_ms is not None:
+        time_ms = now_ms - command.idle_ms
     if time_ms is None or not 0 <= time_ms <= now_ms:
         time_ms = now_ms
-    consumer = consumer_of(space, place, noun.consumer)
+    consumer = consumer_of(space, place, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
     consumer.seen_ms = now_ms
     found: list[Reply] = []
-    messages = history.read_ids(place.channel, sorted(set(noun.ids)))
-    for id_ in noun.ids:
+    messages = history.read_ids(place.channel, sorted(set(command.ids)))
+    for id_ in command.ids:
         message = messages.get(id_)
         if message is None:
-            acknowledge(space, place.key, noun.group, [id_])
+            acknowledge(space, place.key, command.group, [id_])
             continue
         entry = group.pending.find(id_)
-        if entry is None and not noun.force:
+        if entry is None and not command.force:
             continue
-        if entry is not None and noun.min_idle_ms and now_ms - entry.time_ms < noun.min_idle_ms:
+        if entry is not None and command.min_idle_ms and now_ms - entry.time_ms < command.min_idle_ms:
             continue
         count = 1 if entry is None else entry.deliveries
-        if noun.retry_count is not None and noun.retry_count >= 0:
-            count = noun.retry_count
-        elif not noun.just_id:
+        if command.retry_count is not None and command.retry_count >= 0:
+            count = command.retry_count
+        elif not command.just_id:
             count += 1
         _give(space, place, consumer, PendingEntry(id_, time_ms, count, consumer.number))
         consumer.active_ms = now_ms
-        found.append(id_.to_bytes() if noun.just_id else replies.entry(message.copied()))
+        found.append(id_.to_bytes() if command.just_id else replies.entry(message.copied()))
     return found
 
 
-def xautoclaim(space: Keyspace, noun: XAutoClaim) -> Reply:
-    place = find_group(space, noun.key, noun.group)
+def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
+    place = find_group(space, command.key, command.group)
     if not isinstance(place, Place):
-        return place or replies.no_group(noun.key, noun.group)
+        return place or replies.no_group(command.key, command.group)
     group = touched(space, place).group
-    consumer = consumer_of(space, place, noun.consumer)
+    consumer = consumer_of(space, place, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
     now_ms = space.time_ms
     consumer.seen_ms = now_ms
-    budget = _Budget(max(noun.limit, 1), READ_GROUP_PENDING_MAX)
+    budget = _Budget(max(command.limit, 1), READ_GROUP_PENDING_MAX)
     attempts_max = min(budget.entries * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
-    attempts = list(islice(group.pending.entries(noun.start, ID_MAX), attempts_max))
+    attempts = list(islice(group.pending.entries(command.start, ID_MAX), attempts_max))
     messages = history.read_ids(place.channel, [entry.id for entry in attempts])
     found: list[Reply] = []
     deleted: list[Reply] = []
@@ -312,17 +312,17 @@ def xautoclaim(space: Keyspace, noun: XAutoClaim) -> Reply:
         at += 1
         message = messages.get(entry.id)
         if message is None:
-            acknowledge(space, place.key, noun.group, [entry.id])
+            acknowledge(space, place.key, command.group, [entry.id])
             deleted.append(entry.id.to_bytes())
             budget.take(1, 0)
             continue
-        if now_ms - entry.time_ms < noun.min_idle_ms:
+        if now_ms - entry.time_ms < command.min_idle_ms:
             continue
-        count = entry.deliveries + (not noun.just_id)
+        count = entry.deliveries + (not command.just_id)
         _give(space, place, consumer, PendingEntry(entry.id, now_ms, count, consumer.number))
         consumer.active_ms = now_ms
-        found.append(entry.id.to_bytes() if noun.just_id else replies.entry(message.copied()))
-        budget.take(1, 0 if noun.just_id else len(message.body))
+        found.append(entry.id.to_bytes() if command.just_id else replies.entry(message.copied()))
+        budget.take(1, 0 if command.just_id else len(message.body))
     next_id = ID_MIN
     if at and attempts[at - 1].id < ID_MAX:
         for entry in islice(group.pending.entries(attempts[at - 1].id.next(), ID_MAX), 1):
@@ -334,39 +334,39 @@ def xautoclaim(space: Keyspace, noun: XAutoClaim) -> Reply:
 
 
 @WORK.register
-def _xreadgroup_work(estimate: Estimate, noun: XReadGroup) -> int:
-    work, most = 0, noun.limit or READ_GROUP_PENDING_MAX
-    for name, after in zip(noun.keys, noun.after, strict=False):
+def _xreadgroup_work(estimate: Estimate, command: XReadGroup) -> int:
+    work, most = 0, command.limit or READ_GROUP_PENDING_MAX
+    for name, after in zip(command.keys, command.after, strict=False):
         stream = estimate.expect(name)
-        if after is not None or noun.claim_ms is not None:
-            work += _copy_work(estimate, stream, _candidates(stream, noun, after), most, READ_GROUP_BYTES_MAX)
+        if after is not None or command.claim_ms is not None:
+            work += _copy_work(estimate, stream, _candidates(stream, command, after), most, READ_GROUP_BYTES_MAX)
             continue
-        channel, group, coming = stream.channel, stream.groups.get(noun.group), stream.coming
+        channel, group, coming = stream.channel, stream.groups.get(command.group), stream.coming
         size = min(coming.size, most * coming.largest)
         if channel is not None and channel.length and (group is None or group.last_id < channel.last_id):
             read = 0 if group is None or group.entries_read == UNKNOWN else group.entries_read
             size += stream.size // channel.length * min(most, channel.length, max(1, channel.added - read))
         work += min(size, READ_GROUP_BYTES_MAX) // estimate.unit_bytes
         is_back = group is not None and group.pending.length and group.last_id < group.pending.last_id
-        if (is_back or coming.groups) and estimate.is_cautious and not noun.no_ack:
+        if (is_back or coming.groups) and estimate.is_cautious and not command.no_ack:
             work += most  # new entries below a pending one become pending one by one
     return work
 
 
 @GROWTH.register
-def _xreadgroup_growth(estimate: Estimate, noun: XReadGroup) -> None:
-    for name in noun.keys:
-        estimate.forecasts[name].pending += noun.limit or READ_GROUP_PENDING_MAX
+def _xreadgroup_growth(estimate: Estimate, command: XReadGroup) -> None:
+    for name in command.keys:
+        estimate.forecasts[name].pending += command.limit or READ_GROUP_PENDING_MAX
 
 
 @WORK.register
-def _claim_work(estimate: Estimate, noun: XClaim | XAutoClaim) -> int:
-    if noun.just_id:
+def _claim_work(estimate: Estimate, command: XClaim | XAutoClaim) -> int:
+    if command.just_id:
         return 0
-    stream = estimate.expect(noun.key)
-    if isinstance(noun, XClaim):
-        return _copy_work(estimate, stream, noun.ids, len(noun.ids), stream.size)
-    return _copy_work(estimate, stream, _candidates(stream, noun, None), noun.limit, READ_GROUP_BYTES_MAX)
+    stream = estimate.expect(command.key)
+    if isinstance(command, XClaim):
+        return _copy_work(estimate, stream, command.ids, len(command.ids), stream.size)
+    return _copy_work(estimate, stream, _candidates(stream, command, None), command.limit, READ_GROUP_BYTES_MAX)
 
 
 def _copy_work(estimate: Estimate, stream: Expected, ids: Sequence[MessageId], most: int, bytes_max: int) -> int:
@@ -384,56 +384,56 @@ def measure(channel: Channel | None, ids: Sequence[MessageId]) -> tuple[list[int
     return sizes, [field_count(each.body) if each and each.kind == XADD else 0 for each in entries]
 
 
-def _candidates(stream: Expected, noun: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
+def _candidates(stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
     """The ids of which the command takes some. Any entry may be idle by the time that it is applied."""
-    group, most = stream.groups.get(noun.group), noun.limit or READ_GROUP_PENDING_MAX
+    group, most = stream.groups.get(command.group), command.limit or READ_GROUP_PENDING_MAX
     if stream.channel is None or after == ID_MAX:
         return []
     if group is None:  # a write ahead may create it
         return list(Excerpt(stream.channel, ID_MIN, most, READ_GROUP_BYTES_MAX).ids()) if stream.coming.groups else []
-    if isinstance(noun, XAutoClaim):
-        most = min(most * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX) if noun.min_idle_ms else most
-        return [entry.id for entry in islice(group.pending.entries(noun.start, ID_MAX), most)]
-    if after is None and noun.claim_ms is not None:
+    if isinstance(command, XAutoClaim):
+        most = min(most * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX) if command.min_idle_ms else most
+        return [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)]
+    if after is None and command.claim_ms is not None:
         new = Excerpt(stream.channel, group.last_id, most, READ_GROUP_BYTES_MAX)
         return [*[entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)], *new.ids()]
-    if after is None or (consumer := group.consumers.get(noun.consumer)) is None or not consumer.pending:
+    if after is None or (consumer := group.consumers.get(command.consumer)) is None or not consumer.pending:
         return []
     return [entry.id for entry in islice(group.pending.entries(after.next(), ID_MAX, consumer.number), most)]
 
 
 @BOUND.register
-def _bound_xreadgroup(keyspace_of: KeyspaceOf, noun: XReadGroup, among: int) -> tuple[XReadGroup, int]:
+def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int) -> tuple[XReadGroup, int]:
     """It also loses its BLOCK. COUNT holds for each stream; with CLAIM, for all streams together."""
-    group, consumer, keys, afters, limit, _, no_ack, claim_ms = noun
+    group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
     is_new = claim_ms is None and not any(afters)
     shares = among * len(keys) if claim_ms is None else among
     most = (limits.READ_GROUP_NEW_MAX if is_new else limits.WRITE_ITEMS_MAX) // shares or 1
-    noun = _new(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
-    return (noun, 0) if is_new else _of_few_fields(keyspace_of, noun, among * len(keys))
+    command = _new(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
+    return (command, 0) if is_new else _of_few_fields(keyspace_of, command, among * len(keys))
 
 
 @BOUND.register
-def _bound_xautoclaim(keyspace_of: KeyspaceOf, noun: XAutoClaim, among: int) -> tuple[XAutoClaim, int]:
-    noun = noun._replace(limit=min(noun.limit, limits.WRITE_ITEMS_MAX // among or 1))
-    return (noun, 0) if noun.just_id else _of_few_fields(keyspace_of, noun, among)
+def _bound_xautoclaim(keyspace_of: KeyspaceOf, command: XAutoClaim, among: int) -> tuple[XAutoClaim, int]:
+    command = command._replace(limit=min(command.limit, limits.WRITE_ITEMS_MAX // among or 1))
+    return (command, 0) if command.just_id else _of_few_fields(keyspace_of, command, among)
 
 
-def _of_few_fields(keyspace_of: KeyspaceOf, noun: Any, among: int) -> tuple[Any, int]:
+def _of_few_fields(keyspace_of: KeyspaceOf, command: Any, among: int) -> tuple[Any, int]:
     """Lowers COUNT until even the widest of the entries that it may take have few enough fields."""
     estimate, looked_up = Estimate(keyspace_of), 0
-    for name, after in zip_longest(keys_of(noun), getattr(noun, "after", ())):
+    for name, after in zip_longest(keys_of(command), getattr(command, "after", ())):
         stream = estimate.expect(name)
-        _, fields = measure(stream.channel, _candidates(stream, noun, after))
+        _, fields = measure(stream.channel, _candidates(stream, command, after))
         most = _fitting(sorted(fields, reverse=True), limits.COPIED_FIELDS_MAX // among)
-        noun = noun._replace(limit=min(noun.limit, most))
+        command = command._replace(limit=min(command.limit, most))
         looked_up += len(fields)
-    return noun, looked_up
+    return command, looked_up
 
 
 @IDS_MAX.register
-def _xclaim_ids_max(space: Keyspace, noun: XClaim) -> int:
-    _, fields = measure(space.store.get(noun.key), () if noun.just_id else noun.ids[: limits.WRITE_ITEMS_MAX])
+def _xclaim_ids_max(space: Keyspace, command: XClaim) -> int:
+    _, fields = measure(space.store.get(command.key), () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX])
     return _fitting(fields, limits.COPIED_FIELDS_MAX)
 
 

@@ -36,16 +36,16 @@ class Summary(NamedTuple):
     bytes: int
 
 
-def bus_ack(space: Keyspace, noun: BusAck) -> Reply:
-    place = find_group(space, noun.key, noun.group)
+def bus_ack(space: Keyspace, command: BusAck) -> Reply:
+    place = find_group(space, command.key, command.group)
     if not isinstance(place, Place):
         return place or 0
-    count = acknowledge(space, touched(space, place).key, noun.group, noun.ids)
+    count = acknowledge(space, touched(space, place).key, command.group, command.ids)
     found = Found(place.key, place.channel)
     if _has_left_behind(found.channel):
-        _look_behind(space, found, noun.ids)
+        _look_behind(space, found, command.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
-        _drop_done(space, found, len(noun.ids) + ACK_MORE_CHUNKS if noun.ids else ACK_CHUNKS_WITHOUT_IDS)
+        _drop_done(space, found, len(command.ids) + ACK_MORE_CHUNKS if command.ids else ACK_CHUNKS_WITHOUT_IDS)
     return count
 
 

@@ -16,9 +16,9 @@ from riverbus.core.state.streams.trimming import delete, drop
 from riverbus.messages import MessageId, Reply
 
 
-def erase(space: Keyspace, noun: Erase) -> Reply:
+def erase(space: Keyspace, command: Erase) -> Reply:
     space.erased = space.index
-    return sum(_erase(space, name, noun.ids) for name in noun.channels)
+    return sum(_erase(space, name, command.ids) for name in command.channels)
 
 
 def _erase(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:

@@ -52,31 +52,31 @@ def touched(space: Keyspace, place: Place) -> Place:
 # --- XGROUP -----------------------------------------------------------------------------------------------------------
 
 
-def xgroup_create(space: Keyspace, noun: XGroupCreate) -> Reply:
-    found = find(space, noun.key)
+def xgroup_create(space: Keyspace, command: XGroupCreate) -> Reply:
+    found = find(space, command.key)
     if isinstance(found, ErrorReply):
         return found
-    if found is None and not noun.mkstream:
+    if found is None and not command.mkstream:
         return replies.NO_KEY_FOR_GROUP
-    if found is not None and noun.group in found.key.groups:
+    if found is not None and command.group in found.key.groups:
         return replies.BUSY_GROUP
     if found is not None and len(found.key.groups) >= GROUPS_PER_STREAM_MAX:
         return replies.TOO_MANY_GROUPS
-    if not space.admits(GROUP_COST + len(noun.group)):
+    if not space.admits(GROUP_COST + len(command.group)):
         return replies.OUT_OF_MEMORY
     if found is None:
-        created = create(space, noun.key, is_for_group=True)
+        created = create(space, command.key, is_for_group=True)
         if isinstance(created, ErrorReply):
             return created
         found = created
         space.changed(found.key)
     space.touch(found.key)
-    last_id = found.channel.last_id if noun.after is None else noun.after
-    read = UNKNOWN if noun.entries_read is None else noun.entries_read
-    group = Group(noun.group, last_id, read, {}, {}, 0, new_pending())
-    found.key.groups[noun.group] = group
+    last_id = found.channel.last_id if command.after is None else command.after
+    read = UNKNOWN if command.entries_read is None else command.entries_read
+    group = Group(command.group, last_id, read, {}, {}, 0, new_pending())
+    found.key.groups[command.group] = group
     space.charge_stream(found.key, group.memory)
-    space.event("t", "xgroup-create", noun.key)
+    space.event("t", "xgroup-create", command.key)
     return OK
 
 
@@ -90,52 +90,52 @@ def _place_for_xgroup(space: Keyspace, name: bytes, group_name: bytes) -> Place 
     return replies.no_group_in_key(name, group_name) if group is None else Place(*found, group)
 
 
-def xgroup_setid(space: Keyspace, noun: XGroupSetId) -> Reply:
-    place = _place_for_xgroup(space, noun.key, noun.group)
+def xgroup_setid(space: Keyspace, command: XGroupSetId) -> Reply:
+    place = _place_for_xgroup(space, command.key, command.group)
     if isinstance(place, ErrorReply):
         return place
-    group = touched(space, place).key.groups[noun.group]
-    group.last_id = place.channel.last_id if noun.after is None else noun.after
-    group.entries_read = UNKNOWN if noun.entries_read is None else noun.entries_read
-    space.event("t", "xgroup-setid", noun.key)
+    group = touched(space, place).key.groups[command.group]
+    group.last_id = place.channel.last_id if command.after is None else command.after
+    group.entries_read = UNKNOWN if command.entries_read is None else command.entries_read
+    space.event("t", "xgroup-setid", command.key)
     return OK
 
 
 @GROWTH.register
-def _group_growth(estimate: Estimate, noun: XGroupCreate | XGroupSetId) -> None:
-    estimate.forecasts[noun.key].groups += 1
+def _group_growth(estimate: Estimate, command: XGroupCreate | XGroupSetId) -> None:
+    estimate.forecasts[command.key].groups += 1
 
 
-def xgroup_destroy(space: Keyspace, noun: XGroupDestroy) -> Reply:
-    found = find(space, noun.key)
+def xgroup_destroy(space: Keyspace, command: XGroupDestroy) -> Reply:
+    found = find(space, command.key)
     if not isinstance(found, Found):
         return found or replies.NO_KEY_FOR_GROUP
-    if noun.group not in found.key.groups:
+    if command.group not in found.key.groups:
         return 0
     space.touch(found.key)
-    space.charge_stream(found.key, -found.key.groups.pop(noun.group).memory)
-    space.event("t", "xgroup-destroy", noun.key)
+    space.charge_stream(found.key, -found.key.groups.pop(command.group).memory)
+    space.event("t", "xgroup-destroy", command.key)
     return 1
 
 
-def xgroup_createconsumer(space: Keyspace, noun: XGroupCreateConsumer) -> Reply:
-    place = _place_for_xgroup(space, noun.key, noun.group)
+def xgroup_createconsumer(space: Keyspace, command: XGroupCreateConsumer) -> Reply:
+    place = _place_for_xgroup(space, command.key, command.group)
     if isinstance(place, ErrorReply):
         return place
-    if noun.consumer in place.group.consumers:
+    if command.consumer in place.group.consumers:
         return 0
-    if not space.admits(CONSUMER_COST + len(noun.consumer)):
+    if not space.admits(CONSUMER_COST + len(command.consumer)):
         return replies.OUT_OF_MEMORY
-    consumer = consumer_of(space, touched(space, place), noun.consumer)
+    consumer = consumer_of(space, touched(space, place), command.consumer)
     return consumer if isinstance(consumer, ErrorReply) else 1
 
 
-def xgroup_delconsumer(space: Keyspace, noun: XGroupDelConsumer) -> Reply:
-    place = _place_for_xgroup(space, noun.key, noun.group)
+def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
+    place = _place_for_xgroup(space, command.key, command.group)
     if isinstance(place, ErrorReply):
         return place
     group = touched(space, place).group
-    consumer = group.consumers.pop(noun.consumer, None)
+    consumer = group.consumers.pop(command.consumer, None)
     if consumer is None:
         return 0
     del group.numbers[consumer.number]
@@ -143,14 +143,14 @@ def xgroup_delconsumer(space: Keyspace, noun: XGroupDelConsumer) -> Reply:
         group.pending.remove_consumer(consumer.number)
     held = CONSUMER_COST + len(consumer.name) + PENDING_COST * consumer.pending
     space.charge_stream(place.key, -held)
-    space.event("t", "xgroup-delconsumer", noun.key)
+    space.event("t", "xgroup-delconsumer", command.key)
     return consumer.pending
 
 
 @WORK.register
-def _delconsumer_work(estimate: Estimate, noun: XGroupDelConsumer) -> int:
+def _delconsumer_work(estimate: Estimate, command: XGroupDelConsumer) -> int:
     """All pending entries of the group are searched, 256 in the time of a small write."""
-    group = estimate.expect(noun.key).groups.get(noun.group)
+    group = estimate.expect(command.key).groups.get(command.group)
     return 0 if group is None else group.pending.length // 256
 
 

@@ -108,39 +108,39 @@ def _entries(messages: Iterator[Message], room: _Room) -> list[Reply]:
     return found
 
 
-def xrange(space: Keyspace, noun: XRange, now_ms: int) -> Reply:
-    channel = _log(space, noun.channel, now_ms)
+def xrange(space: Keyspace, command: XRange, now_ms: int) -> Reply:
+    channel = _log(space, command.channel, now_ms)
     if not isinstance(channel, Channel):
         return channel or []
-    if noun.limit == 0:
+    if command.limit == 0:
         is_there = channel.is_explicit or history.visible_length(channel, _cut_ms(space, channel))
         return NULL_ARRAY if is_there else []
-    messages = _messages(channel, _cut_ms(space, channel), noun.first, noun.last, noun.limit, noun.reverse)
+    messages = _messages(channel, _cut_ms(space, channel), command.first, command.last, command.limit, command.reverse)
     try:
         return _entries(messages, _Room())
     except _TooLarge:
         return REPLY_TOO_LARGE
 
 
-def xlen(space: Keyspace, noun: XLen, now_ms: int) -> Reply:
-    channel = _log(space, noun.channel, now_ms)
+def xlen(space: Keyspace, command: XLen, now_ms: int) -> Reply:
+    channel = _log(space, command.channel, now_ms)
     if not isinstance(channel, Channel):
         return channel or 0
     return history.visible_length(channel, _cut_ms(space, channel))
 
 
-def xread(space: Keyspace, noun: XRead, now_ms: int) -> Reply:
+def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
     """Does not wait for messages. `$` stands for the last message of now, so it gives nothing."""
-    channels = [_log(space, name, now_ms) for name in noun.channels]
+    channels = [_log(space, name, now_ms) for name in command.channels]
     for channel in channels:
         if isinstance(channel, ErrorReply):
             return channel
     room = _Room()
     items: list[tuple[bytes, Reply]] = []
-    for name, channel, after in zip(noun.channels, channels, noun.after, strict=True):
+    for name, channel, after in zip(command.channels, channels, command.after, strict=True):
         if not isinstance(channel, Channel) or after is None or after == ID_MAX:
             continue
-        messages = _messages(channel, _cut_ms(space, channel), after.next(), ID_MAX, noun.limit or None, False)
+        messages = _messages(channel, _cut_ms(space, channel), after.next(), ID_MAX, command.limit or None, False)
         try:
             found = _entries(messages, room)
         except _TooLarge:
@@ -160,12 +160,12 @@ def _group_of(space: Keyspace, name: bytes, group_name: bytes, now_ms: int) -> G
     return key.groups.get(group_name) if isinstance(key, StreamKey) else replies.WRONG_TYPE
 
 
-def xpending(space: Keyspace, noun: XPending, now_ms: int) -> Steps:
-    group = _group_of(space, noun.key, noun.group, now_ms)
+def xpending(space: Keyspace, command: XPending, now_ms: int) -> Steps:
+    group = _group_of(space, command.key, command.group, now_ms)
     if not isinstance(group, Group):
-        return group or replies.no_group(noun.key, noun.group)
+        return group or replies.no_group(command.key, command.group)
     pending = group.pending
-    if noun.limit is None:
+    if command.limit is None:
         if not pending.length:
             return [0, None, None, NULL_ARRAY]
         owners = [[each.name, b"%d" % each.pending] for each in _consumers(group) if each.pending]
@@ -173,18 +173,20 @@ def xpending(space: Keyspace, noun: XPending, now_ms: int) -> Steps:
         yield 2 * len(group.consumers)
         return summary
     number = None
-    if noun.consumer is not None:
-        consumer = group.consumers.get(noun.consumer)
+    if command.consumer is not None:
+        consumer = group.consumers.get(command.consumer)
         if consumer is None or not consumer.pending:
             return []
         number = consumer.number
     if pending.length > _PAGE:
         pending = pending.frozen()
     holders = dict(group.numbers)
-    until_ms = now_ms - noun.min_idle_ms if noun.min_idle_ms else None
+    until_ms = now_ms - command.min_idle_ms if command.min_idle_ms else None
     room = _Room()
     found: list[Reply] = []
-    for entry in islice(pending.entries(noun.first or ID_MIN, noun.last or ID_MAX, number, until_ms), noun.limit):
+    for entry in islice(
+        pending.entries(command.first or ID_MIN, command.last or ID_MAX, number, until_ms), command.limit
+    ):
         owner = holders[entry.consumer].name
         try:
             room.take(ENTRY_BYTES + len(owner))
@@ -233,8 +235,8 @@ def _described(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorRepl
     return channel if is_there else replies.NO_SUCH_KEY
 
 
-def xinfo_groups(space: Keyspace, noun: XInfoGroups, now_ms: int) -> Reply:
-    channel = _described(space, noun.key, now_ms)
+def xinfo_groups(space: Keyspace, command: XInfoGroups, now_ms: int) -> Reply:
+    channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
     key = _key_of(channel)
@@ -247,14 +249,14 @@ def xinfo_groups(space: Keyspace, noun: XInfoGroups, now_ms: int) -> Reply:
     ]
 
 
-def xinfo_consumers(space: Keyspace, noun: XInfoConsumers, now_ms: int) -> Reply:
-    channel = _described(space, noun.key, now_ms)
+def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Reply:
+    channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
     key = _key_of(channel)
-    group = key.groups.get(noun.group) if key is not None else None
+    group = key.groups.get(command.group) if key is not None else None
     if group is None:
-        return replies.no_group_in_key(noun.key, noun.group)
+        return replies.no_group_in_key(command.key, command.group)
     return [
         {
             b"name": consumer.name,
@@ -266,12 +268,12 @@ def xinfo_consumers(space: Keyspace, noun: XInfoConsumers, now_ms: int) -> Reply
     ]
 
 
-def xinfo_stream(space: Keyspace, noun: XInfoStream, now_ms: int) -> Steps:
-    channel = _described(space, noun.key, now_ms)
+def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Steps:
+    channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
     try:
-        return (yield from _stream_full(space, noun, channel) if noun.full else _stream_plain(space, channel))
+        return (yield from _stream_full(space, command, channel) if command.full else _stream_plain(space, channel))
     except _TooLarge:
         return REPLY_TOO_LARGE
 
@@ -316,12 +318,12 @@ def _stream_plain(space: Keyspace, channel: Channel) -> Steps:
     return reply
 
 
-def _stream_full(space: Keyspace, noun: XInfoStream, channel: Channel) -> Steps:
+def _stream_full(space: Keyspace, command: XInfoStream, channel: Channel) -> Steps:
     reply = _stream_head(space, channel)
     key, cut_ms = _key_of(channel), _cut_ms(space, channel)
     groups = [] if key is None else [_GroupThen(group, _group_head(key, channel, group)) for group in _groups(key)]
     room = _Room()
-    limit = noun.limit or None
+    limit = command.limit or None
     entries: list[Reply] = []
     for message in _messages(channel.frozen(), cut_ms, ID_MIN, ID_MAX, limit, False):
         entries += _entries(iter((message,)), room)
@@ -378,33 +380,33 @@ class _GroupThen:
 
 
 @WORK.register
-def _xrange_work(estimate: Estimate, noun: XRange) -> int:
-    return _ranges_work(estimate, [noun])
+def _xrange_work(estimate: Estimate, command: XRange) -> int:
+    return _ranges_work(estimate, [command])
 
 
 @WORK.register
-def _xread_work(estimate: Estimate, noun: XRead) -> int:
-    starts = [(name, at) for name, at in zip(noun.channels, noun.after, strict=False) if at and at != ID_MAX]
-    return _ranges_work(estimate, [XRange(name, at.next(), ID_MAX, noun.limit, False) for name, at in starts])
+def _xread_work(estimate: Estimate, command: XRead) -> int:
+    starts = [(name, at) for name, at in zip(command.channels, command.after, strict=False) if at and at != ID_MAX]
+    return _ranges_work(estimate, [XRange(name, at.next(), ID_MAX, command.limit, False) for name, at in starts])
 
 
 @WORK.register
-def _xinfo_stream_work(estimate: Estimate, noun: XInfoStream) -> int:
-    if not noun.full:
-        return _ranges_work(estimate, [XRange(noun.key, ID_MIN, ID_MAX, 1, reverse) for reverse in (False, True)])
-    stream, most = estimate.expect(noun.key), noun.limit or TRANSACTION_WORK_MAX
+def _xinfo_stream_work(estimate: Estimate, command: XInfoStream) -> int:
+    if not command.full:
+        return _ranges_work(estimate, [XRange(command.key, ID_MIN, ID_MAX, 1, reverse) for reverse in (False, True)])
+    stream, most = estimate.expect(command.key), command.limit or TRANSACTION_WORK_MAX
     work = 2 * min(most, stream.coming.pending)  # pending entries are listed for the group, and for their consumer
     work += sum(len(group.consumers) + 2 * min(most, group.pending.length) for group in stream.groups.values())
-    return work + _ranges_work(estimate, [XRange(noun.key, ID_MIN, ID_MAX, most, False)])
+    return work + _ranges_work(estimate, [XRange(command.key, ID_MIN, ID_MAX, most, False)])
 
 
 @WORK.register
-def _xpending_work(estimate: Estimate, noun: XPending) -> int:
-    if noun.limit is None:
+def _xpending_work(estimate: Estimate, command: XPending) -> int:
+    if command.limit is None:
         return 0
-    stream, space = estimate.expect(noun.key), estimate.keyspace_of(noun.key)
-    most = min(noun.limit, TRANSACTION_WORK_MAX)
-    found = whole(xpending(space, noun._replace(key=stream.name, limit=most), max(estimate.now_ms, space.time_ms)))
+    stream, space = estimate.expect(command.key), estimate.keyspace_of(command.key)
+    most = min(command.limit, TRANSACTION_WORK_MAX)
+    found = whole(xpending(space, command._replace(key=stream.name, limit=most), max(estimate.now_ms, space.time_ms)))
     return min(most, stream.coming.pending) + (len(found) if isinstance(found, list) else 0)
 
 

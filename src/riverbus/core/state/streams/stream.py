@@ -58,42 +58,42 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False) -> Found | 
     return Found(key, channel)
 
 
-def xsetid(space: Keyspace, noun: XSetId) -> Reply:
-    if noun.max_deleted is not None and noun.last_id < noun.max_deleted:
+def xsetid(space: Keyspace, command: XSetId) -> Reply:
+    if command.max_deleted is not None and command.last_id < command.max_deleted:
         return replies.SETID_BELOW_GIVEN_DELETED
-    found = find(space, noun.key)
+    found = find(space, command.key)
     if not isinstance(found, Found):
         return found or replies.NO_SUCH_KEY
     key, channel = found
-    if noun.last_id < key.max_deleted:
+    if command.last_id < key.max_deleted:
         return replies.SETID_BELOW_DELETED
     if channel.length:
         [top] = read_range(channel, -1, ID_MIN, channel.last_id, 1, reverse=True)
-        if noun.last_id < top.id:
+        if command.last_id < top.id:
             return replies.SETID_BELOW_TOP
-        if noun.entries_added is not None and channel.length > noun.entries_added:
+        if command.entries_added is not None and channel.length > command.entries_added:
             return replies.SETID_ADDED_BELOW_LENGTH
     space.store.preserve(channel)
     space.touch(key)
-    channel.last_ms, channel.last_seq = noun.last_id
+    channel.last_ms, channel.last_seq = command.last_id
     if channel.dropped_id > channel.last_id:
-        channel.dropped_ms, channel.dropped_seq = noun.last_id
-    if noun.entries_added is not None:
-        channel.added = noun.entries_added
-    if noun.max_deleted is not None and noun.max_deleted != ID_MIN:
-        key.max_deleted = noun.max_deleted
-    space.event("t", "xsetid", noun.key)
+        channel.dropped_ms, channel.dropped_seq = command.last_id
+    if command.entries_added is not None:
+        channel.added = command.entries_added
+    if command.max_deleted is not None and command.max_deleted != ID_MIN:
+        key.max_deleted = command.max_deleted
+    space.event("t", "xsetid", command.key)
     return OK
 
 
-def xcfgset(space: Keyspace, noun: XCfgSet) -> Reply:
-    found = find(space, noun.key)
+def xcfgset(space: Keyspace, command: XCfgSet) -> Reply:
+    found = find(space, command.key)
     if not isinstance(found, Found):
         return found or replies.NO_SUCH_KEY
     producers = found.key.producers
     space.touch(found.key)
     before = producers.memory
-    duration_s = producers.duration_s if noun.idmp_duration_s is None else noun.idmp_duration_s
-    producers.configure(duration_s, producers.size if noun.idmp_max_size is None else noun.idmp_max_size)
+    duration_s = producers.duration_s if command.idmp_duration_s is None else command.idmp_duration_s
+    producers.configure(duration_s, producers.size if command.idmp_max_size is None else command.idmp_max_size)
     space.charge_stream(found.key, producers.memory - before)
     return OK

@@ -93,29 +93,29 @@ def acknowledge(space: Keyspace, key: StreamKey, group_name: bytes, ids: Sequenc
     return count
 
 
-def xtrim(space: Keyspace, noun: XTrim) -> Reply:
-    found = find(space, noun.key)
+def xtrim(space: Keyspace, command: XTrim) -> Reply:
+    found = find(space, command.key)
     if not isinstance(found, Found):
         return found or 0
-    count = trim(space, *found, noun.trim)
+    count = trim(space, *found, command.trim)
     if count:
         space.changed(found.key)
-        space.event("t", "xtrim", noun.key)
+        space.event("t", "xtrim", command.key)
     return count
 
 
-def xdel(space: Keyspace, noun: XDel) -> Reply:
-    found = find(space, noun.key)
+def xdel(space: Keyspace, command: XDel) -> Reply:
+    found = find(space, command.key)
     if not isinstance(found, Found):
         return found or 0
-    return len(delete(space, found, noun.ids))
+    return len(delete(space, found, command.ids))
 
 
-def xdelex(space: Keyspace, noun: XDelEx) -> Reply:
-    found = find(space, noun.key)
+def xdelex(space: Keyspace, command: XDelEx) -> Reply:
+    found = find(space, command.key)
     if not isinstance(found, Found):
-        return found or [-1] * len(noun.ids)
-    return delete_by_references(space, found, noun.ids, noun.references)
+        return found or [-1] * len(command.ids)
+    return delete_by_references(space, found, command.ids, command.references)
 
 
 def delete_by_references(space: Keyspace, found: Found, ids: Sequence[MessageId], references: str) -> list[int]:
@@ -143,40 +143,40 @@ def _groups(estimate: Estimate, name: bytes) -> int:
 
 
 @WORK.register
-def _delete_work(estimate: Estimate, noun: XAckDel | XDelEx) -> int:
-    return 0 if noun.references == "keepref" else len(noun.ids) * _groups(estimate, noun.key) // _ASKS
+def _delete_work(estimate: Estimate, command: XAckDel | XDelEx) -> int:
+    return 0 if command.references == "keepref" else len(command.ids) * _groups(estimate, command.key) // _ASKS
 
 
 @WORK.register
-def _bus_ack_work(estimate: Estimate, noun: BusAck) -> int:
-    chunks = len(noun.ids) + limits.ACK_MORE_CHUNKS if noun.ids else limits.ACK_CHUNKS_WITHOUT_IDS
-    return chunks * (_groups(estimate, noun.key) // _ASKS)
+def _bus_ack_work(estimate: Estimate, command: BusAck) -> int:
+    chunks = len(command.ids) + limits.ACK_MORE_CHUNKS if command.ids else limits.ACK_CHUNKS_WITHOUT_IDS
+    return chunks * (_groups(estimate, command.key) // _ASKS)
 
 
 @WORK.register
-def _trim_work(estimate: Estimate, noun: XAdd | XTrim) -> int:
+def _trim_work(estimate: Estimate, command: XAdd | XTrim) -> int:
     """A transaction is not refused for the groups, since its trims are cut down."""
-    if noun.trim is None or noun.trim.references == "keepref":
+    if command.trim is None or command.trim.references == "keepref":
         return 0
-    entries, groups = noun.trim.limit or 0, _groups(estimate, noun.key) if estimate.is_cautious else 0
+    entries, groups = command.trim.limit or 0, _groups(estimate, command.key) if estimate.is_cautious else 0
     return entries // _ASKS + entries * (groups // _ASKS)
 
 
 @IDS_MAX.register
-def _ids_max(space: Keyspace, noun: BusAck | XAckDel | XDelEx) -> int:
-    key = space.find(noun.key)
-    if not isinstance(key, StreamKey) or not key.groups or getattr(noun, "references", None) == "keepref":
+def _ids_max(space: Keyspace, command: BusAck | XAckDel | XDelEx) -> int:
+    key = space.find(command.key)
+    if not isinstance(key, StreamKey) or not key.groups or getattr(command, "references", None) == "keepref":
         return limits.WRITE_ITEMS_MAX
     return min(limits.WRITE_ITEMS_MAX, limits.GROUPS_ASKED_MAX // len(key.groups))
 
 
 @BOUND.register
-def _bound_trim(keyspace_of: KeyspaceOf, noun: XAdd | XTrim, among: int) -> tuple[XAdd | XTrim, int]:
+def _bound_trim(keyspace_of: KeyspaceOf, command: XAdd | XTrim, among: int) -> tuple[XAdd | XTrim, int]:
     """Such entries go one by one: an exact trim becomes `~` with nodes of one entry."""
-    if (trim := noun.trim) is None or trim.references == "keepref":
-        return noun, 0
+    if (trim := command.trim) is None or trim.references == "keepref":
+        return command, 0
     # With ACKED, a smaller part would end at the first entries that are kept.
-    most = _ids_max(keyspace_of(noun.key), noun) if trim.references == "delref" else limits.WRITE_ITEMS_MAX
-    limit = min(trim.limit or most, most // among or 1, limits.ADD_TRIMS_MAX if isinstance(noun, XAdd) else most)
+    most = _ids_max(keyspace_of(command.key), command) if trim.references == "delref" else limits.WRITE_ITEMS_MAX
+    limit = min(trim.limit or most, most // among or 1, limits.ADD_TRIMS_MAX if isinstance(command, XAdd) else most)
     node = min(trim.node_entries, limit) if trim.is_approximate else 1
-    return noun._replace(trim=trim._replace(is_approximate=True, node_entries=node, limit=limit)), 0
+    return command._replace(trim=trim._replace(is_approximate=True, node_entries=node, limit=limit)), 0
