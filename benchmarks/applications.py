@@ -95,7 +95,7 @@ CASES = {
 
 
 def measure(budget: Budget) -> list[Row]:
-    return [compare(case, budget) for case in CASES.values()]
+    return [compare(case, BUDGET if budget is FULL else budget) for case in CASES.values()]
 
 
 def compare(

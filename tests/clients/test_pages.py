@@ -220,4 +220,4 @@ async def test_pages_with_a_name_in_their_address_miss_nothing_without_any_code(
         assert len(found["pages"]) == 12
         for page in found["pages"]:
             assert page == {"name": page["name"], "next": count, "missed": 0, "again": page["again"]}
-            assert page["again"] < count * max(found["cuts"])
+            assert page["again"] <= count * max(found["cuts"])  # equal: cut at the end, before its first pong
