@@ -55,7 +55,7 @@ class Worker:
     def __init__(self):
         self.now = 1.0
         self.history, self.view = ListHistory(), ClusterView(1, self.shard_of)
-        self.view.levels = [LEVEL]
+        self.view.levels, self.view.level = [LEVEL], LEVEL
         self.writes, self.timers, self.members = [], [], {}
         self.submit = self.writes.append
         self.registry = Registry(self, HANDLERS)

@@ -30,7 +30,9 @@ async def test_a_node_alone_says_that_it_starts_and_then_that_it_runs(tmp_path: 
     try:
         await one.start()
         assert one.process is not None
-        assert await first_status(one) == {
+        starting = await first_status(one)
+        assert starting.pop("reasons")
+        assert starting == {
             "state": "starting",
             "version": __version__,
             "process": one.process.pid,
@@ -39,6 +41,7 @@ async def test_a_node_alone_says_that_it_starts_and_then_that_it_runs(tmp_path: 
             "peers_up": [],
             "is_founded": False,
             "ready": False,
+            "warnings": [],
         }
         assert (await one.get("/metrics"))[0] == 200
         for node in others:

@@ -17,6 +17,7 @@ class ClusterView:
     def __init__(self, shards: int, shard_of: Callable[[bytes], int]) -> None:
         self.shards = range(shards)
         self.levels = [LEVEL_MIN] * shards
+        self.level = LEVEL_MIN  # the lowest of them
         self.rules = [Rules()] * shards  # those in force
         self.users = AclState()
         self.settings: Mapping[bytes, bytes] = {}  # changed by CONFIG SET

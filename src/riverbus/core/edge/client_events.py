@@ -35,7 +35,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
     channel = session.app.prefix + said.channel.encode()
     member = session.member_of.get(channel)  # the page's user, if this is a presence channel
     user_id: int | str | None = member.decode() if member else None
-    if member and min(session.backend.view.levels) >= AT_HOME:  # nodes of the release before read only text
+    if member and session.backend.view.level >= AT_HOME:  # nodes of the release before read only text
         user_id = presence.signed_id(channel, member)
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
     if not wants(session.app, "client_event", channel):

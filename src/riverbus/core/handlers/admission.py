@@ -25,7 +25,7 @@ CHECKED = frozenset((Answered, MSet, Rename))  # without special rules, no other
 
 def admits_whole(session: Session) -> bool:
     """Do all shards admit transactions as a whole?"""
-    return min(session.backend.view.levels) >= ALL_OR_NOTHING
+    return session.backend.view.level >= ALL_OR_NOTHING
 
 
 def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:

@@ -26,7 +26,7 @@ from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.rules import NONE
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
-from riverbus.core.sessions.writing import with_node_size
+from riverbus.core.sessions.writing import needs_node_size, with_node_size
 from riverbus.core.state.keys.estimate import BOUND
 from riverbus.core.writes import ack_of
 from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
@@ -101,7 +101,9 @@ def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation |
         return None
     if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
         return None
-    transaction = commands.Transaction((), tuple([with_node_size(session, command) for command in queued]))
+    if needs_node_size(session):
+        queued = [with_node_size(session, command) for command in queued]
+    transaction = commands.Transaction((), tuple(queued))
     is_small = Publish not in map(type, queued) or new_estimate(session).add(queued)
     return Operation(shards.pop(), transaction, list(range(len(queued)))) if is_small else None
 

@@ -175,7 +175,7 @@ def flush_all(session: Session, command: FlushAll) -> Reply:
 
 def has_databases(session: Session) -> bool:
     """Can every node of the cluster tell databases apart?"""
-    return min(session.backend.view.levels) >= AT_HOME
+    return session.backend.view.level >= AT_HOME
 
 
 def flush_database(session: Session, command: FlushDatabase) -> Reply:

@@ -136,7 +136,9 @@ def _read(session: Session, command: XRead, starts: tuple[MessageId, ...], is_wo
             error = error or view
             continue
         after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
-        if Excerpt(view.channel, after, 1, 0) and not _has_expired(session, view.channel):
+        channel = view.channel
+        is_behind = after < (channel.last_ms, channel.last_seq) and Excerpt(channel, after, 1, 0)
+        if is_behind and not _has_expired(session, channel):
             tails.append((name, view, after))
     if not tails:
         return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody

@@ -33,6 +33,7 @@ class LocalState:
         """Call it after an entry that changes the view, before any session hears of that entry."""
         view, keyspace = self.view, self.machines[shard].keyspace
         view.levels[shard] = keyspace.store.level
+        view.level = min(view.levels)
         if keyspace.store.rules is not view.rules[shard]:
             view.set_rules(shard, keyspace.store.rules)
         if shard == USERS_SHARD:

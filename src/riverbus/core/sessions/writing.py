@@ -66,8 +66,7 @@ def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Se
         or owner.inflight.reads
         or backend.view.full_shards
         or backend.view.has_special_rules
-        or session.registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
-        or min(backend.view.levels) < DERIVED_NODES
+        or needs_node_size(session)
     )
     database = session.database if owner is session.pipeline else 0  # EXEC has prefixed the keys of its commands
     # A subscriber gets its own message after the reply, which therefore must not wait for another shard.
@@ -132,6 +131,12 @@ def _ack(session: Session, owner: Owner, command: Command) -> str | ErrorReply:
     return QUORUM if ack == MEMORY and owner is not session.pipeline else ack
 
 
+def needs_node_size(session: Session) -> bool:
+    """False if `with_node_size` changes nothing."""
+    is_configured = session.registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
+    return is_configured or session.backend.view.level < DERIVED_NODES
+
+
 def with_node_size(session: Session, command: Command) -> Command:
     """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
 
@@ -140,7 +145,7 @@ def with_node_size(session: Session, command: Command) -> Command:
     if not isinstance(command, (XAdd, XTrim)) or (trim := command.trim) is None:
         return command
     backend, most = session.backend, session.registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
-    if trim.is_approximate and min(backend.view.levels) < DERIVED_NODES:
+    if trim.is_approximate and backend.view.level < DERIVED_NODES:
         query = NodeEntries(command.key, most, len(command.body) if isinstance(command, XAdd) else 0)
         node = backend.query(backend.shard_of(command.key), query)
         limit = _TRIM_NODES * most if trim.limit is None and node < most else trim.limit

@@ -189,7 +189,7 @@ class ScriptBatch:
         first.conflicts += 1
         if first.conflicts >= limits.SCRIPT_TRIES:
             first.is_alone = True
-            if min(self._session.backend.view.levels) < STAMPS or first.conflicts >= 2 * limits.SCRIPT_TRIES:
+            if self._session.backend.view.level < STAMPS or first.conflicts >= 2 * limits.SCRIPT_TRIES:
                 first.error = SCRIPT_CONFLICT
         self._finish([])
 

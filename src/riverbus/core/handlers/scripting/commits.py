@@ -102,7 +102,7 @@ class Commit:
 
     def _reserve_all(self) -> None:
         """A conflict is foreseen. Empty transactions that conflict reserve the keys."""
-        if min(self._session.backend.view.levels) < STAMPS:
+        if self._session.backend.view.level < STAMPS:
             self._batch.conflicted()
             return
         names = [name for some in self._stamps.values() for name, _ in some]

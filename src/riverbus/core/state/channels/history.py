@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from riverbus import _native
 from riverbus._native import Channel
 from riverbus.commands.bounds import I64_MAX
@@ -49,7 +51,7 @@ class Stored(NamedTuple):
         return _new(Message, (self.id, self.kind, bytes(self.body)))
 
 
-class View(NamedTuple):
+class View(msgspec.Struct, frozen=True, gc=False):
     """A channel as it is read: messages of `cut_ms` and before are too old."""
 
     channel: Channel
