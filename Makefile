@@ -147,7 +147,7 @@ wheel: setup $(VENV)/.zig
 	rm -rf dist
 	PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR="$(CURDIR)/native/target" MATURIN_NO_MISSING_BUILD_BACKEND_WARNING=1 \
 		maturin build --release --locked --sdist --zig --compatibility manylinux_2_28 --out dist
-	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --no-cache --no-logo-dir \
+	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --no-cache-dir \
 		--config-settings native=false --wheel-dir dist dist/*.tar.gz
 	$(PYTEST) -m long -v tests/deploy/test_packages.py
 

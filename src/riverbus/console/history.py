@@ -131,7 +131,7 @@ def _shown(message: Message, size_max: int) -> dict[str, object]:
 
 def _times(view: View, slots: int) -> dict[str, object] | None:
     """How many messages came in each of so many equal times, about. Of a long channel some chunks are counted."""
-    channel, cut_ms = view
+    channel, cut_ms = view.channel, view.cut_ms
     chunks = (channel.chunks or [])[channel.base :]
     if len(chunks) < CHUNKS_COUNTED_MAX // 20:
         came = [(piece.ms, piece.length) for piece in pieces_from(channel, cut_ms + 1, 0)]

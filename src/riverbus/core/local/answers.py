@@ -17,7 +17,7 @@ def _subscriber_lag(
     """Assumes that messages keep coming at their past rate. At a limit of the rule, each drops the oldest one."""
     if (view := machine.view(query.channel)) is None:
         return None
-    channel, cut_ms = view
+    channel, cut_ms = view.channel, view.cut_ms
     if (unread := next(pieces_from(channel, *max(query.after.next(), (cut_ms + 1, 0))), None)) is None:
         return None
     if dropped_until(channel, cut_ms) > query.after:
