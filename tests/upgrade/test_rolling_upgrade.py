@@ -83,7 +83,7 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_fini
     load = {"count": 8, "burst": 10} if is_long else {"count": 2, "burst": 2}
     if is_long:
         need(Path(BEFORE.python))
-        old, new, refusal = BEFORE, THIS, f"level {LEVEL} is in force, and this release knows levels up to {LEVEL - 1}"
+        old, new, refusal = BEFORE, THIS, f"level {LEVEL} is in force, and this release knows levels up to 5"
 
     history = History(["c0", "c1", "c2"])
     cluster = make_cluster(tmp_path, 3, shards, CONFIG)
