@@ -29,6 +29,7 @@ STREAM_ORIGINS = 6  # from this level on, a stream remembers whether it began as
 KNOWN_GUARDS = 6  # from this level on, backups and data directories say which settings kept strangers out
 DERIVED_NODES = 7  # from this level on, a trim with `~` derives the size of a node from the stream
 STAMPS = 7  # from this level on, stamps validate a script, and a conflict reserves its keys
+DISTINCT_SOCKETS = 7  # from this level on, a resume position lists each socket once
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

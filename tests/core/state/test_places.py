@@ -164,3 +164,10 @@ def test_a_snapshot_has_the_places_of_when_it_began(
         copy.do(noun)
     assert seen(copy) == seen(shard)
     assert copy.machine.running_hash == shard.machine.running_hash
+
+
+def test_two_connections_that_retry_in_turn_push_out_no_earlier_socket(shard: Shard) -> None:
+    for socket in (b"1", *(b"2", b"3") * PAGE_SOCKETS_MAX):
+        place = opened(shard, b"p", socket)
+    repeated = (b"2", b"3") * (PAGE_SOCKETS_MAX // 2)  # old logs keep their results
+    assert place.sockets == ((b"1", b"2", b"3") if shard.machine.level >= 7 else repeated)

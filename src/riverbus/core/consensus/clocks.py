@@ -113,9 +113,9 @@ class Clocks:
         if self._times[shard] is None:
             now, nodes = self._timers.now, len(self._members.voters)
             # Any of these clocks may be the middle one once all are heard. Take the lowest that is not behind the time
-            # that the state has seen already.
+            # that any shard has seen already.
             possible = offsets[max(0, (nodes - 1) // 2 - (nodes - len(offsets))) : nodes // 2 + 1]
-            seen = replica.machine.time_ms - CLOCK_LEADER_APART_MS_MAX - now * 1000
+            seen = max(each.replica.machine.time_ms for each in self._shards) - CLOCK_LEADER_APART_MS_MAX - now * 1000
             offset = next((offset for offset in possible if offset >= seen), possible[-1])
             ms = offset + now * 1000
             if replica.machine.awaits_tear:

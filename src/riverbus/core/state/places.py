@@ -28,7 +28,7 @@ class PagePlaces:
         self.opened = 0
         self.memory = 0
 
-    def open(self, command: PageOpen, time_ms: int) -> PagePlace | None:
+    def open(self, command: PageOpen, time_ms: int, is_distinct: bool = True) -> PagePlace | None:
         """Notes that a page has connected. It may have been taken for lost with its node, or be reported twice."""
         self._forget_old(time_ms)
         known = self.places.get(command.page)
@@ -37,7 +37,8 @@ class PagePlaces:
         digests: tuple[int, ...] | None = ()
         if known is not None:
             if known.sockets[-1] != command.socket:
-                sockets = (*known.sockets[1 - PAGE_SOCKETS_MAX :], command.socket)
+                earlier = [each for each in known.sockets if each != command.socket or not is_distinct]
+                sockets = (*earlier[1 - PAGE_SOCKETS_MAX :], command.socket)
             elif known.origin:
                 return known
             else:

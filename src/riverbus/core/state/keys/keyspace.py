@@ -40,7 +40,7 @@ from riverbus.commands import (
     split_name,
 )
 from riverbus.core.access.replicated import AclState
-from riverbus.core.levels import ALL_OR_NOTHING, AT_HOME, STAMPS
+from riverbus.core.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS
 from riverbus.core.results import Event
 from riverbus.core.roster import Roster
 from riverbus.core.slots import PARTITIONS
@@ -415,7 +415,7 @@ class Keyspace:
         return 1
 
     def open_page(self, command: PageOpen) -> Reply:
-        place = self.pages.open(command, self.time_ms)
+        place = self.pages.open(command, self.time_ms, self.level >= DISTINCT_SOCKETS)
         self.recount()
         return place
 
