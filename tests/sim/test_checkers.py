@@ -199,3 +199,14 @@ def test_a_replica_that_differs_is_found() -> None:
     (violation,) = check_hashes([*same, HashAt(2, 1, 5, "other")])
     assert violation.rule == "C12"
     assert "node 2" in violation.text
+
+
+@pytest.mark.parametrize(
+    ("pattern", "taken_by_twin", "broken"), [("c*", 10, set()), (None, 10, {"C7"}), ("c*", 8, {"C22"})]
+)
+def test_a_gap_of_a_pattern_is_not_where_a_twin_resumes(pattern, taken_by_twin, broken) -> None:
+    events = clean_history()
+    events += [Event(6, 6, f"d{TWIN}1", "deliver", "c", value=at) for at in range(taken_by_twin)]
+    events.append(Event(7, 7, f"d{TWIN}2", "gap", "c", value=pattern, id=id_at(2), after=ID_MIN))
+    events += [Event(8, 8, f"d{TWIN}2", "deliver", "c", value=at) for at in range(10, COUNT)]
+    assert rules_broken(events) == broken

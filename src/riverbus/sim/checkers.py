@@ -27,7 +27,7 @@ Operation = Literal[
     "subscribe",  # a session's position: what is delivered next is the first message after `id`. Without an id it goes
     # on after what it got last, or after something earlier
     "deliver",  # one message to a session, in the order received
-    "gap",  # the session was told that messages in (after, id] are gone
+    "gap",  # the session was told that messages in (after, id] are gone; `value` is set if that concerns a pattern
 ]
 Result = Literal["ok", "fail", "info"]  # fail: surely without effect; info: not known
 
@@ -382,7 +382,9 @@ def _skips(history: ChannelHistory) -> Iterator[Skip]:
             if operation == "subscribe":
                 position, is_first = id_ or position, True
             elif operation == "gap":
-                position = max(position or ID_MIN, id_ or ID_MIN)
+                # A pattern's gap may be another shard's, so it does not show where a twin has left this channel.
+                if position is not None or event.value is None or TWIN not in session:
+                    position = max(position or ID_MIN, id_ or ID_MIN)
             elif id_ is not None:
                 if position is not None and id_ > position:
                     missing = ranks[id_] - bisect_right(history.order, position)

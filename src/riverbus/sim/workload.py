@@ -205,8 +205,8 @@ class Listener(Reconnecting):
             return
         *_, channel, payload = reply
         if channel == GAP_CHANNEL:
-            _, after, until = payload.rsplit(b" ", 2)
-            self._on_gap(parse_id(after), parse_id(until))
+            name, after, until = payload.rsplit(b" ", 2)
+            self._on_gap(parse_id(after), parse_id(until), name.decode() if name.endswith(b"*") else None)
         else:
             self._on_message(payload, None)
 
@@ -215,9 +215,9 @@ class Listener(Reconnecting):
         self.last_value = value_of(payload)
         self._record("deliver", self.last_value, id_, None)
 
-    def _on_gap(self, after: MessageId, until: MessageId) -> None:
+    def _on_gap(self, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
         self.world.on_gap(self.channel, until)
-        self._record("gap", None, until, after)
+        self._record("gap", pattern, until, after)
 
     def _session(self) -> str:
         return f"{self.name}/{self.connections}"
