@@ -158,7 +158,7 @@ def test_a_row_is_written_only_if_its_node_says_something_new() -> None:
 def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to_install(noun: NamedTuple) -> None:
     machine = StateMachine(Rules())
     with pytest.raises(
-        UnknownEntry, match="level 9 is in force, and this release knows levels up to 7: install"
+        UnknownEntry, match="level 9 is in force, and this release knows levels up to 8: install"
     ) as caught:
         machine.apply(1, entry_of(1, noun))
     assert isinstance(noun, LevelSet) or "install Riverbus 0.9" in str(caught.value)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 # The first release that knows each level:
-RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2", 7: "0.2"}
+RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2", 7: "0.2", 8: "0.2"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
@@ -30,6 +30,7 @@ KNOWN_GUARDS = 6  # from this level on, backups and data directories say which s
 DERIVED_NODES = 7  # from this level on, a trim with `~` derives the size of a node from the stream
 STAMPS = 7  # from this level on, stamps validate a script, and a conflict reserves its keys
 DISTINCT_SOCKETS = 7  # from this level on, a resume position lists each socket once
+COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -176,5 +176,5 @@ def as_version_1(framed: bytes, machine: StateMachine) -> bytes:
 def test_a_snapshot_of_a_newer_level_is_refused_and_says_so() -> None:
     machine = StateMachine(Rules())
     machine.keyspace.level = 9
-    with pytest.raises(DamagedSnapshot, match="level 9 is in force, and this release knows levels up to 7: install"):
+    with pytest.raises(DamagedSnapshot, match="level 9 is in force, and this release knows levels up to 8: install"):
         restore(slices_of(machine))
