@@ -6,6 +6,7 @@ use pyo3::exceptions::{PyBufferError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
 
+use super::doubles::format_double;
 use super::CRLF;
 use crate::nouns::Id;
 use crate::payloads::{damaged, items, length_of, LENGTH_BYTES};
@@ -195,12 +196,13 @@ impl<'a, 'py> Output<'a, 'py> {
         self.buffer.extend_from_slice(format!(":{value}\r\n").repeat(times).as_bytes());
     }
 
-    /// The shortest digits that read back the same; a whole number has no point.
     fn double(&mut self, value: &Value<'py>) -> PyResult<()> {
-        let number: f64 = value.extract()?;
-        let is_whole = number.fract() == 0.0 && number.abs() < 2f64.powi(53);
-        let text = if is_whole { (number as i64).to_string() } else { value.to_string() };
-        self.either(format!("${}\r\n{text}\r\n", text.len()).as_bytes(), format!(",{text}\r\n").as_bytes())
+        let text = format_double(value.extract()?);
+        match self.encoder.is_resp3 {
+            true => [b",", text.as_bytes(), CRLF].iter().for_each(|part| self.buffer.extend_from_slice(part)),
+            false => self.string(b'$', [text.as_bytes()]),
+        }
+        Ok(())
     }
 
     fn verbatim(&mut self, text: &Value<'py>) -> PyResult<()> {

@@ -12,6 +12,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PySequence, PyTuple, PyType};
 
+use super::doubles::parse_score;
 use super::number;
 use crate::ids::{parse_id, Ids};
 use crate::nouns::{message_id, noun};
@@ -24,6 +25,7 @@ type Value<'py> = Bound<'py, PyAny>;
 enum Part {
     Option,
     OptionsThrough(&'static str),
+    Flags,
     Key,
     Keys,
     CountedKeys,
@@ -33,6 +35,7 @@ enum Part {
     Values,
     Fields,
     Ids,
+    Scored,
 }
 
 fn part_of(word: &str) -> PyResult<Part> {
@@ -40,6 +43,7 @@ fn part_of(word: &str) -> PyResult<Part> {
         "_" => Part::Option,
         "..*" => Part::OptionsThrough("*"),
         "..STREAMS" => Part::OptionsThrough("STREAMS"),
+        "flags" => Part::Flags,
         "key" => Part::Key,
         "keys" => Part::Keys,
         "numkeys" => Part::CountedKeys,
@@ -49,6 +53,7 @@ fn part_of(word: &str) -> PyResult<Part> {
         "values" => Part::Values,
         "fields" => Part::Fields,
         "ids" => Part::Ids,
+        "scored" => Part::Scored,
         _ => return Err(PyValueError::new_err(format!("{word} is no part of a layout"))),
     })
 }
@@ -88,6 +93,11 @@ impl Parts {
                 Part::OptionsThrough(last) => {
                     1 + rest.iter().position(|arg| arg.eq_ignore_ascii_case(last.as_bytes()))?
                 }
+                Part::Flags => rest.iter().take_while(|arg| arg.first().is_some_and(u8::is_ascii_alphabetic)).count(),
+                Part::Scored => {
+                    self.options[0] = u8::from(rest.len() > 2); // some options allow only one pair
+                    (rest.len() % 2 == 0).then_some(rest.len())?
+                }
                 Part::CountedKeys => {
                     let (count, []) = number(rest.first()?)? else { return None };
                     at += 1;
@@ -100,7 +110,7 @@ impl Parts {
             let taken = args[at..].get(..count)?;
             at += count;
             let is_valid = match part {
-                Part::Option | Part::OptionsThrough(_) => {
+                Part::Option | Part::OptionsThrough(_) | Part::Flags => {
                     self.add_options(taken, limits)?;
                     continue;
                 }
@@ -113,6 +123,10 @@ impl Parts {
                     count > 0 && count % 2 == 0 && size <= limits.value_bytes
                 }
                 Part::Ids => are_ids(taken),
+                Part::Scored => {
+                    let size: usize = taken.iter().map(|arg| arg.len()).sum();
+                    count > 0 && size <= limits.value_bytes && scored(taken).all(|(score, _)| score.is_some())
+                }
                 Part::Offsets | Part::Values => true,
             };
             is_valid.then(|| self.data.push((part, at - count..at)))?;
@@ -159,6 +173,7 @@ impl Parts {
         Ok(match part {
             Part::Key | Part::Value | Part::Fields => PyBytes::new(py, self.bytes(args, at)?).into_any(),
             Part::Ids => Bound::new(py, Ids(ids.collect()))?.into_any(),
+            Part::Scored => PyTuple::new(py, scored(taken))?.into_any(),
             Part::Offsets => {
                 PyTuple::new(py, ids.map(|id| message_id(py, id)).collect::<PyResult<Vec<_>>>()?)?.into_any()
             }
@@ -169,6 +184,10 @@ impl Parts {
     fn values<'py>(&mut self, py: Python<'py>, args: &[&[u8]]) -> PyResult<Vec<Value<'py>>> {
         (0..self.data.len()).map(|at| self.value(py, args, at)).collect()
     }
+}
+
+fn scored<'a>(args: &'a [&[u8]]) -> impl ExactSizeIterator<Item = (Option<f64>, &'a [u8])> {
+    args.chunks_exact(2).map(|pair| (parse_score(pair[0]), pair[1]))
 }
 
 fn are_distinct(keys: &[&[u8]]) -> bool {

@@ -211,3 +211,10 @@ def test_entries_are_written_as_each_alone(drawn: list[tuple[MessageId, list[Any
             alone.append([first.plus(at).to_bytes(), fields])
     for encoder in (Resp2Encoder(), Resp3Encoder()):
         assert encoder.encode(Entries(tuple(runs))) == encoder.encode(alone)
+
+
+def test_doubles_are_written_as_redis_writes_them():
+    texts = b"""0 -0 0.1 0.000001 1e-7 0.001234567 1.234567e-4 1700000000.123456 1.7000000001234567e+9
+        4611686018427387904 9223372036854776000 1e+19 -1.5e+300 5e-324 inf nan"""
+    for text in texts.split():
+        assert Resp3Encoder().encode(float(text)) == b",%b\r\n" % text

@@ -23,10 +23,12 @@ class CommandRow:
         key, value      one argument; `key` is also a channel, a group or a consumer
         keys, values    all remaining arguments, as a tuple
         fields, ids     all remaining arguments, as the body of an entry or as `Ids`
+        scored          all remaining arguments, as a tuple of (score, member)
         numkeys         a count, and that many keys
         streams         the first half of the remaining arguments
         offsets         the second half, if all are complete ids
         _               one option
+        flags           options, as long as they begin with a letter
         ..*, ..STREAMS  options, up to and including that word
     """
 
