@@ -13,6 +13,10 @@ _GROUPS = {
     "server": "Server",
     "generic": "Keys",
     "string": "Strings",
+    "hash": "Hashes",
+    "set": "Sets",
+    "sorted-set": "Sorted sets",
+    "list": "Lists",
     "stream": "Streams and consumer groups",
     "pubsub": "Pub/sub",
     "transactions": "Transactions",
@@ -25,8 +29,8 @@ _HEAD = """# Redis commands
 Riverbus answers these commands as Redis 7.2 does, in RESP2 and RESP3, with its error texts. If the column "since" names
 a newer version, it is as in that one. See also the [differences from Redis](differences-from-redis.md).
 
-Other commands do not exist: `ERR unknown command`. There are no lists, sets, sorted sets, hashes, bitmaps,
-HyperLogLogs, geo indexes and functions. [The tests of Redis clients](#tests-of-redis-clients) show what that means for
+Other commands do not exist: `ERR unknown command`. There is no set algebra, and there are no bitmaps,
+HyperLogLogs, geo indexes or functions. [The tests of Redis clients](#tests-of-redis-clients) show what that means for
 libraries.
 """
 _SUITES = """

@@ -160,6 +160,7 @@ def test_trimming_by_nodes_uses_the_setting_of_the_node(node: FakeNode, client: 
     assert client.do(ConfigGet((b"stream-*",)))[:2] == [b"stream-node-max-entries", b"2"]
     assert error_text(client.do(ConfigSet(((b"no", b"1"),)))).startswith("ERR Unknown option or number of arguments")
     assert "can't set immutable config" in error_text(client.do(ConfigSet(((b"databases", b"1"),))))
+    assert "not support eviction" in error_text(client.do(ConfigSet(((b"maxmemory-policy", b"allkeys-lru"),))))
     assert "duplicate parameter" in error_text(client.do(ConfigSet(((b"stream-node-max-entries", b"1"),) * 2)))
 
 

@@ -15,7 +15,7 @@ import redis
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from riverbus.core.access.redis_names import ABSENT
+from riverbus.commands.unsupported import ABSENT
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode
 from tests.kit.redis_server import redis_server
@@ -93,7 +93,7 @@ KEY_PROBES = (
     ("SETEX", "a", "1", "1"),
 )
 KEY_RULES = ("~*", "~a", "~b", "~c*", "%R~a", "%W~a", "%RW~b", "%R~*", "%Q~a", "%~a", "allkeys", "resetkeys")
-ABSENT_HERE = ("lpush", "script", "script|debug")
+ABSENT_HERE = ("pfadd", "script", "script|debug")
 CHANNEL_RULES = ("&*", "&a", "&c*", "&c1", "allchannels", "resetchannels")
 PASSWORDS = (">x", ">y", "<x", "<z", "nopass", "resetpass", "#" + "a" * 64, "!" + "a" * 64, "#abc")
 GRANTS = st.one_of(

@@ -206,7 +206,8 @@ def test_the_cases_above_cover_the_table() -> None:
         ("CLIENT SETINFO lib-ver 'a b'", "ERR lib-ver cannot contain spaces, newlines or special characters."),
         ("XREAD STREAMS a b 0",
          "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."),
-        ("LPUSH a b", "ERR unknown command 'LPUSH', with args beginning with: 'a' 'b' "),
+        ("SUNION a b",
+         "ERR unknown command 'SUNION', with args beginning with: 'a' 'b' (Riverbus does not support set algebra)"),
         ("PUBLISH __riverbus__:gap x", "ERR channels that begin with __riverbus__: are the bus's own"),
         ("BUS.SUBSCRIBE c FROM 5", "ERR syntax error"),
         ("BUS.SUBSCRIBE c SINCE", "ERR syntax error"),
@@ -219,8 +220,9 @@ def test_errors_that_are_ours_or_newer(line: str, text: str) -> None:
 
 
 def test_a_script_is_told_which_command_is_unknown() -> None:
-    text = "ERR Unknown Redis command called from script: 'hset', with args beginning with: 'k' 'a' 'b'"
-    assert command_in_script([b"hset", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
+    text = "ERR Unknown Redis command called from script: 'pfadd', with args beginning with: 'k' 'a' 'b'"
+    text += " (Riverbus does not support HyperLogLog)"
+    assert command_in_script([b"pfadd", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
 
 
 def test_what_is_too_large_is_refused_alone() -> None:

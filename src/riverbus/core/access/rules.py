@@ -18,7 +18,7 @@ from itertools import starmap
 from typing import Protocol
 
 from riverbus.commands import ACL_CATEGORIES, READ, WRITE
-from riverbus.core.access.redis_names import ABSENT
+from riverbus.commands.unsupported import ABSENT
 from riverbus.limits import ACL_NAME_BYTES_MAX, ACL_USER_BYTES_MAX
 
 _HASH_DIGITS = 64

@@ -83,7 +83,8 @@ def config_set(session: Session, command: ConfigSet) -> Reply:
         if name in registry.settings.shown:
             changes.append((name, text))
         elif text.lower() != known[name]:  # applications set what they rely on, such as `noeviction`
-            return _failed(name, "can't set immutable config")
+            hint = " (Riverbus does not support eviction)" if name == "maxmemory-policy" else ""
+            return _failed(name, f"can't set immutable config{hint}")
     if not changes:
         return OK
     for name, text in changes:

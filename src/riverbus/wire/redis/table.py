@@ -12,6 +12,7 @@ from typing import NamedTuple
 from riverbus import commands
 from riverbus._native import Templates
 from riverbus.commands import FACTS, Answered, Command, Order
+from riverbus.commands.unsupported import FEATURES
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis import introspection
@@ -111,13 +112,16 @@ def may_be_shown(args: list[bytes], command: Command) -> bool:
 
 
 def _beginning_of(args: list[bytes]) -> str:
-    """The beginning of an unknown command, as Redis shows it."""
+    """The beginning of an unknown command, as Redis shows it, and the missing feature if Redis has the command."""
     beginning = ""
     for arg in args[1:]:
         if len(beginning) >= _UNKNOWN_ARGS_BYTES_MAX:
             break
         beginning += f"'{text_of(arg, _UNKNOWN_ARGS_BYTES_MAX - len(beginning))}' "
-    return f"'{text_of(args[0])}', with args beginning with: {beginning}"
+    name = text_of(args[0])
+    if feature := FEATURES.get(name.lower()):
+        beginning += f"(Riverbus does not support {feature})"
+    return f"'{name}', with args beginning with: {beginning}"
 
 
 _TABLE: list[CommandRow] = [
