@@ -47,6 +47,7 @@ class Write(msgspec.Struct, eq=False):
     plain_count: int = 0  # if all commands are known to be plain: their `count_of`; and `size` is their `size_of`
     size: int = 0
     shards: Sequence[int] | None = None  # of each command. None: that of its first key
+    grace_s: float = 0.0  # once it is sent, its outcome is awaited for this long after the deadline
 
     results: Sequence[Result] = ()
     may_have_errors: bool = False

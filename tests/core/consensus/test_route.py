@@ -432,3 +432,26 @@ def test_a_full_leader_takes_the_commands_of_a_pipeline_that_free_space() -> Non
         route.on_rejected(take(route)[0], DiskFull.code, "full")
     Log(route).apply(take(route)[1])
     assert (list(map(type, waiter.outcomes)), route.pending_bytes) == ([DiskFull, int], 0)
+
+
+@pytest.mark.parametrize("fate", ["committed", "lost with its leader", "never heard of"])
+def test_a_write_with_a_grace_period_outlasts_the_others_of_its_batch(fate):
+    route, patient = new_route(), Waiter()
+    log, before = Log(route), submit(route)
+    route.submit(Write([Del((b"k",))], patient.done, patient, grace_s=5), 1.0)
+    behind = submit(route)
+    _, batch = take(route)
+    route.on_tick(1.0, None)
+    route.invariants()
+    assert patient.outcomes == []
+    if fate == "committed":
+        log.apply(batch)
+    elif fate == "lost with its leader":
+        log.apply(term=NEXT_LEADER[1])
+        log.apply(take(route, NEXT_LEADER)[1], term=NEXT_LEADER[1])
+        assert log.machine.retained_messages == 0
+    route.on_tick(6.0, None)
+    [outcome] = patient.outcomes
+    assert isinstance(outcome, OutcomeUnknown) if fate == "never heard of" else outcome == 0
+    assert [*map(type, before.outcomes + behind.outcomes)] == [OutcomeUnknown] * 2
+    assert route.pending_bytes == 0

@@ -78,6 +78,9 @@ class _Batch(msgspec.Struct, eq=False):
     writes: list[Write] = []
     commands: list[Command] = []  # of all these
 
+    def unanswered(self) -> list[Write]:
+        return [write for write in self.writes if not write.is_final]
+
 
 class Route:
     """`next_seq` gives numbers for batches, which rise over all routes of the node."""
@@ -285,7 +288,7 @@ class Route:
             # Only the last batch can be sent again in parts: any other would be overtaken.
             if seq == self._last_seq and _is_mixed(batch.commands):
                 self._land(seq)
-                self._queue.extendleft(reversed(batch.writes))
+                self._queue.extendleft(reversed(batch.unanswered()))
                 return
         self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
@@ -326,7 +329,7 @@ class Route:
         """What is flying is lost: the next leader gets it, before all that waits."""
         for seq in [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]:
             self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
-        lost = [write for batch in self._flying.values() for write in batch.writes]
+        lost = [write for batch in self._flying.values() for write in batch.unanswered()]
         self._queue.extendleft(reversed(lost))
         self._flying.clear()
         self._at_index.clear()
@@ -360,12 +363,29 @@ class Route:
             if batch.is_refused:
                 self._fail(batch.seq, fault)
                 continue
-            self.unknown_outcomes += 1
-            self._fail(batch.seq, OutcomeUnknown("not confirmed in time: the message may or may not be accepted"))
+            self._time_out(batch, now)
+
+    def _time_out(self, batch: _Batch, now: float) -> None:
+        """The batch stays in flight while a write has a grace period. Placeholders take the results of the others."""
+        error = OutcomeUnknown("not confirmed in time: the message may or may not be accepted")
+        late = [write for write in batch.unanswered() if not write.grace_s or write.deadline + write.grace_s <= now]
+        self.unknown_outcomes += bool(late)
+        if len(late) == len(batch.unanswered()):
+            self._fail(batch.seq, error)
+            return
+        placeholders = {write: Write(write.commands, lambda _: None, is_final=True, deadline=now) for write in late}
+        batch.writes = [placeholders.get(write, write) for write in batch.writes]
+        for write in late:
+            batch.charge_bytes -= write.charge_bytes
+            self.flying_bytes -= write.charge_bytes
+            self._fail_write(write, error)
+        self._flying_work -= batch.extra_work  # later writes don't wait for it
+        batch.extra_work = 0
+        batch.deadline = min(write.deadline + write.grace_s for write in batch.unanswered())
 
     def _fail(self, seq: int, error: BusError) -> None:
         if (batch := self._land(seq)) is not None:
-            for write in batch.writes:
+            for write in batch.unanswered():
                 self._fail_write(write, error)
 
     def _fail_write(self, write: Write, error: BusError) -> None:
