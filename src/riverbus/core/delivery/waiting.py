@@ -37,13 +37,17 @@ class BlockedRead(ABC):
 
     __slots__ = ("channels",)
     channels: tuple[bytes, ...]
-    group: bytes | None = None  # None: it takes nothing away from other waiters
+    group: bytes | str | None = None  # a consumer group, or the type that it pops. None: it takes nothing from others
     is_blocked = True  # a client waits for the answer
     is_asking = False  # it has a write under way, which will see the change
 
     @abstractmethod
     def wake(self, shared: dict[Hashable, Reply]) -> None:
         """Answers and leaves the queue, or goes on waiting. `shared` caches replies for those woken with it."""
+
+    def supply(self, key: bytes, arrived: int) -> int:
+        """How many waiters of its group may get something from the key, to which so many messages have come."""
+        return arrived
 
 
 class BlockedReads:
@@ -94,12 +98,12 @@ class BlockedReads:
             self.woken[key] = None
             reads = self.waiting.get(key, {})
             shared: dict[Hashable, Reply] = {}
-            left: dict[bytes, int] = {}  # by group: messages that no waiter was woken for
+            left: dict[bytes | str, int] = {}  # by group: messages that no waiter was woken for
             for read in list(reads):
                 if read not in reads or read.is_asking:
                     continue
                 if (group := read.group) is not None:
-                    left[group] = left.get(group, count) - 1
+                    left[group] = (left[group] if group in left else read.supply(key, count)) - 1
                     if left[group] < 0:
                         continue
                 read.wake(shared)
@@ -112,7 +116,7 @@ class BlockedReads:
 
     def group_keys(self) -> int:
         """Keys for which some group's consumer waits."""
-        return sum(any(read.group is not None for read in reads) for reads in self.waiting.values())
+        return sum(any(type(read.group) is bytes for read in reads) for reads in self.waiting.values())
 
     def invariants(self) -> None:
         assert all(self.waiting.values())

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Order
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.delivery.waiting import BlockedRead
-from riverbus.messages import NULL_ARRAY, Reply
+from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.ports import Cancellable
     from riverbus.core.sessions.session import Session
+
+RETRY_S = 0.1  # after an error that is known to have changed nothing
 
 
 class BlockingCommand(BlockedRead):
@@ -48,3 +51,71 @@ class BlockingCommand(BlockedRead):
             session.registry.blocked.remove(self)
             if self._timer is not None:
                 self._timer.cancel()
+
+
+class BlockingWrite(BlockingCommand):
+    """Takes what it waits for, so each attempt is a write. It keeps its place if another node's client was faster.
+
+    An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
+    """
+
+    __slots__ = ("_last_reply", "group", "is_asking")
+
+    def __init__(self, session: Session, keys: tuple[bytes, ...], group: bytes | str, timeout_ms: int | None) -> None:
+        BlockingCommand.__init__(self, session, keys, Order.WRITE, timeout_ms)
+        # Replaces an empty result, once the command may wait no longer.
+        self._last_reply: Reply | None = NULL_ARRAY if timeout_ms is None else None
+        self.group = group
+        self.is_asking = False
+
+    @abstractmethod
+    def ask(self) -> None:
+        """Makes an attempt. `is_asking` is true until its result is known."""
+
+    def wake(self, shared: object = None) -> None:
+        if self._session.blocked_read is self and not self.is_asking:  # a retry's timer may outlive the command
+            self.ask()
+
+    def unblock(self, reply: Reply = NULL_ARRAY) -> None:
+        self._last_reply = reply
+        if not self.is_asking:
+            self._end(reply)
+
+    def give_up(self) -> None:
+        super().give_up()
+        if self.is_asking:
+            self._pass_on()
+
+    def _on_error(self, error: BusError, may_retry: bool) -> None:
+        self.is_asking = False
+        session = self._session
+        if session.is_closed:
+            self._pass_on()
+        elif session.blocked_read is None or not may_retry:
+            self._end(error_reply(error))
+        elif self._last_reply is not None:
+            self._end(self._last_reply)
+        else:
+            session.backend.schedule(session.backend.time() + RETRY_S, self._retry)
+
+    def _retry(self) -> None:
+        if self._session.is_closed:
+            self._pass_on()
+        else:
+            self.wake()
+
+    def _end(self, reply: Reply) -> None:
+        if self._session.blocked_read is self:
+            self.give_up()
+            if type(reply) is ErrorReply or self._last_reply is reply:
+                self._pass_on()
+        self._pending.resolve(reply)
+
+    def _pass_on(self) -> None:
+        """There may be something that this command has not taken: wakes the first waiter in line."""
+        registry = self._session.registry
+        for key in self.channels:
+            if self.supply(key, 1) > 0:
+                registry.blocked.on_run(key)
+        if registry.blocked.woken:
+            registry.ask_for_turn()

@@ -13,21 +13,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import Order, XInfoGroups, XReadGroup
-from riverbus.core.delivery.outbox import error_reply
-from riverbus.core.handlers.blocking import BlockingCommand
+from riverbus.commands import XInfoGroups, XReadGroup
+from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.steps import NOTHING
 from riverbus.core.writes import Write, first_error
 from riverbus.limits import QUANTUM_US
-from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
+from riverbus.messages import NULL_ARRAY, BusError, MessageId, OutcomeUnknown, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
-
-_ASK_AGAIN_S = 0.1
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:
@@ -38,24 +35,16 @@ def xreadgroup(session: Session, command: XReadGroup) -> Reply:
     return NOTHING
 
 
-class GroupRead(BlockingCommand):
+class GroupRead(BlockingWrite):
     """An XREADGROUP that may wait, or that is of several shards."""
 
-    __slots__ = ("_command", "_is_over", "_last_ids", "_parts", "group", "is_asking")
+    __slots__ = ("_command", "_last_ids", "_parts")
 
     def __init__(self, session: Session, command: XReadGroup, parts: dict[int, XReadGroup]) -> None:
-        BlockingCommand.__init__(self, session, command.keys, Order.WRITE, command.block_ms)
+        BlockingWrite.__init__(self, session, command.keys, command.group, command.block_ms)
         self._command = command
         self._parts = parts
         self._last_ids: list[MessageId] | None = None  # of its streams, when it last asked several shards
-        # Replaces an empty answer, once the read may wait no longer.
-        self._is_over: Reply | None = NULL_ARRAY if command.block_ms is None else None
-        self.group = command.group
-        self.is_asking = False
-
-    def wake(self, shared: object = None) -> None:
-        if self._session.blocked_read is self and not self.is_asking:  # a retry's timer may outlive the read
-            self.ask()
 
     def ask(self) -> None:
         self.is_asking = True
@@ -70,7 +59,7 @@ class GroupRead(BlockingCommand):
 
     def _on_read_index(self, error: BusError | None) -> None:
         if error is not None:
-            self._on_error(error)
+            self._on_error(error, may_retry=True)
         elif (wrong := self._without_group()) is not None:
             self._submit(by_shard(self._session, wrong))  # the answer to this says what is wrong
         else:
@@ -95,56 +84,17 @@ class GroupRead(BlockingCommand):
         session, results = self._session, write.results
         reply = results[0] if len(results) == 1 else first_error(results) or put_together(self._command, [*results])
         if isinstance(reply, BusError):
-            self._on_error(reply)
+            self._on_error(reply, may_retry=not isinstance(reply, OutcomeUnknown))
             return
         self.is_asking = False
         if session.is_closed:
             return
         if reply is not NULL_ARRAY:
             self._end(reply)
-        elif self._is_over is not None:
-            self._end(self._is_over)
+        elif self._last_reply is not None:
+            self._end(self._last_reply)
         else:
             if session.blocked_read is None:
                 self.block()
             if self._last_ids is not None and self._last_ids != self._read_last_ids():
                 self._pass_on()  # a shard that had answered may have got a message while another had not
-
-    def _on_error(self, error: BusError) -> None:
-        self.is_asking = False
-        session = self._session
-        if session.is_closed:
-            self._pass_on()
-        elif session.blocked_read is None or isinstance(error, OutcomeUnknown):
-            self._end(error_reply(error))
-        elif self._is_over is not None:
-            self._end(self._is_over)
-        else:
-            session.backend.schedule(session.backend.time() + _ASK_AGAIN_S, self.wake)
-
-    # --- the end ------------------------------------------------------------------------------------------------------
-
-    def unblock(self, reply: Reply = NULL_ARRAY) -> None:
-        self._is_over = reply
-        if not self.is_asking:
-            self._end(reply)
-
-    def give_up(self) -> None:
-        super().give_up()
-        if self.is_asking:
-            self._pass_on()
-
-    def _end(self, reply: Reply) -> None:
-        if self._session.blocked_read is self:
-            self.give_up()
-            if type(reply) is ErrorReply or self._is_over is reply:
-                self._pass_on()
-        self._pending.resolve(reply)
-
-    def _pass_on(self) -> None:
-        """There may be a message that this read has not taken: wakes the first read in line."""
-        registry = self._session.registry
-        for key in self.channels:
-            registry.blocked.on_run(key)
-        if registry.blocked.woken:
-            registry.ask_for_turn()
