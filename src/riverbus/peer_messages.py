@@ -123,6 +123,35 @@ class Recalled(NamedTuple):
     log_index: int
 
 
+class Watch(IntEnum):
+    STOP = 0
+    CONTINUE = 1
+    RESYNC = 2
+
+
+class WatchCounts(NamedTuple):
+    """Asks for a node's subscriber counts: the next piece of its table, and all changes. `mode` is a `Watch`."""
+
+    mode: int
+
+
+class Piece(IntEnum):
+    """The bits of an answer to `WatchCounts`. Pushed changes have none."""
+
+    FIRST = 1  # it replaces all earlier counts
+    MORE = 2
+    LAST = 4  # all counts have been sent
+
+
+class SubscriberCounts(NamedTuple):
+    """`counts` is msgpack: a list of (space, name, subscribers). The sender has subscribers of `names` names in all."""
+
+    seq: int
+    piece: int
+    names: int
+    counts: bytes
+
+
 PeerMessage: TypeAlias = (
     RaftMessage
     | Forward
@@ -137,4 +166,6 @@ PeerMessage: TypeAlias = (
     | Held
     | Recall
     | Recalled
+    | WatchCounts
+    | SubscriberCounts
 )

@@ -123,6 +123,8 @@ from riverbus.peer_messages import (
     Relay,
     SnapshotStatus,
     Stage,
+    SubscriberCounts,
+    WatchCounts,
 )
 from riverbus.wire.peers.frame_nouns import (
     Accepted,
@@ -355,4 +357,6 @@ FRAMES: tuple[Frame, ...] = (
     Waits("it is not invited"),
     Health(True, Stage.SERVES, 2**64 - 1),
     Health(True, Stage.SERVES, 7, (2, 1 << 32 | 3)),
+    WatchCounts(2),
+    SubscriberCounts(9, 5, 1, b"\x91\x93\xa7channel\xc4\x04news\x02"),
 )

@@ -32,6 +32,8 @@ from riverbus.peer_messages import (
     Received,
     Rejected,
     SnapshotStatus,
+    SubscriberCounts,
+    WatchCounts,
 )
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.disk.identity import Identity, cluster_id_of
@@ -258,6 +260,7 @@ MESSAGES: tuple[Frame, ...] = (
     Knock("a:1", "", "0.1"), Known(to_bytes(founded(INCARNATIONS, {}))), Waits("no"),
     Ask(5, b"question"), Answer(5, b"answer" * 20), SnapshotStatus(2, True), Health(False), Ping(123456), Pong(5),
     Received(1, 7, 90), Held(1, 7, 80), Recall(3), Recalled(1, 7, 95),
+    WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),
 )  # fmt: skip
 BULKS: tuple[Frame, ...] = (
     BulkRequest(3, 77), BulkOffer(4096, b"d" * 16), BulkMissing("gone"), BulkStart(12), BulkChunk(12, 99, b"c" * 300),

@@ -50,7 +50,7 @@ class Transaction(NamedTuple):
 
 
 class Receivers(NamedTuple):
-    """In a reply, in place of the number of local subscribers that a message is delivered to."""
+    """In a reply, in place of the number of subscribers that a message is delivered to."""
 
     channel: bytes
     kind: int

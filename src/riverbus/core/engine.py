@@ -35,6 +35,7 @@ from riverbus.core.edge.edge import Edge
 from riverbus.core.explain.explain import Explain
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
+from riverbus.core.interest import CountSender, CountWatcher
 from riverbus.core.leaving import Leaving
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
@@ -70,6 +71,8 @@ from riverbus.peer_messages import (
     Rejected,
     Relay,
     SnapshotStatus,
+    SubscriberCounts,
+    WatchCounts,
 )
 
 _MSG_SNAPSHOT = 7  # eraftpb.MessageType
@@ -122,6 +125,8 @@ class Engine:
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
         self.relayer = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `relayer` has something to send
+        self.count_sender = CountSender(links, self.fanout)
+        self.count_watcher = CountWatcher(links, self.members, self.registry)
         self.local.attach(self.machines)
         # Shards with a rule of durability `memory`, now or a short time ago. The end of every turn works for them.
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
@@ -169,6 +174,7 @@ class Engine:
         self.leaving.on_tick(now)
         self.rows.on_tick(now)
         self.registry.look()
+        self.count_watcher.look()
         self._touch()
 
     def on_log(self) -> None:
@@ -232,6 +238,10 @@ class Engine:
                 self._shard(number).recovery.on_recalled(peer, message)
             case Relay():
                 self.relayer.on_relay(message)
+            case WatchCounts():
+                self.count_sender.on_watch(peer, message)
+            case SubscriberCounts():
+                self.count_watcher.on_counts(peer, message)
             case Health():
                 self.upkeep.on_health(peer, message)
             case RaftMessage(number, data):
@@ -273,6 +283,7 @@ class Engine:
             shard.memory_acks.on_link(peer)
             self.mark(shard.number)
         self.upkeep.on_peer_up(peer)
+        self.count_watcher.look()
 
     def on_peer_down(self, peer: int) -> None:
         for shard in self.shards:
@@ -281,6 +292,8 @@ class Engine:
             self.mark(shard.number)
         self.upkeep.on_peer_down(peer)
         self.questions.on_peer_down(peer)
+        self.count_sender.forget(peer)
+        self.count_watcher.forget(peer)
 
     def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
         """This node's configuration has changed. Other rules are in force once most nodes ask for them."""
@@ -311,6 +324,8 @@ class Engine:
         if full := self.view.full_shards:
             full.difference_update([n for n in full if not self.shards[n].route.is_full])
         self.registry.end_turn()
+        if self.fanout.changed:
+            self.count_sender.flush()  # links are written before clients, so no confirmation leaves earlier
         if self._has_relayed:
             self._send_relayed()  # by commands that had to wait for something
 
@@ -400,6 +415,7 @@ class Engine:
         if self.members.follow(roster):
             self.upkeep.on_members()
             self.clocks.on_members()
+            self.count_watcher.look()
 
     def change_members(self, edit: Edit, changed: Changed) -> None:
         Change(self, self.members, edit, changed).begin()
@@ -522,6 +538,7 @@ class Engine:
             **self.upkeep.agreement.warnings(),
             **self.upkeep.retention.warnings(),
             **self.clocks.warnings(),
+            **self.count_watcher.warnings(),
             **self.leaving.warnings(),
             **self.disk.warnings(),
             **snapshot_warnings(self.shards),

@@ -33,6 +33,7 @@ DISTINCT_SOCKETS = 7  # from this level on, a resume position lists each socket 
 COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
 TRUE_LAG = 8  # from this level on, a group's lag excludes trimmed entries, and it has read no more than was added
 LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
+CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber counts
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

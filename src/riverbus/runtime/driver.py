@@ -146,6 +146,8 @@ class Driver:
         config, registry = self.config, engine.registry
         clients.configure(self._sessions_max(), config.limits.connections_per_address, rates_of(config))
         registry.holdings.budget_bytes = client_memory_of(config)
+        registry.fanout.remote.budget_bytes = registry.holdings.budget_bytes // limits.REMOTE_COUNTS_PART
+        engine.count_watcher.is_on = config.resp.publish_count == "cluster"
         registry.users.failures.failures_max = config.limits.failed_logins
         registry.durable.keep_ms = config.durable.keep
         registry.durable.save_ms = config.durable.save

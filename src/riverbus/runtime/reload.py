@@ -30,7 +30,8 @@ def merged(old: Config, new: Config, shards: int) -> Config:
     """
     changeable = type(old.limits).model_fields.keys() - _FIXED_LIMITS
     limits = old.limits.model_copy(update={key: getattr(new.limits, key) for key in changeable})
-    config = old.model_copy(update={**{name: getattr(new, name) for name in _SECTIONS}, "limits": limits})
+    resp = old.resp.model_copy(update={"publish_count": new.resp.publish_count})
+    config = old.model_copy(update={**{name: getattr(new, name) for name in _SECTIONS}, "limits": limits, "resp": resp})
     # A new file without users is right if it listens on loopback only. But this node keeps its old addresses.
     problems = [*contradictions(config), *exposures(config)]
     if new.node.data == old.node.data:

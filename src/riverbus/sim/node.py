@@ -19,11 +19,11 @@ from riverbus._native import LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.core.levels import OURS, ROSTER
+from riverbus.core.levels import CLUSTER_COUNTS, OURS, ROSTER
 from riverbus.core.roster import NodeFacts
 from riverbus.core.rules import Rules
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
-from riverbus.peer_messages import Health, PeerMessage
+from riverbus.peer_messages import Health, PeerMessage, SubscriberCounts, WatchCounts
 from riverbus.sim.clients import SimSocket
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.disk import Disk, SimSnapshots
@@ -409,6 +409,8 @@ class SimNode:
             return
         if self.runs.high < ROSTER and any(type(each) is Health and (each.stage or each.linked) for each in messages):
             self._observer.on_newer(self.id, "a stage of a node's life, or its links,")
+        if self.runs.high < CLUSTER_COUNTS and any(type(each) in (WatchCounts, SubscriberCounts) for each in messages):
+            self._observer.on_newer(self.id, "a frame of subscriber counts")
         self.while_running(lambda: self.input().on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:

@@ -20,6 +20,7 @@ from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import ANSWER_S, SimCluster
 from riverbus.sim.cluster import Options as Options
+from riverbus.sim.count_checker import wrong_counts
 from riverbus.sim.durable_workload import DurableSubscriber
 from riverbus.sim.excuses import count_unread, without_excused, without_lost
 from riverbus.sim.faults import Faults
@@ -41,6 +42,7 @@ UNBLOCKED_S = 10.0
 CALM_S = 40.0  # time that a healed cluster has to converge; far more than it should need
 SEEN_S = 100.0  # a page that vanished is noticed by then
 SAVED_S = 1.0  # then a node has saved how far a durable subscriber has come, and a new connection has what it missed
+COUNTED_S = 3 * limits.COUNTS_WATCH_S  # to notice a lost frame, and to resync
 RESTORED_S = 5.0  # the time of faults in a cluster that was restored from a backup
 BEHIND_MS_MAX = limits.TEAR_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
 
@@ -268,6 +270,8 @@ class World(SimCluster):
             self.violations.append(Violation("E2", "", f"after {SEEN_S} s {checker.describe()}"))
         if not self.clock.run_until(self.clock.now + CALM_S, self.listeners.checker.is_settled):
             self.violations.append(Violation("E5", "", f"in peace {self.listeners.checker.describe()}"))
+        if not self.clock.run_until(self.clock.now + COUNTED_S, lambda: not any(wrong_counts(self.nodes))):
+            self.violations += [Violation("R1", "", text) for text in wrong_counts(self.nodes)]
         for node in self.nodes:
             node.walk()
 

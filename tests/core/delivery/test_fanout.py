@@ -153,14 +153,14 @@ def test_subscriptions_change_between_runs_never_within(hall: Hall) -> None:
 
 
 def test_matching_patterns_are_remembered_in_bounded_memory(hall: Hall, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fanout_module, "PATTERN_CACHE_CHANNELS_MAX", 4)
+    monkeypatch.setattr("riverbus.core.delivery.patterns.PATTERN_CACHE_CHANNELS_MAX", 4)
     hall.member(("pattern", b"a*"), ("pattern", b"*b"))
     for at in range(100):
         assert hall.run(b"a%d" % at, b"x") == 1
         assert hall.run(b"ab", b"x") == 2
     hall.member(("pattern", b"a?"))
     assert hall.run(b"ab", b"x") == 3
-    assert len(hall.fanout._young) + len(hall.fanout._old) <= 8
+    assert len(hall.fanout._globs._young) + len(hall.fanout._globs._old) <= 8
 
 
 def test_nothing_is_remembered_of_channels_that_nobody_hears(hall: Hall) -> None:
@@ -169,7 +169,7 @@ def test_nothing_is_remembered_of_channels_that_nobody_hears(hall: Hall) -> None
         assert hall.run(b"%d" % at, b"x") == 0
     hall.fanout.unsubscribe("channel", b"c", member.outbox)
     assert hall.fanout.sizes() == {"channel": 0, "pattern": 0, "shard": 0, "bus": 0}
-    assert not hall.fanout._young
+    assert not hall.fanout._globs._young
 
 
 spaces = st.sampled_from(["channel", "pattern", "shard", "bus"])

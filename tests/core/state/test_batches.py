@@ -12,7 +12,7 @@ from tests.core.fakes import FakeNode, ask
 from tests.core.state.shard import Shard, body
 
 X = body(b"x")
-THREE_SUBSCRIBERS = SimpleNamespace(held_bytes=1, receivers=lambda channel, kind: 3)
+THREE_SUBSCRIBERS = SimpleNamespace(has_receivers=True, receivers=lambda channel, kind: 3)
 
 
 def applied(commands, wants_events=False):

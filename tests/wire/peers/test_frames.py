@@ -23,6 +23,8 @@ from riverbus.peer_messages import (
     Rejected,
     SnapshotStatus,
     Stage,
+    SubscriberCounts,
+    WatchCounts,
 )
 from riverbus.wire.peers.frame_nouns import (
     Accepted,
@@ -93,6 +95,8 @@ link_frames = st.one_of(
     st.builds(Held, shards, u64, u64),
     st.builds(Recall, shards),
     st.builds(Recalled, shards, u64, u64),
+    st.builds(WatchCounts, st.integers(0, 2)),
+    st.builds(SubscriberCounts, u64, st.sampled_from((0, 2, 3, 4, 5)), u64, data),
     st.builds(Ping, u64),
     st.builds(Pong, u64),
     st.builds(lambda cluster_id, record: Founded(cluster_id, record), hexes(16), known),

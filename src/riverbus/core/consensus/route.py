@@ -57,11 +57,13 @@ Target = tuple[int, int]  # a leader: node and term
 
 
 class Audience(Protocol):
-    """Counts this node's subscribers."""
+    """Counts the subscribers that a message goes to."""
 
-    held_bytes: int  # 0: there are none
+    has_receivers: bool
 
-    def receivers(self, channel: bytes, kind: int) -> int: ...
+    @property
+    def receivers(self) -> Callable[[bytes, int], int]:
+        """Takes a channel and a kind."""
 
 
 class _Batch(msgspec.Struct, eq=False):
@@ -410,7 +412,7 @@ class Route:
 
 def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audience) -> tuple[list[Reply], list[int]]:
     """For each command its reply or a BusError, and how many messages it has appended."""
-    receivers = audience.receivers if audience.held_bytes else None
+    receivers = audience.receivers if audience.has_receivers else None
     replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, _refusal)
     if Deferred in map(type, batch.outcomes):
         for at, outcome in enumerate(replies):

@@ -4,26 +4,28 @@ Runs arrive in log order. Consecutive runs of one channel and kind are joined. T
 channel's arrive, a subscription changes, or the turn ends (`spill`). So the order between channels is kept, and a
 subscriber gets one append a turn and channel. Bytes are made once for each (joined run, protocol, space, pattern).
 
-A run that nobody here receives costs some dictionary lookups. Which patterns match a channel is remembered, for a
-bounded number of channels, until a pattern comes or goes.
+A run that nobody here receives costs some dictionary lookups.
 
 XADD's entries are for readers of history: no subscriber receives them. BUS.SUBSCRIBE receives what PUBLISH and SPUBLISH
-appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB.
+appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. The reply also counts those of other nodes.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import chain, repeat
 from typing import TYPE_CHECKING
 
 from riverbus.core.counters import EPHEMERAL_UNREAD
 from riverbus.core.delivery.catch_up import CatchUp
+from riverbus.core.delivery.patterns import Patterns, specials_cost
+from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.glob import Glob
-from riverbus.core.glob_index import GlobIndex
 from riverbus.core.journal.notes import Key
-from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX
+from riverbus.limits import PATTERN_BYTES_PER_TURN, RECEIVERS_CACHE_CHANNELS_MAX
 from riverbus.messages import ID_MIN, PUBLISH, SPUBLISH, XADD, MessageId
 
 if TYPE_CHECKING:
@@ -36,7 +38,6 @@ if TYPE_CHECKING:
 
 _DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # a mask of kinds
 SUBSCRIPTION_COST = 500  # the bytes that a name's only subscription takes, without the name
-PATTERN_COSTS = {b"*": 128, b"[": 512, b"?": 16}  # the further bytes for each of these characters in a pattern
 ASKED_PER_PUBLISH = 256  # a new channel is tried against so many patterns in the time of a publish, some 10 us
 MATCHED_PER_PUBLISH = 4  # so many deliveries by a pattern take the time of a publish
 
@@ -91,6 +92,10 @@ class Fanout:
         self._dirty = dirty
         self.traffic = Traffic()
         self.held_bytes = 0  # about how much memory the subscriptions take
+        self.remote = RemoteCounts()
+        self.changed: dict[tuple[str, bytes], None] | None = None  # counts to tell other nodes; None if none watches
+        self.has_receivers = False  # at any node
+        self.receivers = lru_cache(RECEIVERS_CACHE_CHANNELS_MAX)(self._count_receivers)  # a hit runs no Python
         self._channels: Table = {}
         self._patterns: Table = {}
         self._shards: Table = {}
@@ -98,11 +103,8 @@ class Fanout:
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
         self._by_name = (self._channels, self._shards, self._bus)
         self.pattern_room = PATTERN_BYTES_PER_TURN  # the bytes that this turn may still make for patterns
-        self._globs = GlobIndex()  # the index of `_patterns`
+        self._globs = Patterns[Subscribers]()  # the index of `_patterns`
         self._matched = 0  # how many patterns runs have matched since `take_pattern_work`
-        # Matching patterns by channel, in two generations: a cheap stand-in for least recently used.
-        self._young: dict[bytes, tuple[Subscribers, ...]] = {}
-        self._old: dict[bytes, tuple[Subscribers, ...]] = {}
         self.runs: list[Joined] = []  # held back for `spill`
         # The first channel and id handed out since the registry last looked.
         self.first_out: tuple[bytes, MessageId] | None = None
@@ -119,10 +121,10 @@ class Fanout:
             glob = Glob(name) if space == "pattern" else None
             subscribers = table[name] = Subscribers(space, glob)
             if glob is not None:
-                self._globs.add(glob)
-                self._forget_matches()
+                self._globs.add(glob, subscribers)
         subscribers.add(outbox)
         self.held_bytes += _cost(space, name)
+        self._note_change(space, name)
 
     def unsubscribe(self, space: str, name: bytes, outbox: Outbox) -> None:
         self.spill()
@@ -134,30 +136,24 @@ class Fanout:
             del table[name]
             if subscribers.glob is not None:
                 self._globs.remove(subscribers.glob)
-                self._forget_matches()
+        self._note_change(space, name)
 
-    def _forget_matches(self) -> None:
-        self._young.clear()
-        self._old.clear()
+    def _note_change(self, space: str, name: bytes) -> None:
+        if self.changed is not None:
+            self.changed[space, name] = None
+        self.on_counts_changed()
 
-    def _matching(self, channel: bytes) -> tuple[Subscribers, ...]:
-        """The subscribers of the patterns that match, in order of the patterns' first subscription."""
-        found = self._young.get(channel)
-        if found is not None:
-            return found
-        found = self._old.get(channel)
-        if found is None:
-            found = tuple([self._patterns[glob.pattern] for glob in self._globs.matching(channel)])
-        if len(self._young) >= PATTERN_CACHE_CHANNELS_MAX:
-            self._old, self._young = self._young, {}
-        self._young[channel] = found
-        return found
+    def on_counts_changed(self) -> None:
+        """Call it after a change of `remote`."""
+        self.receivers.cache_clear()
+        self.has_receivers = bool(self.held_bytes or self.remote.partial or self.remote.held_bytes)
 
     # --- delivery ---------------------------------------------------------------------------------------------------
 
     def take_pattern_work(self) -> int:
         """The time that patterns took since the last call. The unit is a publish that matches no pattern."""
-        asked, self._globs.asked = self._globs.asked, 0
+        local, remote = self._globs.index, self.remote.patterns.index
+        asked, local.asked, remote.asked = local.asked + remote.asked, 0, 0
         matched, self._matched = self._matched, 0
         return asked // ASKED_PER_PUBLISH + matched // MATCHED_PER_PUBLISH
 
@@ -168,17 +164,30 @@ class Fanout:
         exact = (self._channels if kind == PUBLISH else self._shards).get(channel)
         found: tuple[Subscribers, ...] = () if exact is None else (exact,)
         if self._patterns and kind == PUBLISH:
-            found += self._matching(channel)
+            found += self._globs.matching(channel)
         if channel in self._bus:
             found += (self._bus[channel],)
         return found
 
-    def receivers(self, channel: bytes, kind: int) -> int:
-        """How many subscriptions on this node a message of this kind goes to."""
-        count = 0
-        for subscribers in self._audience(channel, kind):
-            count += subscribers.count
-        return count
+    def _count_receivers(self, channel: bytes, kind: int) -> int:
+        """How many subscriptions a message of this kind goes to, here and at the watched nodes.
+
+        It is at least 1 while some are unknown, because publishers take 0 as a reason to send again.
+        """
+        if kind == XADD:
+            return 0
+        count, remote = 0, self.remote
+        if self.held_bytes:
+            for subscribers in self._audience(channel, kind):
+                count += subscribers.count
+        space = "channel" if kind == PUBLISH else "shard"
+        patterns = remote.patterns.matching(channel) if remote.globs and kind == PUBLISH else ()
+        for tables in remote.tables.values():
+            count += tables[space].get(channel, 0) + tables["bus"].get(channel, 0)
+            for pattern in patterns:
+                count += tables["pattern"].get(pattern, 0)
+        self._matched += len(patterns)
+        return 1 if remote.partial and not count else count
 
     def on_runs(self, runs: Runs) -> None:
         """A batch has appended these messages. Those that nobody here receives or waits for are skipped natively."""
@@ -283,6 +292,14 @@ class Fanout:
     def patterns(self) -> list[bytes]:
         return list(self._patterns)
 
+    def subscribed(self) -> Iterator[tuple[str, bytes]]:
+        """The space and name of all that has a subscriber here now. Later changes don't affect the iterator."""
+        return chain.from_iterable([zip(repeat(space), list(table)) for space, table in self._tables.items()])
+
+    def count_in(self, space: str, name: bytes) -> int:
+        subscribers = self._tables[space].get(name)
+        return 0 if subscribers is None else subscribers.count
+
     def subscriber_count(self, channel: bytes, shard: bool) -> int:
         tables = (self._shards,) if shard else (self._channels, self._bus)
         return sum(table[channel].count for table in tables if channel in table)
@@ -293,7 +310,7 @@ class Fanout:
             for space in ("channel", "shard", "bus"):
                 if (subscribers := self._tables[space].get(channel)) is not None:
                     yield (space, channel, None), list(subscribers)
-            for subscribers in self._matching(channel) if self._patterns else ():
+            for subscribers in self._globs.matching(channel) if self._patterns else ():
                 assert subscribers.glob is not None
                 yield ("pattern", channel, subscribers.glob.pattern), list(subscribers)
 
@@ -320,15 +337,12 @@ class Fanout:
                     assert all(outbox.encoder.key == encoder.key for outbox in members)
                     assert all(name in outbox.session.subscribed[space] for outbox in members)
         self._globs.invariants()
-        assert len(self._young) <= PATTERN_CACHE_CHANNELS_MAX
+        self.remote.invariants()
 
 
 def _cost(space: str, name: bytes) -> int:
     """About how many bytes a subscription takes."""
-    cost = SUBSCRIPTION_COST + len(name)
-    if space == "pattern":
-        cost += sum([name.count(special) * each for special, each in PATTERN_COSTS.items()])
-    return cost
+    return SUBSCRIPTION_COST + len(name) + (specials_cost(name) if space == "pattern" else 0)
 
 
 def _with_consecutive_ids(runs: list[Span]) -> list[Span]:

@@ -99,6 +99,10 @@ class Resp(Section):
         description="HOST:PORT that the node tells clients of Sentinel and of a cluster; default: resp.listen, or its "
         "port with the host of the peer address",
     )
+    publish_count: Annotated[Literal["cluster", "local"], BeforeValidator(parse_choice)] = Field(
+        default="cluster",
+        description='the receivers that PUBLISH counts: "cluster" for those of all nodes, "local" for this node\'s',
+    )
 
 
 class Http(Section):

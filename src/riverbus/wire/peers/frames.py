@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from riverbus import peer_messages as messages
 from riverbus.limits import HANDSHAKE_FRAME_BYTES_MAX, NODES_MAX, PEER_FRAME_BYTES_MAX, SHARDS_MAX
-from riverbus.peer_messages import Health, Rejected, SnapshotStatus, Stage
+from riverbus.peer_messages import Health, Piece, Rejected, SnapshotStatus, Stage
 from riverbus.wire.peers import frame_nouns as control
 from riverbus.wire.peers.frame_nouns import Founded, Frame, Hello, Knock, OtherVersion, Refusal, Refused, Role
 
@@ -155,6 +155,16 @@ def _rejected(shard: int, seq: int, code_bytes: int, tail: bytes) -> Rejected:
     return Rejected(shard, seq, _text(tail[:code_bytes]), _text(tail[code_bytes:]))
 
 
+def _watch_counts(mode: int) -> messages.WatchCounts:
+    _require(mode in tuple(messages.Watch), f"there is no mode {mode} of watching")
+    return messages.WatchCounts(mode)
+
+
+def _subscriber_counts(seq: int, piece: int, names: int, counts: bytes) -> messages.SubscriberCounts:
+    _require(not piece or piece & ~Piece.FIRST in (Piece.MORE, Piece.LAST), f"there is no piece {piece} of counts")
+    return messages.SubscriberCounts(seq, piece, names, counts)
+
+
 def _refused(code: int, tail: bytes) -> Refused:
     _require(code in tuple(Refusal), f"there is no refusal {code}")
     return Refused(code, _text(tail))
@@ -217,6 +227,8 @@ _LAYOUTS = (
     _Layout(26, messages.Held, "HQQ"),
     _Layout(27, messages.Recall, "H"),
     _Layout(28, messages.Recalled, "HQQ"),
+    _Layout(29, messages.WatchCounts, "B", _watch_counts),
+    _Layout(30, messages.SubscriberCounts, "QBQ*", _subscriber_counts),
     _Layout(32, control.Ping, "Q"),
     _Layout(33, control.Pong, "Q"),
     _Layout(34, Founded, "16s*", _founded, lambda it: (bytes.fromhex(it.cluster_id), _pack_known(it.known))),
