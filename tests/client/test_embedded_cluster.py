@@ -96,6 +96,17 @@ async def test_a_redis_client_over_a_socket_survives_a_failover() -> None:
                 assert await client.xlen("c") == 2
 
 
+@pytest.mark.parametrize(("setting", "expected"), [("cluster", 1), ("local", 0)])
+async def test_publish_counts_a_subscriber_of_another_node_once_it_is_confirmed(setting: str, expected: int) -> None:
+    settings = {"resp": {"publish_count": setting}, "channel": [{"match": "quick", "durability": "none"}]}
+    async with asyncio.timeout(40), EmbeddedCluster(settings=settings) as cluster:
+        here, there = cluster.connect(1), cluster.connect(2)
+        for channel in ("kept", "quick"):
+            assert await here.execute("PUBLISH", channel, "x") == 0
+            async with there.subscribe(channel):
+                assert await here.execute("PUBLISH", channel, "x") == expected
+
+
 async def test_monitor_shows_the_commands_of_embedded_clients() -> None:
     async with asyncio.timeout(40), EmbeddedCluster(1) as cluster:
         client: Any = redis.asyncio.Redis.from_url(await cluster.listen())

@@ -19,9 +19,10 @@ from riverbus.core.delivery.subscriber import SPACES, Delivery
 from riverbus.core.interest import CountSender, CountWatcher
 from riverbus.core.levels import CLUSTER_COUNTS
 from riverbus.messages import PUBLISH, SPUBLISH, XADD
-from riverbus.peer_messages import Piece, SubscriberCounts, WatchCounts
+from riverbus.peer_messages import Piece, SubscriberCounts, Watch, WatchCounts
 from riverbus.wire.peers.frames import LINK, FrameDecoder, FrameError, encode
 from tests.core.delivery.links import FakeLinks
+from tests.core.edge.browser import Browser, edge_of
 
 NODES = (1, 2, 3)
 WAYS = list(permutations(NODES, 2))
@@ -163,6 +164,20 @@ def test_the_changes_of_a_turn_are_one_frame_with_each_name_once():
     mesh.end_turn()
     [frame] = mesh.flying[2, 1]
     assert msgpack.decode(frame.counts) == [["channel", b"a", 2], ["channel", b"b", 1]]
+
+
+def test_a_browser_is_told_to_the_watchers_before_it_is_confirmed(make_node):
+    node, links = make_node(), FakeLinks(2)
+    node.engine.count_sender = CountSender(links, node.fanout)
+    node.on_messages(2, [WatchCounts(Watch.RESYNC)])
+    browser = Browser(edge_of(node))
+    browser.read()
+    confirmed = []
+    links.send = lambda _, frame: confirmed.append((msgpack.decode(frame.counts), bool(browser.output.data)))
+    browser.subscribe("news")
+    node.settle()
+    assert confirmed == [([["bus", b"news", 1]], False)]
+    assert browser.output.data
 
 
 def test_a_resync_has_one_bounded_piece_in_flight_and_never_counts_0():

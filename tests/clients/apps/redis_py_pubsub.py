@@ -27,7 +27,8 @@ def pubsub(protocol: int) -> list[Any]:
     there.subscribe(sport, news)
     outcome.append(messages(here, 3))
     outcome.append(messages(there, 2))
-    assert clients[0].publish(news, b"\x00\r\n\xff") >= 1
+    assert clients[0].pubsub_numsub(news)[0][1] == 2  # the other nodes answer after their pushed counts
+    assert clients[0].publish(news, b"\x00\r\n\xff") == 3
     clients[2].publish(sport, "goal")
     clients[0].publish(odd, "")
     outcome.append(sorted(map(repr, messages(here, 3))))  # between two channels there is no order
