@@ -176,7 +176,7 @@ def test_a_browser_is_told_to_the_watchers_before_it_is_confirmed(make_node):
     links.send = lambda _, frame: confirmed.append((msgpack.decode(frame.counts), bool(browser.output.data)))
     browser.subscribe("news")
     node.settle()
-    assert confirmed == [([["bus", b"news", 1]], False)]
+    assert confirmed == [([["bus", b"1:news", 1]], False)]
     assert browser.output.data
 
 

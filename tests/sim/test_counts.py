@@ -4,7 +4,7 @@ from riverbus.core.interest import CountSender
 from riverbus.peer_messages import SubscriberCounts
 from riverbus.sim.world import Options, World
 
-OPTIONS = Options(7, nodes=3, chaos_s=2.0, has_faults=False, changes={"has_upgrade": False})
+OPTIONS = Options(7, nodes=3, chaos_s=2.0, has_faults=False, changes={"has_upgrade": False, "heals_all_at_once": True})
 
 
 def test_counts_converge_though_every_pushed_change_is_lost():
@@ -19,6 +19,6 @@ def test_counts_converge_though_every_pushed_change_is_lost():
     assert any(lost)
 
 
-def test_changes_that_are_never_pushed_are_found(monkeypatch):
-    monkeypatch.setattr(CountSender, "flush", lambda _: None)
+def test_a_sender_that_ignores_its_watchers_is_found(monkeypatch):
+    monkeypatch.setattr(CountSender, "on_watch", lambda *_: None)
     assert {violation[0] for violation in World(OPTIONS).run().violations} == {"R1"}

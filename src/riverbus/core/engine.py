@@ -88,9 +88,7 @@ class Engine:
         access: Access,
         touch: Callable[[], None],
     ) -> None:
-        self.settings = settings
-        self.links = links
-        self.log = log
+        self.settings, self.links, self.log = settings, links, log
         self._access = access
         self._touch = touch
         self._apply_room = limits.APPLIED_PER_TURN  # of the present turn

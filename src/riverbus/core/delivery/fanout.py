@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from riverbus.core.counters import EPHEMERAL_UNREAD
 from riverbus.core.delivery.catch_up import CatchUp
-from riverbus.core.delivery.patterns import Patterns, specials_cost
+from riverbus.core.delivery.patterns import PatternTable, specials_cost
 from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.glob import Glob
@@ -103,7 +103,7 @@ class Fanout:
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
         self._by_name = (self._channels, self._shards, self._bus)
         self.pattern_room = PATTERN_BYTES_PER_TURN  # the bytes that this turn may still make for patterns
-        self._globs = Patterns[Subscribers]()  # the index of `_patterns`
+        self._globs = PatternTable[Subscribers]()  # the index of `_patterns`
         self._matched = 0  # how many patterns runs have matched since `take_pattern_work`
         self.runs: list[Joined] = []  # held back for `spill`
         # The first channel and id handed out since the registry last looked.
@@ -180,6 +180,8 @@ class Fanout:
         if self.held_bytes:
             for subscribers in self._audience(channel, kind):
                 count += subscribers.count
+        if not remote.tables:
+            return count
         space = "channel" if kind == PUBLISH else "shard"
         patterns = remote.patterns.matching(channel) if remote.globs and kind == PUBLISH else ()
         for tables in remote.tables.values():

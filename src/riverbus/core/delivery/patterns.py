@@ -21,7 +21,7 @@ def specials_cost(pattern: bytes) -> int:
     return sum([pattern.count(special) * each for special, each in _SPECIAL_COSTS.items()])
 
 
-class Patterns(Generic[Value]):
+class PatternTable(Generic[Value]):
     """A value for each pattern."""
 
     def __init__(self) -> None:

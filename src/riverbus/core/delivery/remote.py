@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from riverbus import limits
-from riverbus.core.delivery.patterns import Patterns, specials_cost
+from riverbus.core.delivery.patterns import PatternTable, specials_cost
 from riverbus.core.glob import Glob
 from riverbus.core.steps import Task
 
@@ -33,7 +33,7 @@ class RemoteCounts:
         self.budget_bytes = limits.HOLDINGS_BYTES_DEFAULT // limits.REMOTE_COUNTS_PART
         self.tables: dict[int, Tables] = {}  # by peer
         self.partial: set[int] = set()  # peers that have subscriptions which are missing here
-        self.patterns = Patterns[bytes]()
+        self.patterns = PatternTable[bytes]()
         self.globs: dict[bytes, Glob] = {}
         self._holders = Counter[bytes]()  # by pattern: the tables that have it, also those that are being freed
         self._bytes = Counter[int]()  # by peer
