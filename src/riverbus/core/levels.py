@@ -31,7 +31,7 @@ DERIVED_NODES = 7  # from this level on, a trim with `~` derives the size of a n
 STAMPS = 7  # from this level on, stamps validate a script, and a conflict reserves its keys
 DISTINCT_SOCKETS = 7  # from this level on, a resume position lists each socket once
 COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
-TRUE_LAG = 8  # from this level on, a group's lag excludes trimmed entries, and it has read no more than was added
+STREAMS_OF_8_8 = 8  # from this level on, lag, ENTRIESREAD, trims with ACKED and a repeated XNACK follow Redis 8.8
 LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
 CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber counts
 

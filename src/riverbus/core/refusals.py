@@ -49,7 +49,6 @@ CROSS_SHARD = ErrorReply(
 NO_SCRIPT = ErrorReply("NOSCRIPT No matching script. Please use EVAL.")
 NO_SCRIPT_RUNS = ErrorReply("NOTBUSY No scripts in execution right now.")
 NOT_IN_SCRIPT = ErrorReply("ERR This Redis command is not allowed from script")
-SCRIPT_BLOCKS = ErrorReply("ERR xread command is not allowed with BLOCK option from scripts")
 SCRIPT_CONFLICT = ErrorReply(
     "BUSY other clients changed the script's keys each time that it ran. Nothing was carried out: a retry is safe"
 )

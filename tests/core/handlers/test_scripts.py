@@ -261,7 +261,7 @@ def test_a_script_can_not_wait_for_a_message(node: FakeNode, client: FakeClient)
         return (yield XRead(keys, (None,), None, 0))
 
     with_scripts(node, script=script)
-    assert "BLOCK" in error_text(client.do(call("script", b"c")))
+    assert client.do(call("script", b"c")) is None
 
 
 def test_a_script_has_a_bound_of_work(node: FakeNode, client: FakeClient) -> None:

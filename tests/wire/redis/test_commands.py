@@ -205,7 +205,7 @@ def test_the_cases_above_cover_the_table() -> None:
         (f"CLIENT SETNAME {'x' * 257}", "ERR client name of 257 bytes, the limit is 256"),
         ("CLIENT SETINFO lib-ver 'a b'", "ERR lib-ver cannot contain spaces, newlines or special characters."),
         ("XREAD STREAMS a b 0",
-         "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."),
+         "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."),
         ("SUNION a b",
          "ERR unknown command 'SUNION', with args beginning with: 'a' 'b' (Riverbus does not support set algebra)"),
         ("PUBLISH __riverbus__:gap x", "ERR channels that begin with __riverbus__: are the bus's own"),

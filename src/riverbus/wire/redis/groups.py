@@ -132,8 +132,8 @@ def _check_repeats(names: Sequence[Hashable]) -> None:
 def _group_position(argument: bytes) -> MessageId | None:
     if argument == b">":
         return None
-    if argument == b"$":
-        raise CommandError(_DOLLAR)
+    if argument in (b"$", b"+"):
+        raise CommandError(_DOLLAR.replace("$", argument.decode()))
     return stream_id(argument)
 
 

@@ -44,7 +44,7 @@ class _Options:
         self.minid: MessageId | None = None
         self.is_approximate = False
         self.limit: int | None = None
-        self.references = "keepref"
+        self.references: str | None = None
         self.no_mkstream = False
         self.producer: bytes | None = None
         self.idempotent_id: bytes | None = None
@@ -62,7 +62,7 @@ class _Options:
         if option == b"LIMIT" and more:
             self.limit = in_range(args[at + 1], 0, "ERR The LIMIT argument must be >= 0.")
             return at + 2
-        if option in REFERENCES:
+        if option in REFERENCES and self.references is None:
             self.references = REFERENCES[option]
             return at + 1
         if not is_xadd:
@@ -113,7 +113,7 @@ class _Options:
             return None
         if self.limit is not None and not self.is_approximate:
             raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
-        return Trim(self.maxlen, self.minid, self.is_approximate, self.limit, self.references)
+        return Trim(self.maxlen, self.minid, self.is_approximate, self.limit, self.references or "keepref")
 
 
 def parse_xadd(args: list[bytes]) -> Command:
@@ -257,7 +257,7 @@ def parse_xread(args: list[bytes]) -> Command:
     names = args[at + 1 :]
     if len(names) % 2:
         raise CommandError(
-            "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."
+            "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."
         )
     half = len(names) // 2
     return commands.XRead(

@@ -194,7 +194,7 @@ class Groups(RuleBasedStateMachine):
         count = 0
         for number in numbers:
             held = pending.get(number)
-            if (held is None and not (force and number in self.there)) or (held is not None and not held.owner):
+            if held is None and not (force and number in self.there):
                 continue
             count += 1
             self.given_back += 1

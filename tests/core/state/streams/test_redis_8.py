@@ -160,8 +160,7 @@ def test_the_ids_may_come_before_the_option(shard: Shard, command: str) -> None:
 
 
 def test_an_entry_given_back_is_pending_for_nobody(shard: Shard) -> None:
-    assert says(shard, "XNACK s one FAIL IDS 3 1-0 1-0 9-0") == 1
-    assert says(shard, "XNACK s one FATAL IDS 1 1-0 FORCE") == 0, "it has no consumer already"
+    assert says(shard, "XNACK s one FAIL IDS 3 1-0 1-0 9-0") == 2
     assert says(shard, "XPENDING s one") == [2, b"1-0", b"2-0", [[b"consumer-of-one", b"1"]]]
     assert says(shard, "XPENDING s one IDLE 1000 - + 9") == [[b"1-0", b"", -1, 1]]
     assert says(shard, "XREADGROUP GROUP one consumer-of-one STREAMS s 0") == [[b"s", [[b"2-0", [b"f", b"v"]]]]]

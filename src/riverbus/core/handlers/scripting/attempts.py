@@ -112,7 +112,7 @@ class Attempt:
             session.on_denied(denial, "lua")
             answer(denial.reply(session.user))
         elif type(command) in _MAY_BLOCK and command.block_ms is not None:
-            answer(refusals.SCRIPT_BLOCKS)  # in EXEC it only doesn't wait
+            self.call(command._replace(block_ms=None), answer)  # as in EXEC
         elif type(command) is commands.Select:
             self._database = command.number if has_databases(session) else 0
             answer(OK)

@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus._native import Excerpt
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
 from riverbus.commands.fields import field_count
-from riverbus.core.levels import ALL_OR_NOTHING
+from riverbus.core.levels import ALL_OR_NOTHING, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
@@ -233,7 +233,9 @@ def xnack(space: Keyspace, command: XNack) -> Reply:
     before = nobody.seen_ms
     for id_ in command.ids:
         entry = group.pending.find(id_)
-        if entry.consumer == NOBODY if entry is not None else id_ not in there:
+        if entry is None and id_ not in there:
+            continue
+        if entry is not None and entry.consumer == NOBODY and space.level < STREAMS_OF_8_8:
             continue
         nobody.seen_ms += 1
         deliveries = _deliveries_after(command, 0 if entry is None else entry.deliveries)

@@ -16,6 +16,7 @@ from riverbus.commands import (
     XGroupDestroy,
     XGroupSetId,
 )
+from riverbus.core.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
@@ -72,7 +73,7 @@ def xgroup_create(space: Keyspace, command: XGroupCreate) -> Reply:
         space.changed(found.key)
     space.touch(found.key)
     last_id = found.channel.last_id if command.after is None else command.after
-    read = UNKNOWN if command.entries_read is None else command.entries_read
+    read = _stated_read(space, found.channel, command.entries_read)
     group = Group(command.group, last_id, read, {}, {}, 0, new_pending())
     found.key.groups[command.group] = group
     space.charge_stream(found.key, group.memory)
@@ -96,7 +97,7 @@ def xgroup_setid(space: Keyspace, command: XGroupSetId) -> Reply:
         return place
     group = touched(space, place).key.groups[command.group]
     group.last_id = place.channel.last_id if command.after is None else command.after
-    group.entries_read = UNKNOWN if command.entries_read is None else command.entries_read
+    group.entries_read = _stated_read(space, place.channel, command.entries_read)
     space.event("t", "xgroup-setid", command.key)
     return OK
 
@@ -177,6 +178,13 @@ def consumer_of(space: Keyspace, place: Place, name: bytes) -> Consumer | ErrorR
 
 
 # --- how many entries a group has read --------------------------------------------------------------------------------
+
+
+def _stated_read(space: Keyspace, channel: Channel, stated: int | None) -> int:
+    """ENTRIESREAD. More than was ever added would make the lag negative."""
+    if stated is None:
+        return UNKNOWN
+    return min(stated, channel.added) if space.level >= STREAMS_OF_8_8 else stated
 
 
 def has_tombstones(key: StreamKey, channel: Channel, start: MessageId) -> bool:

@@ -14,7 +14,7 @@ from itertools import islice
 from riverbus._native import node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
-from riverbus.core.levels import AT_HOME
+from riverbus.core.levels import AT_HOME, STREAMS_OF_8_8
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
@@ -209,20 +209,23 @@ def _groups(key: StreamKey) -> list[Group]:
 # --- XINFO ------------------------------------------------------------------------------------------------------------
 
 
-def _lag(key: StreamKey, channel: Channel, group: Group) -> int | None:
+def _lag(level: int, key: StreamKey, channel: Channel, group: Group) -> int | None:
+    """It depends on the level, because the replies of a transaction are in the running hash."""
     if not channel.added:
         return 0
+    if level >= STREAMS_OF_8_8 and (not channel.length or max(group.last_id, key.max_deleted) < channel.first_id):
+        return channel.length
     if group.entries_read != UNKNOWN and not has_tombstones(key, channel, group.last_id):
         return channel.added - group.entries_read
     read = estimate_read(key, channel, group.last_id)
     return None if read == UNKNOWN else channel.added - read
 
 
-def _group_head(key: StreamKey, channel: Channel, group: Group) -> Map:
+def _group_head(level: int, key: StreamKey, channel: Channel, group: Group) -> Map:
     return {
         b"last-delivered-id": group.last_id.to_bytes(),
         b"entries-read": None if group.entries_read == UNKNOWN else group.entries_read,
-        b"lag": _lag(key, channel, group),
+        b"lag": _lag(level, key, channel, group),
     }
 
 
@@ -244,7 +247,7 @@ def xinfo_groups(space: Keyspace, command: XInfoGroups, now_ms: int) -> Reply:
         return []
     return [
         {b"name": group.name, b"consumers": len(group.consumers), b"pending": group.pending.length}
-        | _group_head(key, channel, group)
+        | _group_head(space.level, key, channel, group)
         for group in _groups(key)
     ]
 
@@ -321,7 +324,11 @@ def _stream_plain(space: Keyspace, channel: Channel) -> Steps:
 def _stream_full(space: Keyspace, command: XInfoStream, channel: Channel) -> Steps:
     reply = _stream_head(space, channel)
     key, cut_ms = _key_of(channel), _cut_ms(space, channel)
-    groups = [] if key is None else [_GroupThen(group, _group_head(key, channel, group)) for group in _groups(key)]
+    groups = (
+        []
+        if key is None
+        else [_GroupThen(group, _group_head(space.level, key, channel, group)) for group in _groups(key)]
+    )
     room = _Room()
     limit = command.limit or None
     entries: list[Reply] = []

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from riverbus._native import CHUNK_COST, CHUNK_FRAMING_BYTES
 from riverbus.commands import XCfgSet, XSetId
-from riverbus.core.levels import STREAM_ORIGINS
+from riverbus.core.levels import STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
 from riverbus.core.state.channels.history import read_range
@@ -80,6 +80,8 @@ def xsetid(space: Keyspace, command: XSetId) -> Reply:
         channel.dropped_ms, channel.dropped_seq = command.last_id
     if command.entries_added is not None:
         channel.added = command.entries_added
+        for group in key.groups.values() if space.level >= STREAMS_OF_8_8 else ():
+            group.entries_read = min(group.entries_read, channel.added)
     if command.max_deleted is not None and command.max_deleted != ID_MIN:
         key.max_deleted = command.max_deleted
     space.event("t", "xsetid", command.key)

@@ -12,7 +12,7 @@ from itertools import islice
 
 from riverbus import limits
 from riverbus.commands import BusAck, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
-from riverbus.core.levels import DERIVED_NODES
+from riverbus.core.levels import DERIVED_NODES, STREAMS_OF_8_8
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Estimate, KeyspaceOf
@@ -31,12 +31,35 @@ def trim(space: Keyspace, key: StreamKey, channel: Channel, how: Trim) -> int:
     if how.references == "keepref" or not key.groups:
         drop(space, channel, count)
         return count
-    ids = [message.id for message in history.read_range(channel, -1, ID_MIN, channel.last_id, count)]
+    if how.references == "acked" and space.level >= STREAMS_OF_8_8:
+        return _trim_acknowledged(space, key, channel, how, count)
+    ids = _first_ids(channel, count)
     if how.references == "acked":
         return len(delete(space, Found(key, channel), unreferenced(key, ids)))
     drop(space, channel, count)
     forget_references(space, key, ids)
     return count
+
+
+def _first_ids(channel: Channel, count: int) -> list[MessageId]:
+    return [message.id for message in history.read_range(channel, -1, ID_MIN, channel.last_id, count)]
+
+
+def _trim_acknowledged(space: Keyspace, key: StreamKey, channel: Channel, how: Trim, count: int) -> int:
+    """For each entry that a group keeps, MAXLEN removes a later one. Only holes count as deleted, for the lag."""
+    ids = _first_ids(channel, count)
+    free = unreferenced(key, ids)
+    if len(free) < count < (how.limit or 0) and how.maxlen is not None:
+        free = unreferenced(key, _first_ids(channel, how.limit or 0))[:count]
+    leading = sum(one == other for one, other in zip(ids, free, strict=False))
+    if leading:
+        drop(space, channel, leading)
+    if holes := free[leading:]:
+        space.touch(key)
+        space.store.preserve(channel)
+        space.store.delete(channel, holes)
+        key.max_deleted = max(key.max_deleted, holes[-1])
+    return len(free)
 
 
 def drop(space: Keyspace, channel: Channel, count: int) -> None:
@@ -172,11 +195,10 @@ def _ids_max(space: Keyspace, command: BusAck | XAckDel | XDelEx) -> int:
 
 @BOUND.register
 def _bound_trim(keyspace_of: KeyspaceOf, command: XAdd | XTrim, among: int) -> tuple[XAdd | XTrim, int]:
-    """Such entries go one by one: an exact trim becomes `~` with nodes of one entry."""
+    """Such entries go one by one, even with `~`, as in Redis 8.6: the trim gets nodes of one entry, and a limit."""
     if (trim := command.trim) is None or trim.references == "keepref":
         return command, 0
     # With ACKED, a smaller part would end at the first entries that are kept.
     most = _ids_max(keyspace_of(command.key), command) if trim.references == "delref" else limits.WRITE_ITEMS_MAX
     limit = min(trim.limit or most, most // among or 1, limits.ADD_TRIMS_MAX if isinstance(command, XAdd) else most)
-    node = min(trim.node_entries, limit) if trim.is_approximate else 1
-    return command._replace(trim=trim._replace(is_approximate=True, node_entries=node, limit=limit)), 0
+    return command._replace(trim=trim._replace(is_approximate=True, node_entries=1, limit=limit)), 0
