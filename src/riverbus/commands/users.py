@@ -12,6 +12,7 @@ from riverbus.commands.bounds import Value
 from riverbus.commands.facts import Command, Order, command
 from riverbus.messages import Reply
 
+KEY_FIRST = "key first"  # marks, among its categories, a command whose first argument is a key. No rule can name it
 ACL_CATEGORIES = (
     "keyspace",
     "read",

@@ -141,9 +141,8 @@ def test_commands_of_redis_that_are_not_here_may_be_named_and_grant_nothing() ->
     assert allowed_commands(user.root, CATEGORIES) == frozenset(CATEGORIES)
 
 
-def test_first_arguments_of_commands_are_refused() -> None:
-    with pytest.raises(RuleError, match="first argument"):
-        check_names(["+get|x"], CommandNames())
+def test_only_subcommands_have_no_first_argument_rules() -> None:
+    check_names(["+get|x"], CommandNames())
     with pytest.raises(RuleError, match="Allowing first-arg of a subcommand"):
         check_names(["+client|id|x"], CommandNames())
     check_names(["+GET", "-@read", "+@ALL", "-client|id", "(+set -@write)", "~x", "on"], CommandNames())

@@ -71,9 +71,9 @@ def test_errors_are_redis_own(node: FakeNode, line: str, text: str) -> None:
     assert refused(node.connect(), line) == text
 
 
-def test_there_is_no_acl_file(node: FakeNode) -> None:
+def test_no_command_loads_or_saves_an_acl_file(node: FakeNode) -> None:
     for line in ("ACL SAVE", "ACL LOAD"):
-        assert "there is none" in refused(node.connect(), line)
+        assert "`riverbus config reload`" in refused(node.connect(), line)
 
 
 def test_dryrun_says_what_would_be_refused(node: FakeNode) -> None:

@@ -49,6 +49,8 @@ PROBES = (
     ("CLIENT", "KILL", "ID", "1"),
     ("CLIENT", "LIST"),
     ("PING",),
+    ("SELECT", "0"),
+    ("SELECT", "1"),
     ("HELLO",),
     ("KEYS", "*"),
     ("MULTI",),
@@ -99,6 +101,7 @@ PASSWORDS = (">x", ">y", "<x", "<z", "nopass", "resetpass", "#" + "a" * 64, "!" 
 GRANTS = st.one_of(
     st.sampled_from(KEY_RULES),
     st.sampled_from(CHANNEL_RULES),
+    st.sampled_from(["+select|0", "-select|0", "+get|A", "+del|b", "+xread|a", "+publish|a", "+subscribe|a"]),
     st.tuples(
         st.sampled_from("+-"),
         st.sampled_from([*COMMANDS, *CATEGORIES, *ABSENT_HERE, "@all", "nosuch", "@nosuch", "script|nosuch"]),

@@ -19,15 +19,25 @@ from riverbus.commands import (
     PUBLISH_NAMES,
     READ,
     WRITE,
+    Answered,
     Command,
     Erase,
+    Eval,
+    Info,
+    Keys,
     Order,
+    Ping,
     Publish,
+    Select,
     Subjects,
+    Subscribe,
+    Unsubscribe,
+    keys_of,
     name_of,
     stored_name,
 )
-from riverbus.core.access.rules import Selector, User
+from riverbus.commands.users import KEY_FIRST
+from riverbus.core.access.rules import Selector, User, bytes_of
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
 from riverbus.limits import ACL_MEMO_MAX, DATABASES
@@ -75,10 +85,22 @@ class Denial(NamedTuple):
 class _Grants:
     """A compiled selector."""
 
-    __slots__ = ("_access", "_all_channels", "_all_keys", "_channels", "_commands", "_keys", "_literals")
+    __slots__ = (
+        "_access",
+        "_all_channels",
+        "_all_keys",
+        "_channels",
+        "_commands",
+        "_first_arguments",
+        "_key_first",
+        "_keys",
+        "_literals",
+    )
 
     def __init__(self, selector: Selector, categories: Categories) -> None:
         self._commands = allowed_commands(selector, categories)
+        self._first_arguments = _first_arguments(selector, categories)
+        self._key_first = {name for name in self._first_arguments if KEY_FIRST in categories[name]}
         self._all_keys = selector.is_allkeys
         self._access = {Glob(pattern): access for pattern, access in selector.keys.items()}
         self._keys = GlobIndex(self._access)
@@ -86,8 +108,8 @@ class _Grants:
         self._channels = GlobIndex(map(Glob, selector.channels))
         self._literals = frozenset(selector.channels)
 
-    def denial(self, name: str, subjects: Subjects) -> Denial | None:
-        if name not in self._commands and name not in ALWAYS:
+    def denial(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
+        if name not in self._commands and name not in ALWAYS and not self._has_first_argument(name, command):
             return Denial(COMMAND, name.encode())
         if not self._all_keys:
             for key, access in subjects.keys:
@@ -101,6 +123,10 @@ class _Grants:
                 if pattern not in self._literals:
                     return Denial(CHANNEL, pattern)
         return None
+
+    def _has_first_argument(self, name: str, command: Command) -> bool:
+        first = _first_argument(command, name in self._key_first)
+        return first is not None and first.lower() in self._first_arguments.get(name, ())
 
     def has_key(self, key: bytes, access: int) -> bool:
         return any(self._access[glob] & access == access for glob in self._keys.matching(key))
@@ -134,7 +160,7 @@ class Rights:
         subjects = facts.subjects_of(command)
         if subjects.channels and facts.order is Order.WRITE:
             subjects = _with_streams(subjects, lambda channel: self._changes_key(command, channel))
-        return self._judge(name_of(command), subjects)
+        return self._judge(name_of(command), command, subjects)
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
         if type(command) is Erase:  # in any database, because a queued SELECT may come first
@@ -149,8 +175,8 @@ class Rights:
             if len(self._publishes) >= ACL_MEMO_MAX:
                 self._publishes.clear()
             name, subjects = PUBLISH_NAMES[command.kind, command.style], FACTS[Publish].subjects_of(command)
-            of_channel = self._judge(name, subjects)
-            of_stream = of_channel or self._judge(name, _with_streams(subjects, lambda _: True))
+            of_channel = self._judge(name, command, subjects)
+            of_stream = of_channel or self._judge(name, command, _with_streams(subjects, lambda _: True))
             self._publishes[key] = of_channel, of_stream
         return of_stream if of_stream is of_channel or self._changes_key(command, command.channel) else of_channel
 
@@ -158,10 +184,10 @@ class Rights:
         """May a subscription of `space` ("channel", "pattern", "shard", "bus") to `name` go on?"""
         return any(each.may_hear(space, name) for each in self._grants)
 
-    def _judge(self, name: str, subjects: Subjects) -> Denial | None:
+    def _judge(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
         nearest: Denial | None = None
         for grants in self._grants:
-            denial = grants.denial(name, subjects)
+            denial = grants.denial(name, command, subjects)
             if denial is None:
                 return None
             if nearest is None or _RANK[denial.reason] >= _RANK[nearest.reason]:
@@ -192,6 +218,32 @@ def allowed_commands(selector: Selector, categories: Categories) -> frozenset[st
         else:
             allowed -= meant
     return frozenset(allowed)
+
+
+def _first_arguments(selector: Selector, categories: Categories) -> dict[str, set[bytes]]:
+    """What rules such as `+select|0` allow, by command. Any later rule that covers the command undoes them."""
+    allowed: dict[str, set[bytes]] = {}
+    for rule in selector.commands:
+        name, _, argument = rule[1:].partition("|")
+        if allowed and not argument:
+            for each in _meant(name, categories):
+                allowed.pop(each, None)
+        elif argument and rule[0] == "+" and name in categories:
+            allowed.setdefault(name, set()).add(bytes_of(argument))
+    return allowed
+
+
+def _first_argument(command: Command, is_key_first: bool) -> bytes | None:
+    """None if the parsed command does not tell it, as with an option. No first-argument rule allows such a command."""
+    match command:
+        case Select(number):
+            return b"%d" % number
+        case Publish(first) | Eval(first) | Keys(first) | Ping(bytes(first)) | Answered(bytes(first), "echo"):
+            return first
+        case Subscribe(_, names) | Unsubscribe(_, names) | Info(names):
+            return next(iter(names), None)
+        case _:
+            return next(iter(keys_of(command)), None) if is_key_first else None
 
 
 def _meant(name: str, categories: Categories) -> set[str]:

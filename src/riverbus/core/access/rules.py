@@ -4,23 +4,25 @@ A `User` keeps its rules in a canonical form that does not depend on the command
 `-@dangerous` stay as they are, in order. So every replica makes the same user of the same rules. rights.py computes
 what the rules allow. `check_names` finds rules about unknown commands, where a client sends them.
 
-Rules and texts are those of Redis 7.2 (https://redis.io/docs/management/security/acl/), but not the rules on first
-arguments (`+select|0`). Passwords are SHA-256 digests: the caller hashes a `>secret` first (`hashed`). If the output of
-`rules_of` is read into a new user, that user is equal to the first.
+Rules and texts are those of Redis 7.2 (https://redis.io/docs/management/security/acl/). Passwords are SHA-256 digests:
+the caller hashes a `>secret` first (`hashed`). If the output of `rules_of` is read into a new user, that user is equal
+to the first.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import starmap
 from typing import Protocol
 
 from riverbus.commands import ACL_CATEGORIES, READ, WRITE
-from riverbus.commands.unsupported import ABSENT
+from riverbus.core.access.foreign_names import FOREIGN_CATEGORIES, FOREIGN_CONTAINERS, is_foreign
 from riverbus.limits import ACL_NAME_BYTES_MAX, ACL_USER_BYTES_MAX
 
+_ALL_DBS = re.compile(rb"(?:(?<=^\()| )alldbs(?= |\)$)", re.IGNORECASE)  # in a selector
 _HASH_DIGITS = 64
 _HEXADECIMAL = frozenset("0123456789abcdef")
 
@@ -165,7 +167,10 @@ def checked_name(name: bytes) -> str:
 
 
 def merged(rules: Iterable[bytes]) -> list[bytes]:
-    """Joins a selector that came as several arguments, `(~a` and `+get)`, into one rule. Raises RuleError."""
+    """Joins a selector that came as several arguments, `(~a` and `+get)`, into one rule. Raises RuleError.
+
+    It drops Valkey's `alldbs`, which holds for every user here.
+    """
     whole: list[bytes] = []
     open_rule: bytes | None = None
     for rule in rules:
@@ -181,7 +186,7 @@ def merged(rules: Iterable[bytes]) -> list[bytes]:
             open_rule = None
     if open_rule is not None:
         raise RuleError("", f"Unmatched parenthesis in acl selector starting at '{text_of(open_rule)}'.")
-    return whole
+    return [_ALL_DBS.sub(b"", rule) if rule[:1] == b"(" else rule for rule in whole if rule.lower() != b"alldbs"]
 
 
 def hashed(rule: bytes) -> str:
@@ -236,17 +241,19 @@ def _check_selector(rule: str, names: CommandNames) -> None:
 def _check_name(rule: str, names: CommandNames) -> None:
     name = rule[1:].lower()
     if name.startswith("@"):
-        if name[1:] not in (*ACL_CATEGORIES, "all"):
+        if name[1:] not in (*ACL_CATEGORIES, *FOREIGN_CATEGORIES, "all"):
             raise RuleError(rule, "Unknown command or category name in ACL")
         return
-    if names.has_command(name) or name in ABSENT:
+    if names.has_command(name) or is_foreign(name):
         return
-    container, _, rest = name.partition("|")
-    if rule[0] == "+" and rest and names.has_command(container):
+    command, _, rest = name.partition("|")
+    if rule[0] == "+" and rest and (names.has_command(command) or is_foreign(command)):
         if "|" in rest:
             raise RuleError(rule, "Allowing first-arg of a subcommand is not supported")
-        if not names.has_subcommands(container):
-            raise RuleError(rule, "Allowing a command by its first argument is not supported")
+        if bytes_of(rule.lower()) != bytes_of(rule).lower():  # it would be stored as another argument
+            raise RuleError(rule, "A first argument can have no capital letters outside ASCII")
+        if not names.has_subcommands(command) and command not in FOREIGN_CONTAINERS:
+            return
     raise RuleError(rule, "Unknown command or category name in ACL")
 
 

@@ -12,6 +12,7 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Answered, Command, Described, Unwatch
+from riverbus.commands.users import KEY_FIRST
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.introspection import Rows, find_for, names_in
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
@@ -25,8 +26,8 @@ from riverbus.wire.redis.parsing import (
 from riverbus.wire.redis.row import CommandRow
 
 NO_ACL_FILE = ErrorReply(
-    "ERR This Riverbus instance is not configured to use an ACL file: there is none. Users that ACL SETUSER makes are "
-    "kept by the cluster itself. `riverbus config reload` reads those of the configuration file again."
+    "ERR This Riverbus instance is not configured to use an ACL file in this way. Users that ACL SETUSER makes are "
+    "kept by the cluster itself. `riverbus config reload` reads those of the configuration and of acl.file again."
 )
 GENPASS_BITS, GENPASS_BITS_MAX = 256, 4096
 LOG_COUNT = 10
@@ -104,7 +105,10 @@ def parse_dryrun(rows: Rows, command_of: Callable[[list[bytes]], Command], args:
 def categories_of(rows: Rows) -> dict[str, frozenset[str]]:
     """The categories of each command by its full name. The core needs them and does not know this table."""
     everything = [one for row in rows.values() for one in (row, *row.subcommands.values())]
-    return {one.name: frozenset(category[1:] for category in one.acl_categories) for one in everything}
+    return {
+        one.name: frozenset([category[1:] for category in one.acl_categories] + [KEY_FIRST] * (one.keys[0] == 1))
+        for one in everything
+    }
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -130,11 +134,11 @@ def acl_rows(rows: Rows, command_of: Callable[[list[bytes]], Command]) -> Comman
         _server("acl|list", 2, _ADMIN, always(commands.AclList()), "6.0.0", "O(N) over the users",
                 "All users' rules, one line each."),
         _server("acl|load", 2, _ADMIN, always(Answered(NO_ACL_FILE, "acl|load")), "6.0.0", "O(1)",
-                "Refused: there is no ACL file."),
+                "Refused: use `riverbus config reload`."),
         _server("acl|log", -2, _ADMIN, parse_log, "6.0.0", "O(N) over the entries returned",
                 "What this node refused lately, and whom.", "[<count> | RESET]"),
         _server("acl|save", 2, _ADMIN, always(Answered(NO_ACL_FILE, "acl|save")), "6.0.0", "O(1)",
-                "Refused: there is no ACL file."),
+                "Refused: the cluster stores its users itself."),
         _server("acl|setuser", -3, _ADMIN, parse_setuser, "6.0.0", "O(N) over the rules",
                 "Make or change a user, on all nodes.", "<username> [<rule> ...]"),
         _server("acl|users", 2, _ADMIN, always(commands.AclUsers()), "6.0.0", "O(N) over the users",
