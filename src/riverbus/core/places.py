@@ -37,10 +37,19 @@ class Places:
         found.sort(key=lambda place: (self._agreement.started_ms(place.node), place.node))
         voters = self._members.voters
         is_majority = 2 * sum(place.node in voters for place in found) > len(voters)
-        return Topology(self._node, found, [shard.replica.leader for shard in self._shards], is_majority)
+        sentinels = [
+            _reachable(place.node, address, place.host)
+            for place in found
+            if (address := facts[place.node].sentinel_address)
+        ]
+        return Topology(self._node, found, [shard.replica.leader for shard in self._shards], is_majority, sentinels)
 
 
 def _place_of(peer: int, facts: NodeFacts) -> NodeAddress:
     """A node of an older release does not say where clients reach it: then the port is 0."""
-    place = NodeAddress.of(peer, facts.client_address)
-    return place._replace(host=NodeAddress.of(peer, facts.address).host) if place.host in _EVERYWHERE else place
+    return _reachable(peer, facts.client_address, NodeAddress.of(peer, facts.address).host)
+
+
+def _reachable(peer: int, address: str, fallback_host: str) -> NodeAddress:
+    place = NodeAddress.of(peer, address)
+    return place._replace(host=fallback_host) if place.host in _EVERYWHERE else place

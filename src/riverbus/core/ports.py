@@ -162,6 +162,7 @@ class Topology(NamedTuple):
     nodes: list[NodeAddress]
     leaders: list[int]  # by shard: the node that leads it, as far as this one knows, or 0
     is_majority: bool  # `nodes` has a majority of the voters
+    sentinels: Sequence[NodeAddress] = ()  # the Sentinel ports of those `nodes` that have one
 
     @property
     def is_led(self) -> bool:

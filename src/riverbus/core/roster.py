@@ -12,7 +12,7 @@ where it can't be done. A command that is repeated changes nothing more.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -38,6 +38,10 @@ class NodeFacts(msgspec.Struct, frozen=True, array_like=True):
     client_address: str = ""  # for clients that have to move there
     release: str = ""
     levels: Levels = OURS
+    sentinel_address: str = ""  # not in its row; older releases skip it
+
+    def for_row(self) -> dict[str, Any]:
+        return {name: getattr(self, name) for name in self.__struct_fields__ if name in Row.__struct_fields__}
 
 
 OLDER = NodeFacts(levels=Levels(1, 1))  # the facts of a node that says nothing: its release is older than levels
@@ -171,7 +175,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(
                 f"node {node} is a member with another disk: if that one is lost, run `riverbus member replace {node}`"
             )
-        return self._change(row, incarnation=incarnation, **msgspec.structs.asdict(facts))
+        return self._change(row, incarnation=incarnation, **facts.for_row())
 
     def correct(self, facts: Mapping[int, NodeFacts]) -> Roster:
         """Corrects the rows by what the members say about themselves now. `facts` is by peer."""
@@ -179,7 +183,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return self if rows == self.rows else self._next(rows=rows)
 
     def _corrected(self, facts: Mapping[int, NodeFacts]) -> tuple[Row, ...]:
-        known = {row.peer: msgspec.structs.asdict(facts[row.peer]) for row in self.members if row.peer in facts}
+        known = {row.peer: facts[row.peer].for_row() for row in self.members if row.peer in facts}
         return tuple(msgspec.structs.replace(row, **known.get(row.peer, {})) for row in self.rows)
 
     def obstacles(self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> list[str]:

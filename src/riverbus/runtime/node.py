@@ -49,6 +49,7 @@ from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.admin.upgrade import upgrade_of
 from riverbus.runtime.admin.watch import Watch
 from riverbus.runtime.clients.farewell import send_away
+from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
@@ -99,6 +100,7 @@ class Node(Driver):
         self.links: PeerLinks | None = None
         self.place: Place | None = None
         self.edge: EdgeServer | None = None
+        self._sentinel: SentinelPort | None = None
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients
         self._snapshots: SnapshotStore | None = None
         self._takes_clients = False
@@ -188,12 +190,19 @@ class Node(Driver):
         assert self.clients is not None
         await self.clients.listen(config.resp.listen, self.certificates.get("tls"))
         if self.engine is not None:
+            await self._open_sentinel(self.engine)
             await self._open_edge(self.engine)
         self._takes_clients = True
         self._manager.start()
         if not config.resp.listen.is_loopback and not config.tls.is_on:
             log.warning("clients' passwords and messages cross the network in the clear: see tls.cert and tls.key")
         log.info("node started", node=config.node.id, resp=str(config.resp.listen), data=str(data))
+
+    async def _open_sentinel(self, engine: Engine) -> None:
+        if (address := self.config.sentinel.listen) is not None:
+            self._sentinel = SentinelPort(engine.registry, self.turn, self.config)
+            self._opened.push_async_callback(self._sentinel.close)
+            await self._sentinel.clients.listen(address, self.certificates.get("tls"))
 
     async def _open_edge(self, engine: Engine) -> None:
         """Opens the browsers' port. Failing is fatal only if the configuration both names the port and uses it."""
@@ -322,6 +331,8 @@ class Node(Driver):
         self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret), capacity_of(config))
         self.engine.registry.users.is_stale = True
         self._configure_clients(self.engine, self.clients)
+        if self._sentinel is not None:
+            self._sentinel.configure(config)
         if self.edge is not None:
             self.edge.configure(apps_of(config.app, config.http.listen.is_loopback))
         if any(name.startswith("log.") for name in reloaded.taken):
@@ -331,11 +342,15 @@ class Node(Driver):
 
     def _act_on_tick(self, engine: Engine) -> None:
         super()._act_on_tick(engine)
+        if self._sentinel is not None:
+            self._sentinel.registry.look()
         if self._opening is not None:
             self.campaign(BOOTSTRAP_TERM)  # a new cluster waits for no time-out, and its first leaders stay
 
     def _end_turn(self) -> None:
         super()._end_turn()
+        if self._sentinel is not None:
+            self._sentinel.end_turn()
         if self._opening is not None and self.engine is not None and not self.engine.unready():
             self._opening.set_result(None)
             self._opening = None

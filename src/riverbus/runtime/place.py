@@ -94,8 +94,13 @@ class Place:
 
     @property
     def facts(self) -> NodeFacts:
-        resp = self._config.resp
-        return NodeFacts(str(self._address), str(resp.advertise or resp.listen), metadata.version("riverbus"))
+        resp, sentinel = self._config.resp, self._config.sentinel
+        return NodeFacts(
+            str(self._address),
+            str(resp.advertise or resp.listen),
+            metadata.version("riverbus"),
+            sentinel_address=str(sentinel.advertise or sentinel.listen) if sentinel.listen else "",
+        )
 
     @property
     def _address(self) -> Address:

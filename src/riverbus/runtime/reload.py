@@ -12,7 +12,7 @@ from riverbus.runtime.config.checks import contradictions, exposures
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.users import Section
 
-_SECTIONS = ("history", "channel", "user", "app", "durable", "log")
+_SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "log")
 _FIXED_LIMITS = frozenset(("snapshot_log", "snapshot_age"))  # they need a restart
 
 
@@ -28,10 +28,11 @@ def merged(old: Config, new: Config, shards: int) -> Config:
 
     Raises ConfigError if they don't fit.
     """
-    changeable = type(old.limits).model_fields.keys() - _FIXED_LIMITS
-    limits = old.limits.model_copy(update={key: getattr(new.limits, key) for key in changeable})
-    resp = old.resp.model_copy(update={"publish_count": new.resp.publish_count})
-    config = old.model_copy(update={**{name: getattr(new, name) for name in _SECTIONS}, "limits": limits, "resp": resp})
+    sections = {name: getattr(new, name) for name in _SECTIONS}
+    limits = type(old.limits).model_fields.keys() - _FIXED_LIMITS
+    for name, keys in (("limits", limits), ("resp", {"publish_count"}), ("sentinel", {"user", "password"})):
+        sections[name] = getattr(old, name).model_copy(update={key: getattr(getattr(new, name), key) for key in keys})
+    config = old.model_copy(update=sections)
     # A new file without users is right if it listens on loopback only. But this node keeps its old addresses.
     problems = [*contradictions(config), *exposures(config)]
     if new.node.data == old.node.data:
@@ -40,6 +41,8 @@ def merged(old: Config, new: Config, shards: int) -> Config:
                 problems.append(f"node.{name}: must stay {was}, or the node won't start again with its data directory")
     if old.user and not new.user:  # perhaps somebody is still writing the file
         problems.append("[[user]]: without users everybody may connect: restart the node if you want that")
+    if old.sentinel.password and not new.sentinel.password:
+        problems.append("sentinel.password: without it everybody may connect: restart the node if you want that")
     if old.app and not new.app and not old.http.listen.is_loopback:
         problems.append("[[app]]: without apps all browsers are disconnected: restart the node if you want that")
     if problems:

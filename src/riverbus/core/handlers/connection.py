@@ -90,7 +90,7 @@ def _greet(session: Session, command: Hello) -> Reply:
         b"version": introspection.REDIS_VERSION.encode(),
         b"proto": session.protocol,
         b"id": session.id,
-        b"mode": b"standalone",
+        b"mode": b"sentinel" if session.registry.is_sentinel else b"standalone",
         b"role": b"master",
         b"modules": [],
     }

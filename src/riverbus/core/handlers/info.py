@@ -210,14 +210,18 @@ _NOT_DEFAULT = {b"commandstats", b"latencystats"}
 _ALL = {b"all", b"everything"}
 
 
+def is_wanted(title: str, wanted: tuple[bytes, ...]) -> bool:
+    name = title.lower().encode()
+    is_default = name not in _NOT_DEFAULT and (not wanted or b"default" in wanted)
+    return is_default or name in wanted or not _ALL.isdisjoint(wanted)
+
+
 def info_text(registry: Registry, wanted: tuple[bytes, ...]) -> str:
     """The sections named (lower case), or those that INFO shows by default."""
     status = registry.backend.status()
     parts = []
     for title, section in _SECTIONS.items():
-        name = title.lower().encode()
-        is_default = name not in _NOT_DEFAULT and (not wanted or b"default" in wanted)
-        if is_default or name in wanted or not _ALL.isdisjoint(wanted):
+        if is_wanted(title, wanted):
             fields = section(registry, status) if callable(section) else section
             lines = [f"{key}:{value}" for key, value in fields.items()]
             parts.append("\r\n".join([f"# {title}", *lines, ""]))

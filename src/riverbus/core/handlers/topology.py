@@ -40,7 +40,7 @@ def _topology(session: Session) -> Topology:
 
 def _groups(session: Session) -> list[Leading]:
     """A shard without a leader that is well is shown at some other node: that one forwards what it gets."""
-    _, places, leaders, _ = _topology(session)
+    _, places, leaders, *_ = _topology(session)
     by_node = {place.node: place for place in places}
     ranges: dict[NodeAddress, list[tuple[int, int]]] = {}
     for shard, node in enumerate(leaders):
@@ -168,7 +168,9 @@ def role(_: Session, __: Role) -> Reply:
 
 
 def sentinel(session: Session, command: Sentinel) -> Reply:
-    master, *others = _topology(session).nodes
+    topology = _topology(session)
+    master, *others = topology.nodes
+    sentinels = topology.sentinels if session.registry.is_sentinel else topology.nodes
     masters = session.registry.masters
     if command.name:
         masters.ask(command.name)
@@ -182,9 +184,7 @@ def sentinel(session: Session, command: Sentinel) -> Reply:
         case "replicas" | "slaves":
             return [_replica(place, master) for place in others]
         case "sentinels":
-            own = _own_id(session)
-            places = [place for place in (master, *others) if _id_of(place.node) != own]
-            return [_sentinel(place) for place in places]
+            return [_sentinel(place) for place in sentinels if place.node != topology.node]
         case "ckquorum":
             return _quorum(session, 1 + len(others))
         case _:

@@ -45,6 +45,9 @@ if TYPE_CHECKING:
 class Registry(Delivery):
     """See the header of this file. `by_id` is in order of arrival."""
 
+    session_type = Session
+    is_sentinel = False  # it serves the Sentinel port (core/handlers/sentinel_port.py)
+
     def __init__(self, backend: Backend, handlers: Mapping[type, Handler], replicas: object = None) -> None:
         super().__init__(backend)
         self.handlers = handlers  # core/handlers/table.py
@@ -85,7 +88,7 @@ class Registry(Delivery):
     ) -> Session:
         """A client has connected. Encoders are those of RESP2, which it begins with, and of RESP3."""
         self._last_id += 1
-        session = Session(self, self._last_id, output, (encoder2, encoder3), address, local_address, now)
+        session = self.session_type(self, self._last_id, output, (encoder2, encoder3), address, local_address, now)
         self.by_id[session.id] = session
         self.counters.connections_opened += 1
         return session

@@ -14,6 +14,7 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
+from riverbus.runtime.config.acl_file import read_acl_file
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.checks import contradictions, exposures
 from riverbus.runtime.config.sections import LAYERS, Config
@@ -67,9 +68,24 @@ def load(
         raise ConfigError(
             [_problem(item, layers, path, app_variables) for item in error.errors(include_url=False)]
         ) from None
+    config = _with_acl_file(config)
     if problems := [*contradictions(config), *exposures(config)]:
         raise ConfigError(problems)
     return config
+
+
+def _with_acl_file(config: Config) -> Config:
+    if (path := config.acl.file) is None:
+        return config
+    try:
+        users = (*config.user, *read_acl_file(path))
+    except OSError as error:
+        raise ConfigError([f"acl.file: {path}: cannot be read: {error.strerror}"]) from None
+    except ValueError as error:
+        raise ConfigError([f"acl.file: {path}: {error}"]) from None
+    if not users:
+        raise ConfigError([f"acl.file: {path}: has no users, so everybody could connect"])
+    return config.model_copy(update={"user": users})
 
 
 def _from_file(path: Path) -> dict[str, Any]:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr
+from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_validator
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
@@ -103,6 +103,33 @@ class Resp(Section):
         default="cluster",
         description='the receivers that PUBLISH counts: "cluster" for those of all nodes, "local" for this node\'s',
     )
+
+
+class Sentinel(Section):
+    """A port that only tells addresses, with its own login. It uses [tls]."""
+
+    listen: Listen | None = Field(default=None, description="HOST:PORT for clients of Sentinel; default: no such port")
+    advertise: Listen | None = Field(
+        default=None, description="HOST:PORT under which other nodes list this port; default: sentinel.listen"
+    )
+    user: str = Field(default="default", pattern=r"^[!-~]{1,256}$", description="the user name of this port's login")
+    password: SecretStr | None = Field(
+        default=None, min_length=1, description="its password, written as in [[user]]; default: no login"
+    )
+
+    @model_validator(mode="after")
+    def _is_whole(self) -> Self:
+        if not self.users and self.user != "default":
+            raise ValueError("a user needs a password")
+        return self
+
+    @property
+    def users(self) -> tuple[User, ...]:
+        return () if self.password is None else (User(name=self.user, password=self.password),)
+
+
+class Acl(Section):
+    file: Path | None = Field(default=None, description="a Redis ACL file; its users are added to those of [[user]]")
 
 
 class Http(Section):
@@ -272,6 +299,8 @@ class Config(BaseSettings):
 
     node: Node = Node()
     resp: Resp = Resp()
+    sentinel: Sentinel = Sentinel()
+    acl: Acl = Acl()
     http: Http = Http()
     admin: Admin = Admin()
     peer: Peer = Peer()
