@@ -2,6 +2,7 @@
 //! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
 //! entry (runs.rs) and the messages of a run (payloads.rs). The RESP codec is in resp/. The retained
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
+//! Hashes, sets, sorted sets and lists are in collections.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -44,6 +45,7 @@
 
 mod batch;
 mod channel;
+mod collections;
 mod errors;
 mod ids;
 mod log;
@@ -80,6 +82,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<channel::store::ChannelStore>()?;
     module.add_class::<channel::store::Cut>()?;
     module.add_class::<channel::store::Retention>()?;
+    module.add_class::<collections::deque::Deque>()?;
+    module.add_class::<collections::table::Table>()?;
     module.add_class::<batch::BatchCodec>()?;
     module.add_class::<runs::Run>()?;
     module.add_class::<ids::Ids>()?;

@@ -33,6 +33,8 @@ enum Part {
     Offsets,
     Value,
     Values,
+    Elements,
+    Pairs,
     Fields,
     Ids,
     Scored,
@@ -51,6 +53,8 @@ fn part_of(word: &str) -> PyResult<Part> {
         "offsets" => Part::Offsets,
         "value" => Part::Value,
         "values" => Part::Values,
+        "elements" => Part::Elements,
+        "pairs" => Part::Pairs,
         "fields" => Part::Fields,
         "ids" => Part::Ids,
         "scored" => Part::Scored,
@@ -105,7 +109,8 @@ impl Parts {
                 }
                 Part::Streams => (rest.len() % 2 == 0).then_some(rest.len() / 2)?,
                 Part::Offsets if !are_ids(rest) => break,
-                Part::Keys | Part::Offsets | Part::Values | Part::Fields | Part::Ids => rest.len(),
+                Part::Pairs => (rest.len() % 2 == 0).then_some(rest.len())?,
+                Part::Keys | Part::Offsets | Part::Elements | Part::Values | Part::Fields | Part::Ids => rest.len(),
             };
             let taken = args[at..].get(..count)?;
             at += count;
@@ -118,6 +123,7 @@ impl Parts {
                 Part::Keys => count > 0 && taken.iter().all(is_key),
                 Part::Streams => count > 0 && taken.iter().all(is_key) && are_distinct(taken),
                 Part::Value => taken[0].len() <= limits.value_bytes,
+                Part::Elements | Part::Pairs => count > 0 && taken.iter().all(|each| each.len() <= limits.value_bytes),
                 Part::Fields => {
                     let size = taken.iter().fold(LENGTH_BYTES, |size, field| size + LENGTH_BYTES + field.len());
                     count > 0 && count % 2 == 0 && size <= limits.value_bytes
