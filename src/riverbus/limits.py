@@ -127,6 +127,16 @@ JOURNAL_PAGE_BYTES = 64 * KIB  # the journal drops its oldest page as a whole
 JOURNAL_REFUSALS_MAX = 4096  # so that a client that is refused again and again lets nothing else be forgotten
 EXPLAINED_MAX = 200  # subscribers that did not get a message: so many of a node are named
 
+# --- hashes, sets, sorted sets and lists ------------------------------------------------------------------------------
+COLLECTION_ELEMENTS_MAX = 16 * 1024 * 1024  # a key with so many takes no more; LREM searches a list in one step
+POPPED_ELEMENTS_MAX = 16_384  # one SPOP picks and removes them in one step: 100 ms
+POPPED_BYTES_MAX = 32 * MIB  # what it has removed must fit into a reply
+REPEATED_PICKS_MAX = 1024 * 1024  # a negative count of SRANDMEMBER and its like, which no stored size bounds
+ELEMENTS_PER_WRITE = 8  # to add or remove so many strings takes as long as a small write
+READ_ELEMENTS_PER_WRITE = 32  # the same for reading consecutive elements
+CHUNK_ELEMENTS = 512  # one step of a long read, or one record of a snapshot
+ELEMENT_CHUNK_BYTES = 256 * KIB  # such a chunk, or a page of a scan, ends with the element that reaches this size
+
 # --- entries, snapshots and the log -----------------------------------------------------------------------------------
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
 OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys

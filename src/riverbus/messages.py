@@ -178,6 +178,7 @@ class EncodedArray(NamedTuple):
 
     length: int
     parts: list[bytes]
+    shape: str = "array"  # or "set" for `Members`, "map" for `Fields`
 
 
 class Encoded(NamedTuple):
@@ -211,7 +212,19 @@ class Push(NamedTuple):
 class Members(NamedTuple):
     """A set in RESP3, an array in RESP2. A frozenset is a set too, but its items must be sortable."""
 
-    items: tuple[Reply, ...]
+    items: Sequence[Reply]
+
+
+class Fields(NamedTuple):
+    """Alternating names and values: a map in RESP3, an array in RESP2."""
+
+    items: Sequence[Reply]
+
+
+class Couples(NamedTuple):
+    """Tuples of two, such as members with their scores: an array of arrays in RESP3, one flat array in RESP2."""
+
+    items: Sequence[Reply]
 
 
 class Verbatim(NamedTuple):

@@ -34,6 +34,8 @@ fn writer_of(class: &str) -> PyResult<Writer> {
         "dict" => |out, reply| out.map(reply.cast()?),
         "frozenset" => |out, reply| out.aggregate(b'~', &sorted(reply)?),
         "Members" => |out, reply| out.aggregate(b'~', &field(reply, 0)?),
+        "Fields" => |out, reply| out.aggregate(b'%', &field(reply, 0)?),
+        "Couples" => |out, reply| out.couples(&field(reply, 0)?),
         "Push" => |out, reply| out.aggregate(b'>', &field(reply, 0)?),
         "Pairs" => |out, reply| out.pairs(&field(reply, 0)?),
         "Several" => |out, reply| out.each(&field(reply, 0)?, Output::reply),
@@ -48,7 +50,12 @@ fn writer_of(class: &str) -> PyResult<Writer> {
         "Constant" => |out, reply| out.constant(reply),
         "Encoded" => |out, reply| out.raw(&field(reply, 0)?),
         "EncodedArray" => |out, reply| {
-            out.header(b'*', field(reply, 0)?.extract::<usize>()?);
+            let mark = match field(reply, 2)?.extract()? {
+                "set" => b'~',
+                "map" => b'%',
+                _ => b'*',
+            };
+            out.flat_header(mark, field(reply, 0)?.extract()?);
             out.each(&field(reply, 1)?, Output::raw)
         },
         _ => return Err(PyTypeError::new_err(format!("{class} is no reply"))),
@@ -214,12 +221,25 @@ impl<'a, 'py> Output<'a, 'py> {
     }
 
     fn aggregate(&mut self, mark: u8, items: &Value<'py>) -> PyResult<()> {
-        self.aggregate_header(mark, items.len()?);
+        self.flat_header(mark, items.len()?);
         self.each(items, Self::reply)
     }
 
+    /// The keys and values of a map count as one item each.
+    fn flat_header(&mut self, mark: u8, items: usize) {
+        self.aggregate_header(mark, if mark == b'%' && self.encoder.is_resp3 { items / 2 } else { items });
+    }
+
+    fn couples(&mut self, couples: &Value<'py>) -> PyResult<()> {
+        if self.encoder.is_resp3 {
+            return self.aggregate(b'*', couples);
+        }
+        self.header(b'*', 2 * couples.len()?);
+        self.each(couples, |out, couple| out.each(couple, Self::reply))
+    }
+
     fn map(&mut self, map: &Bound<'py, PyDict>) -> PyResult<()> {
-        self.aggregate_header(b'%', if self.encoder.is_resp3 { map.len() } else { 2 * map.len() });
+        self.flat_header(b'%', 2 * map.len());
         map.iter().flat_map(|(key, value)| [key, value]).try_for_each(|item| self.reply(&item))
     }
 

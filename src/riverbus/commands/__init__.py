@@ -15,11 +15,13 @@ from riverbus.commands.durable import *
 from riverbus.commands.edge import *
 from riverbus.commands.facts import *
 from riverbus.commands.groups import *
+from riverbus.commands.hashes import *
 from riverbus.commands.keys import *
 from riverbus.commands.pubsub import *
 from riverbus.commands.rules import *
 from riverbus.commands.scripts import *
 from riverbus.commands.server import *
+from riverbus.commands.sets import *
 from riverbus.commands.streams import *
 from riverbus.commands.topology import *
 from riverbus.commands.transactions import *

@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import Meta
 
-from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, STORED_PREFIX_BYTES
+from riverbus.limits import (
+    CHANNEL_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    PATTERN_BYTES_MAX,
+    REPEATED_PICKS_MAX,
+    STORED_PREFIX_BYTES,
+)
 
 I64_MIN, I64_MAX = -(2**63), 2**63 - 1
 STORED_NAME_BYTES_MAX = CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES
@@ -19,6 +25,8 @@ Name = Annotated[bytes, Meta(max_length=STORED_NAME_BYTES_MAX)]
 Pattern = Annotated[bytes, Meta(max_length=PATTERN_BYTES_MAX)]
 Value = Annotated[bytes, Meta(max_length=MESSAGE_BYTES_MAX)]
 Payloads = Annotated[list[Value], NOT_EMPTY]
+Elements = Annotated[tuple[Value, ...], NOT_EMPTY]
+Picks = Annotated[int, Meta(ge=-REPEATED_PICKS_MAX, le=I64_MAX)]  # how many random elements; negative: with repeats
 Word = Annotated[str, Meta(max_length=64)]
 
 if TYPE_CHECKING:  # parsers build these from a client's text

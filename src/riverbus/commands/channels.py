@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import Name
-from riverbus.commands.facts import Order, Subjects, command
+from riverbus.commands.facts import AT_HOME, Order, Subjects, command
 from riverbus.messages import MessageId
 
 CHANNEL_ORDERS = ("name", "messages", "bytes", "rate", "subscribers")
@@ -20,7 +20,14 @@ class BusChannels(NamedTuple):
     limit: int
 
 
-@command("bus.erase", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=114, frees_space=True)
+@command(
+    "bus.erase",
+    Order.WRITE,
+    subjects=lambda it: Subjects(channels=it.channels),
+    log=114,
+    level=AT_HOME,
+    frees_space=True,
+)
 class Erase(NamedTuple):
     """Erases the messages with these ids, or all messages, from channels and streams. Reply: how many there were."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import U64, Count, Name, Value, Word
-from riverbus.commands.facts import command
+from riverbus.commands.facts import AT_HOME, command
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
 
@@ -68,7 +68,7 @@ class HooksSent(NamedTuple):
     numbers: tuple[Count, ...]
 
 
-@command("", log=120, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
+@command("", log=120, level=AT_HOME, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
 class HooksSeen(NamedTuple):
     """Like `QueueHooks`, but it may be written again: each life of a node numbers these, and each number counts once.
 
@@ -80,14 +80,14 @@ class HooksSeen(NamedTuple):
     hooks: tuple[Hook, ...]
 
 
-@command("", log=121, work=lambda it: 1 + len(it.counts) // 2, is_followed=True)
+@command("", log=121, level=AT_HOME, work=lambda it: 1 + len(it.counts) // 2, is_followed=True)
 class CountSubscribers(NamedTuple):
     """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
     counts: tuple[tuple[Name, Count], ...]
 
 
-@command("", log=122)
+@command("", log=122, level=AT_HOME)
 class PageOpen(NamedTuple):
     """A page that resumes by its name has connected (core/state/places.py). `mark` is for one that nobody remembers.
 
@@ -100,7 +100,7 @@ class PageOpen(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=123)
+@command("", log=123, level=AT_HOME)
 class PageLeft(NamedTuple):
     """A page's connection is gone. Without `mark` all stays as `PageOpen` found it. Reply: 1 if it has no newer one."""
 
@@ -110,7 +110,7 @@ class PageLeft(NamedTuple):
     digests: tuple[Count, ...] | None = None
 
 
-@command("", log=124)
+@command("", log=124, level=AT_HOME)
 class PagesAt(NamedTuple):
     """All pages of a node's life that were opened up to `number` have come as far as `mark`. Reply: 1."""
 
@@ -119,7 +119,7 @@ class PagesAt(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=125, work=lambda it: 1 + len(it.pages), is_followed=True)
+@command("", log=125, level=AT_HOME, work=lambda it: 1 + len(it.pages), is_followed=True)
 class PagesLost(NamedTuple):
     """A life of a node is over, and these were its pages. Reply: how many of them have no other node yet."""
 

@@ -20,6 +20,7 @@ CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
+AT_HOME, COLLECTIONS = 3, 8  # the levels that have added commands (core/levels.py)
 
 
 class Order(IntEnum):
@@ -48,6 +49,8 @@ class Facts:
     keys_of: Callable[[Any], tuple[bytes, ...]]
     subjects_of: Callable[[Any], Subjects]
     log: int | None  # its code in the log, for ever
+    level: int | Callable[[Any], int]  # the lowest level whose log may hold it
+    one_shard: bool | Callable[[Any], bool]  # it is refused if its keys are of several shards
     is_plain: bool | Callable[[Any], bool]  # see `is_plain`
     frees_space: bool  # it removes data, so a leader with a full disk accepts it
     needs_no_auth: bool
@@ -70,6 +73,8 @@ def command(
     keys: int | None = None,
     subjects: Callable[[Any], Subjects] | None = None,
     log: int | None = None,
+    level: int | Callable[[Any], int] = 1,
+    one_shard: bool | Callable[[Any], bool] = False,
     is_plain: bool | Callable[[Any], bool] = False,
     frees_space: bool = False,
     needs_no_auth: bool = False,
@@ -83,7 +88,8 @@ def command(
 
     `name` is a function where it depends on the noun; without one the noun's field `command` has it. `keys` is the
     access to the keys that the noun names; `subjects` is given instead where that is not all, or depends on the noun.
-    Without `work`, each of its `keys` or `ids` counts as one small write.
+    Without `work`, each of its `keys` or `ids` counts as one small write. A field `seed` gets a random number
+    from the node that takes the command.
     """
 
     def state(noun: CommandType) -> CommandType:
@@ -96,7 +102,8 @@ def command(
             assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
             subjects_of = nothing
         flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, is_followed, cost_us
-        FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, *flags, work or _work_by_items(noun))
+        weigh = work or _work_by_items(noun)
+        FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, level, one_shard, *flags, weigh)
         return noun
 
     return state
@@ -141,6 +148,16 @@ def keys_of(command: Command) -> tuple[bytes, ...]:
 def is_plain(command: Command) -> bool:
     """True for a write of one name whose work and reply are small, whatever is stored. It is logged as it is."""
     test = FACTS[type(command)].is_plain
+    return test if isinstance(test, bool) else test(command)
+
+
+def level_of(command: Command) -> int:
+    level = FACTS[type(command)].level
+    return level if isinstance(level, int) else level(command)
+
+
+def needs_one_shard(command: Command) -> bool:
+    test = FACTS[type(command)].one_shard
     return test if isinstance(test, bool) else test(command)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Condition, Count, Name, ObjectFact, Pattern, Value, Word
-from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Subjects, command
+from riverbus.commands.facts import AT_HOME, EXISTS, READ, WRITE, Order, Subjects, command
 
 _TTL_NAMES = {(True, False): "ttl", (False, False): "pttl", (True, True): "expiretime", (False, True): "pexpiretime"}
 
@@ -28,7 +28,7 @@ class Exists(NamedTuple):
 
 @command("type", Order.READ, keys=EXISTS, log=71)
 class Type(NamedTuple):
-    """A read. Reply: Status none | string | stream."""
+    """A read. Reply: Status none | string | stream | hash | set | zset | list."""
 
     key: Name
 
@@ -81,7 +81,7 @@ class FlushAll(NamedTuple):
     command: Word = "flushall"
 
 
-@command("flushdb", Order.WRITE, log=101, frees_space=True)
+@command("flushdb", Order.WRITE, log=101, level=AT_HOME, frees_space=True)
 class FlushDatabase(NamedTuple):
     """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
 
@@ -97,7 +97,7 @@ def _renamed(noun: Rename) -> Subjects:
     return Subjects(((noun.key, READ | WRITE), (noun.new_key, WRITE)))
 
 
-@command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=_renamed, log=22)
+@command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=_renamed, log=22, one_shard=True)
 class Rename(NamedTuple):
     """RENAME: Status OK; RENAMENX (`nx`): 1, or 0 if the new key is there."""
 
@@ -106,7 +106,7 @@ class Rename(NamedTuple):
     nx: bool = False
 
 
-@command("move", Order.WRITE, keys=READ | WRITE, log=130)
+@command("move", Order.WRITE, keys=READ | WRITE, log=130, level=AT_HOME)
 class Move(NamedTuple):
     """Moves a key to the database `to`. Reply: 1, or 0 if the key is not here, or exists there already."""
 
@@ -193,7 +193,7 @@ class StrLen(NamedTuple):
     key: Name
 
 
-@command("getrange", Order.READ, keys=READ, log=132)
+@command("getrange", Order.READ, keys=READ, log=132, level=AT_HOME)
 class GetRange(NamedTuple):
     """A read. Both ends are inclusive; below 0 they count from the string's end."""
 
@@ -202,7 +202,7 @@ class GetRange(NamedTuple):
     end: I64
 
 
-@command("mget", Order.READ, keys=READ, log=110)
+@command("mget", Order.READ, keys=READ, log=110, level=AT_HOME)
 class MGet(NamedTuple):
     """A read. A key that is not a string gives null. With `is_part` the reply is Pairs of keys and values."""
 
@@ -210,7 +210,7 @@ class MGet(NamedTuple):
     is_part: bool = False
 
 
-@command(order=Order.WRITE, keys=WRITE, log=111)
+@command(order=Order.WRITE, keys=WRITE, log=111, level=AT_HOME, one_shard=lambda it: it.command == "msetnx")
 class MSet(NamedTuple):
     """MSET, and MSETNX (`command`), which sets all keys or none. Each key has the value at its place."""
 
@@ -219,7 +219,7 @@ class MSet(NamedTuple):
     command: Word = "mset"
 
 
-@command(order=Order.WRITE, keys=READ | WRITE, log=112, is_plain=True)
+@command(order=Order.WRITE, keys=READ | WRITE, log=112, level=AT_HOME, is_plain=True)
 class Increase(NamedTuple):
     """INCR, INCRBY, DECR, DECRBY (`command`)."""
 
@@ -228,7 +228,7 @@ class Increase(NamedTuple):
     command: Word = "incr"
 
 
-@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, is_plain=True)
+@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, level=AT_HOME, is_plain=True)
 class IncreaseFloat(NamedTuple):
     """`by` is a decimal number, as text. Reply: the new value, in the same form."""
 
@@ -236,7 +236,7 @@ class IncreaseFloat(NamedTuple):
     by: Value
 
 
-@command("append", Order.WRITE, keys=WRITE, log=113, is_plain=True)
+@command("append", Order.WRITE, keys=WRITE, log=113, level=AT_HOME, is_plain=True)
 class Append(NamedTuple):
     """Reply: the string's length."""
 

@@ -16,7 +16,7 @@ _BY_FEATURE = {
     "copying keys": "copy dump migrate restore restore-asking zrangestore",
     "functions": "fcall fcall_ro",
     "this command": """bgrewriteaof bgsave debug failover hgetdel lcs lolwut psync replconf replicaof save setrange
-        shutdown slaveof smove sort sort_ro substr sync waitaof""",
+        shutdown slaveof sort sort_ro substr sync waitaof""",
 }
 _SUBCOMMANDS = """
 cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots

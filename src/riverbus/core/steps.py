@@ -8,16 +8,30 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
-from typing import TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from riverbus.limits import BYTES_PER_US, QUANTUM_US
-from riverbus.messages import Reply
+from riverbus.messages import Couples, Fields, Members, Reply
 
 NOTHING = object()  # in place of a reply: there is none yet, or none at all
 
 Made = TypeVar("Made")
 Task: TypeAlias = Generator[int, None, Made]
 Steps: TypeAlias = Task[Reply]
+Wrap: TypeAlias = type[Couples | Fields | Members] | None  # the type of a reply with items; None: a list
+
+
+class LazyArray(NamedTuple):
+    """An array that is read while it is encoded. A task may return it, alone or as a value of `Pairs`."""
+
+    chunks: Iterable[list[Reply]]
+    wrap: Wrap = None
+
+
+def streamed(reply: Reply) -> Steps:
+    """A task that only returns the reply, which therefore goes straight to the streaming encoder."""
+    yield from ()
+    return reply
 
 
 def slices(items: Iterable[Made]) -> Iterator[list[Made]]:

@@ -27,7 +27,7 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.levels import AT_HOME
+from riverbus.core.levels import LEVEL
 from riverbus.core.results import BatchResult
 from riverbus.core.rules import MEMORY
 from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
@@ -219,7 +219,7 @@ class Route:
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
-        if (level := self._replica.machine.level) < AT_HOME:
+        if (level := self._replica.machine.level) < LEVEL:
             for command in commands:
                 if (refusal := refusal_at(level, command)) is not None:
                     return refusal

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from riverbus.commands import Answered, Command, MSet, Rename, Transaction, keys_of
+from riverbus.commands import FACTS, Answered, Command, Transaction, keys_of, needs_one_shard
 from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.core.local.state import machines_of
 from riverbus.core.refusals import CROSS_SHARD
@@ -20,12 +20,18 @@ from riverbus.messages import ErrorReply
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-CHECKED = frozenset((Answered, MSet, Rename))  # without special rules, no other command is refused here
+# Without special rules, no other command is refused here.
+CHECKED = frozenset((Answered, *(kind for kind, facts in FACTS.items() if facts.one_shard)))
 
 
 def admits_whole(session: Session) -> bool:
     """Do all shards admit transactions as a whole?"""
     return session.backend.view.level >= ALL_OR_NOTHING
+
+
+def is_across_shards(session: Session, command: Command) -> bool:
+    """Does it need keys of one shard, and name others?"""
+    return needs_one_shard(command) and len(set(map(session.backend.shard_of, keys_of(command)))) > 1
 
 
 def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
@@ -35,8 +41,7 @@ def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply |
         if isinstance(command, Answered) and command.is_over_limit:
             assert isinstance(command.reply, ErrorReply)
             return command.reply
-        needs_one_shard = isinstance(command, Rename) or (isinstance(command, MSet) and command.command == "msetnx")
-        if needs_one_shard and len(set(map(backend.shard_of, keys_of(command)))) > 1:
+        if is_across_shards(session, command):
             return CROSS_SHARD
         if isinstance(error := ack_of(command, backend.view.rule_of), ErrorReply):
             return error

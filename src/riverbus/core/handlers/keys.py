@@ -11,9 +11,8 @@ from collections.abc import Iterator
 from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
-from xxhash import xxh3_64_intdigest
-
 from riverbus.commands import (
+    FACTS,
     DbSize,
     Del,
     Exists,
@@ -23,14 +22,24 @@ from riverbus.commands import (
     MGet,
     MSet,
     RandomKey,
-    Rename,
     Scan,
     Transaction,
     XClaim,
     XTrim,
 )
-from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
-from riverbus.core.handlers.parts import LOOKUP_US, bounded, by_shard, in_turn, joined, parts_of, put_together, together
+from riverbus.core.handlers.admission import admits_whole, foreseen_refusal, is_across_shards
+from riverbus.core.handlers.parts import (
+    LOOKUP_US,
+    SEEDED,
+    bounded,
+    by_shard,
+    in_turn,
+    joined,
+    new_seed,
+    parts_of,
+    put_together,
+    together,
+)
 from riverbus.core.handlers.reads import read_keys, read_shards
 from riverbus.core.levels import AT_HOME
 from riverbus.core.local.state import machine_of, machines_of
@@ -55,7 +64,9 @@ _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
 def write(session: Session, command: Any) -> Reply:
-    """Carries out any command that changes the one key it names."""
+    """Carries out any command that changes keys of one shard."""
+    if FACTS[type(command)].one_shard and is_across_shards(session, command):
+        return CROSS_SHARD
     return write_to(session, None, bounded(session, command))
 
 
@@ -102,17 +113,12 @@ def xtrim(session: Session, command: XTrim) -> Reply:
     return write_by_plan(session, command, in_turn(parts, until_below=part.trim.limit), is_alone=True)
 
 
-def rename(session: Session, command: Rename) -> Reply:
-    backend = session.backend
-    if backend.shard_of(command.key) != backend.shard_of(command.new_key):
-        return CROSS_SHARD
-    return write(session, command)
-
-
 def read(session: Session, command: Any) -> Reply:
     """Carries out any command that asks about the one key it names."""
     backend, key = session.backend, command.key
     shard = backend.shard_of(key)
+    if type(command) in SEEDED:
+        command = command._replace(seed=new_seed(session))
     return read_keys(session, (key,), lambda: backend.query(shard, LongRead(command)))
 
 
@@ -230,15 +236,14 @@ def _sizes(session: Session, database: int) -> list[int]:
 
 
 def random_key(session: Session, command: RandomKey) -> Reply:
-    """Each key is as likely as any other; the number that chooses comes from the clock and the count of commands."""
+    """Each key is as likely as any other."""
 
     def produce() -> Reply:
         sizes = _sizes(session, command.database)
         total = sum(sizes)
         if not total:
             return None
-        seed = b"%d %d" % (session.backend.wall_ms(), session.counters.commands["randomkey"])
-        number, choice = divmod(xxh3_64_intdigest(seed), total)
+        number, choice = divmod(new_seed(session), total)
         for shard, size in enumerate(sizes):
             if choice < size:
                 chosen = command._replace(choice=number)

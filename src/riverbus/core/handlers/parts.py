@@ -12,7 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import Command, MGet, Pairs, keys_of
+from xxhash import xxh3_64_intdigest
+
+from riverbus.commands import FACTS, Command, MGet, Pairs, keys_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.keys.estimate import BOUND, Estimate
@@ -24,6 +26,13 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 LOOKUP_US = 5  # to look a stored entry up for a bound, and again when the write is weighed
+SEEDED = frozenset(kind for kind in FACTS if hasattr(kind, "seed"))
+
+
+def new_seed(session: Session) -> int:
+    """A random number. A command carries it, so that a rehearsal and all replicas pick the same."""
+    session.registry.seeds += 1
+    return xxh3_64_intdigest(b"%d %d %d" % (session.backend.wall_ms(), session.id, session.registry.seeds)) >> 1
 
 
 def new_estimate(session: Session) -> Estimate:
@@ -32,7 +41,9 @@ def new_estimate(session: Session) -> Estimate:
 
 
 def bounded(session: Session, command: Any, among: int = 1) -> Any:
-    """The command, cut down to what one operation may do. If that has `among` such commands, they share it."""
+    """The command with its seed, and cut down to its share of an operation that has `among` such commands."""
+    if type(command) in SEEDED:
+        command = command._replace(seed=new_seed(session))
     if (bound := BOUND.get(type(command))) is None:
         return command
     registry, command = session.registry, with_node_size(session, command)

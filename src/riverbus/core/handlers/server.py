@@ -34,7 +34,7 @@ from riverbus.core.handlers.reads import read_keys
 from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import AppliedIndex, KeyBytes
 from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
-from riverbus.core.sessions.settings import SETTINGS_SHARD, BadSetting
+from riverbus.core.sessions.settings import ALIASES, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.steps import NOTHING
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, Reply
@@ -73,7 +73,7 @@ def config_set(session: Session, command: ConfigSet) -> Reply:
     changes: list[tuple[str, str]] = []
     for name_bytes, value in command.settings:
         given = name_bytes.decode("utf-8", "surrogateescape")
-        name = given.lower()
+        name = ALIASES.get(given.lower(), given.lower())
         if name not in known:
             return ErrorReply(f"ERR Unknown option or number of arguments for CONFIG SET - '{_line(given)}'")
         if name in seen:

@@ -20,10 +20,10 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
-from riverbus.core.sessions.long_replies import CHUNK_BYTES, LazyArray, streamed
+from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.replies import WRONG_TYPE
-from riverbus.core.steps import NOTHING, Steps, entries_per_quantum
+from riverbus.core.steps import NOTHING, LazyArray, Steps, entries_per_quantum, streamed
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
 from riverbus.messages import (
     ID_MAX,

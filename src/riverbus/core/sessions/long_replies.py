@@ -6,35 +6,39 @@ Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, Protocol
+from itertools import chain
+from typing import Any, Protocol
 
 from riverbus.commands import Pairs
 from riverbus.core.refusals import REPLY_TOO_LARGE
-from riverbus.core.steps import Steps, slices
+from riverbus.core.steps import LazyArray, Steps, Wrap, slices
 from riverbus.limits import BYTES_PER_US, QUANTUM_US
-from riverbus.messages import Encoded, EncodedArray, Entries, EntryRun, ErrorReply, Reply, Several
+from riverbus.messages import (
+    Couples,
+    Encoded,
+    EncodedArray,
+    Entries,
+    EntryRun,
+    ErrorReply,
+    Fields,
+    Members,
+    Reply,
+    Several,
+)
 
 CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
+_SHAPES: dict[Wrap, str] = {Members: "set", Fields: "map"}
 
 
 class BoundedEncoder(Protocol):
+    @property
+    def key(self) -> str: ...
+
     def encode(self, reply: Reply) -> bytes: ...
 
     def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
         """None if the reply takes more bytes."""
         ...
-
-
-class LazyArray(NamedTuple):
-    """An array that is read while it is encoded. A task may return it, alone or as a value of `Pairs`."""
-
-    chunks: Iterable[list[Reply]]
-
-
-def streamed(reply: Reply) -> Steps:
-    """A task that only returns the reply, which therefore goes straight to the streaming encoder."""
-    yield from ()
-    return reply
 
 
 class _ReplyTooLarge(Exception):
@@ -62,7 +66,7 @@ class StreamingEncoder:
     def _reduce(self, reply: Reply) -> Steps:
         """An equal reply, whose arrays are bytes."""
         if type(reply) is LazyArray:
-            return (yield from self._array(reply.chunks, is_limited=True))
+            return (yield from self._array(reply.chunks, reply.wrap, is_limited=True))
         if type(reply) is Pairs:
             pairs = []
             for key, value in reply.items:
@@ -74,6 +78,8 @@ class StreamingEncoder:
             return Encoded(data)
         if type(reply) is dict:
             return dict((yield from self._reduce(Pairs(tuple(reply.items())))).items)  # type: ignore[attr-defined]
+        if isinstance(reply, Members | Fields | Couples):
+            return (yield from self._array(slices(reply.items), type(reply)))
         if type(reply) is Entries:
             entries = (
                 EntryRun(first.plus(at), kind, [body])
@@ -83,7 +89,9 @@ class StreamingEncoder:
             return (yield from self._array(slices(entries)))
         return (yield from self._array([reply])) if type(reply) is list else reply
 
-    def _array(self, chunks: Iterable[list[Reply]], *, is_limited: bool = False) -> Steps:
+    def _array(self, chunks: Iterable[list[Any]], wrap: Wrap = None, *, is_limited: bool = False) -> Steps:
+        if wrap is Couples and self._encoder.key == "resp2":
+            chunks = (list(chain.from_iterable(couples)) for couples in chunks)
         parts: list[bytes] = []
         length, count = 0, QUANTUM_US
         for items in chunks:
@@ -107,4 +115,4 @@ class StreamingEncoder:
                 self._on_size(self._size)
                 yield 2 * len(some) + len(data) // BYTES_PER_US
             length += at
-        return EncodedArray(length, parts)
+        return EncodedArray(length, parts, _SHAPES.get(wrap, "array"))

@@ -71,6 +71,7 @@ class Registry(Delivery):
         self.front_warnings: dict[str, str] = {}  # the front's warnings, for `Engine.warnings`
         self.rejected = 0  # connections that the front refused, which counts them here
         self.turn = 0  # the number of turns that have ended
+        self.seeds = 0  # how many random numbers commands have drawn
         self._last_id = 0
         clients = Clients(self, lambda: [*self.by_id.values(), *self.pages.values()])
         self.topics.add("clients", clients.tell)

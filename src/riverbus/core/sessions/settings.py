@@ -15,6 +15,19 @@ from riverbus.limits import SLOWLOG_ENTRIES_MAX, STREAM_NODE_ENTRIES_MAX
 SETTINGS_SHARD = 0  # the shard whose state has the settings
 EVENT_CLASSES = "g$lshzxetd"  # the classes that `A` stands for, in the order in which Redis shows them
 _FLAGS = EVENT_CLASSES + "nKEm"  # all flags, in that order
+# Redis' thresholds for packing collections, with their defaults. Tools set them, so they are kept, but have no effect.
+_PACKING = {
+    "hash-max-listpack-entries": 512,
+    "hash-max-listpack-value": 64,
+    "list-compress-depth": 0,
+    "list-max-listpack-size": -2,
+    "set-max-intset-entries": 512,
+    "set-max-listpack-entries": 128,
+    "set-max-listpack-value": 64,
+    "zset-max-listpack-entries": 128,
+    "zset-max-listpack-value": 64,
+}
+ALIASES = {name.replace("listpack", "ziplist"): name for name in _PACKING if not name.startswith("set")}
 
 
 class BadSetting(ValueError):
@@ -28,10 +41,12 @@ class NodeSettings:
         self.masters: tuple[str, ...] = ("mymaster",)  # names that SENTINEL MASTERS lists
         self.slow_usec = 100_000  # SLOWLOG has the commands that take so long; below 0: none
         self.slowlog_entries = 128
+        self.packing = dict(_PACKING)
 
     @property
     def shown(self) -> dict[str, str]:
         return {
+            **{name: str(self.packing[ALIASES.get(name, name)]) for name in (*_PACKING, *ALIASES)},
             "notify-keyspace-events": show_flags(self.event_flags),
             "sentinel-masters": " ".join(self.masters),
             "slowlog-log-slower-than": str(self.slow_usec),
@@ -47,7 +62,10 @@ class NodeSettings:
         """Settings that were checked."""
         for name, value in settings:
             attribute, read = _SETTINGS[name]
-            setattr(self, attribute, read(value))
+            if name in _PACKING:
+                self.packing[name] = int(value)
+            else:
+                setattr(self, attribute, read(value))
 
     def follow(self, replicated: Mapping[bytes, bytes]) -> None:
         """The cluster's settings are these. A newer node may have written what this one does not know."""
@@ -94,6 +112,7 @@ def show_flags(flags: frozenset[str]) -> str:
 
 
 _SETTINGS: Mapping[str, tuple[str, Callable[[str], object]]] = {
+    **{name: ("packing", _integer(-(2**31) if usual < 0 else 0, 2**63 - 1)) for name, usual in _PACKING.items()},
     "notify-keyspace-events": ("event_flags", read_flags),
     "sentinel-masters": ("masters", _read_names),
     "slowlog-log-slower-than": ("slow_usec", _integer(-1, 2**63 - 1)),

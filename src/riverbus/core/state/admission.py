@@ -29,7 +29,13 @@ from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import stamp_of
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply
 
-LIMIT_ERRORS = (replies.TOO_LONG, replies.TOO_MANY_GROUPS, replies.TOO_MANY_CONSUMERS)
+LIMIT_ERRORS = (
+    replies.TOO_LONG,
+    replies.TOO_MANY_GROUPS,
+    replies.TOO_MANY_CONSUMERS,
+    replies.TOO_MANY_ELEMENTS,
+    replies.POP_TOO_LARGE,
+)
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
 
 _WRITE_COST = 4096  # more than a write takes beside its value: a name, a key, a channel, a group or a producer

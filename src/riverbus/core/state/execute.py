@@ -14,20 +14,24 @@ from types import GeneratorType, UnionType
 from typing import Any, get_type_hints
 
 from riverbus import limits
+from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, publishing, rule_changes
+from riverbus.core.state.collections import hashes, sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
 from riverbus.core.state.streams import append, deliveries, done, erasing, groups, inspection, stream, trimming
-from riverbus.core.steps import Steps, whole
+from riverbus.core.steps import LazyArray, Steps, whole
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
-_PLACES = (*_STREAMS, cluster, publishing, key_commands, strings, rule_changes, Keyspace)
+_COLLECTIONS = (hashes, sets)
+_PLACES = (*_STREAMS, *_COLLECTIONS, cluster, publishing, key_commands, strings, rule_changes, Keyspace)
+_ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]
 Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is the time of the client that asks
@@ -53,7 +57,20 @@ def execute(space: Keyspace, command: AnyCommand) -> Outcome:
 
 def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
     answer = _READS[type(command)](space, command, now_ms)
-    return whole(answer) if isinstance(answer, GeneratorType) else answer
+    if not isinstance(answer, GeneratorType):
+        return answer
+    reply = whole(answer)
+    return _read_at_once(reply) if type(reply) is LazyArray else reply
+
+
+def _read_at_once(array: LazyArray) -> Reply:
+    items: list[Reply] = []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    for chunk in array.chunks:
+        if (room := room - size_of((chunk,), _ITEM_BYTES)) < 0:
+            return REPLY_TOO_LARGE
+        items += chunk
+    return items if array.wrap is None else array.wrap(items)
 
 
 def query_in_steps(space: Keyspace, command: AnyCommand, now_ms: int) -> Any:

@@ -101,6 +101,9 @@ class StateMachine:
         store.make_room(time_ms, memory_before)
         stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
         keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
+        if keyspace.digest:
+            hashed.append(b"%d" % keyspace.digest)
+            keyspace.digest = 0
         self.running_hash = xxh3_128_digest(b"".join((*hashed, stored, keys)))
         self.applied_index = index
         return AppliedEntry(

@@ -18,7 +18,7 @@ import msgspec
 
 from riverbus import commands
 from riverbus._native import Ids, check_trim, check_xadd, most_fields
-from riverbus.commands import FACTS, Order, Transaction
+from riverbus.commands import FACTS, Order, Transaction, level_of
 from riverbus.commands.bounds import Count, Name
 from riverbus.core import levels, roster
 from riverbus.core.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
@@ -30,7 +30,6 @@ TYPES: dict[int, type[AnyCommand]] = {facts.log: kind for kind, facts in FACTS.i
 CODES: dict[type[AnyCommand], int] = {kind: code for code, kind in TYPES.items()}
 # Outside of a transaction, a read is not logged, and a publish is a run.
 ONLY_IN_TRANSACTIONS = {CODES[kind] for kind in CODES if FACTS[kind].order is Order.READ or kind is commands.Publish}
-_AT_HOME_FROM = 101  # codes from here on
 
 
 class DamagedEntry(Exception):
@@ -67,15 +66,8 @@ _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 
 def refusal_at(level: int, command: AnyCommand) -> NotAccepted | None:
     """The refusal of a command that needs a higher level than this one. None if it may be in the log."""
-    if level >= levels.AT_HOME or not _is_of_at_home(command):
-        return None
-    return NotAccepted(levels.UPGRADE_IS_UNDER_WAY)
-
-
-def _is_of_at_home(command: AnyCommand) -> bool:
-    if type(command) is Transaction:
-        return any(map(_is_of_at_home, command.commands))
-    return CODES[type(command)] >= _AT_HOME_FROM
+    parts = command.commands if type(command) is Transaction else (command,)
+    return NotAccepted(levels.UPGRADE_IS_UNDER_WAY) if any(level_of(each) > level for each in parts) else None
 
 
 def _encode_transaction(command: Transaction) -> bytes:
@@ -128,7 +120,13 @@ def _check_level(command: commands.LevelSet) -> None:
         raise UnknownEntry(levels.fault_of(command.level))
 
 
+def _check_pairs(command: commands.HSet) -> None:
+    if len(command.pairs) % 2:
+        raise ValueError("a field has no value")
+
+
 _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
+    commands.HSet: _check_pairs,
     commands.XAdd: check_xadd,
     commands.XAddCapped: lambda it: most_fields(it.bodies),
     commands.XTrim: lambda it: check_trim(it.trim),

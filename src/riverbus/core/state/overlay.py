@@ -70,7 +70,7 @@ class Overlay(Keyspace):
     forgotten: Any
     index = 1
     is_admitted = wants_events = False
-    expired = work = _other_bytes = 0
+    expired = work = digest = _other_bytes = 0
     publish_keys: Any = cached_property(lambda _: PublishKeys())
     sequences: Any = cached_property(lambda _: Sequences())
 

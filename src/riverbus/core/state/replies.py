@@ -46,6 +46,10 @@ OVERFLOW = ErrorReply("ERR increment or decrement would overflow")
 TOO_LONG = ErrorReply("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 TOO_MANY_GROUPS = ErrorReply("ERR too many groups of one stream")
 TOO_MANY_CONSUMERS = ErrorReply("ERR too many consumers of one group: see XGROUP DELCONSUMER")
+TOO_MANY_ELEMENTS = ErrorReply(f"ERR too many elements in one key: the limit is {limits.COLLECTION_ELEMENTS_MAX}")
+POP_TOO_LARGE = ErrorReply(
+    f"ERR the count is too large: the limit is {limits.POPPED_ELEMENTS_MAX} elements or {limits.POPPED_BYTES_MAX} bytes"
+)
 NO_FREQUENCY = ErrorReply(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
     "between policies at runtime LRU and LFU data will take some time to adjust."

@@ -24,6 +24,7 @@ _REPLY_TYPES = (  # the most frequent first
     int, bytes, MessageId, messages.Status, list, tuple, messages.Several, Pairs, messages.Entries, messages.EntryRun,
     type(None), messages.Repeated, messages.RunIds, messages.Encoded, messages.EncodedArray, messages.ErrorReply, Push,
     str, dict, bool, float, frozenset, messages.Members, messages.Verbatim, messages.Constant,
+    messages.Fields, messages.Couples,
 )  # fmt: skip
 
 

@@ -39,10 +39,17 @@ def parse_keys(args: list[bytes]) -> Command:
 
 def parse_scan(args: list[bytes]) -> Command:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"""
-    if not args[1].isdigit() or len(args[1]) > 20 or int(args[1]) > SEQ_MAX:
+    return with_scan_options(commands.Scan(scan_cursor(args[1])), args[2:], b"TYPE")
+
+
+def scan_cursor(argument: bytes) -> int:
+    if not argument.isdigit() or len(argument) > 20 or int(argument) > SEQ_MAX:
         raise CommandError("ERR invalid cursor")
-    command = commands.Scan(int(args[1]))
-    for option, value in options_of(args[2:], (b"COUNT", b"MATCH", b"TYPE")):
+    return min(int(argument), I64_MAX)
+
+
+def with_scan_options(command: Command, options: list[bytes], *more: bytes) -> Command:
+    for option, value in options_of(options, (b"COUNT", b"MATCH", *more)):
         if option == b"COUNT":
             command = command._replace(limit=in_range(value, 1, SYNTAX_ERROR))
         elif option == b"MATCH":

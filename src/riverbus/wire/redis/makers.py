@@ -11,7 +11,7 @@ from itertools import takewhile
 from typing import Any, get_type_hints
 
 from riverbus.commands import FACTS, Answered, Command, Order, name_of
-from riverbus.commands.bounds import I64, Name, Value
+from riverbus.commands.bounds import I64, Elements, Name, Value
 from riverbus.wire.redis import introspection
 from riverbus.wire.redis.parsing import checked_body, checked_channel, integer, writable_key
 from riverbus.wire.redis.row import CommandRow, Parse
@@ -27,6 +27,7 @@ _ARGUMENTS: dict[object, tuple[Callable[[bytes], object], str]] = {
     Name: (checked_channel, "key"),
     tuple[Name, ...]: (checked_channel, "keys"),
     Value: (checked_body, "value"),
+    Elements: (checked_body, "elements"),
     I64: (integer, ""),
 }
 
@@ -97,17 +98,20 @@ def row_of(
     if "denyoom" in flags:
         parsers = (writable_key, *parsers[1:])
     name = name_of(command(*fields, **fixed))
-    first, is_variadic = 1 + name.count("|"), fields == ["keys"]
+    first, is_variadic = 1 + name.count("|"), words[-1] in ("keys", "elements")
+    singles = parsers[: len(fields) - is_variadic]
 
     def parse(args: list[bytes]) -> Any:
+        values = [read(arg) for read, arg in zip(singles, args[first:], strict=False)]
         if is_variadic:
-            return command(tuple(map(parsers[0], args[first:])), **fixed)
-        return command(*[read(arg) for read, arg in zip(parsers, args[first:], strict=True)], **fixed)
+            values.append(tuple(map(parsers[-1], args[first + len(singles) :])))
+        return command(*values, **fixed)
 
+    arity, last, shown = first + len(fields), first if singles else -1, [f"<{it}>" for it in ("key", *fields[1:])]
     if is_variadic:
-        arity, last, usage = -first - 1, -1, "<key> [<key> ...]"
-    else:
-        arity, last, usage = first + len(fields), first, " ".join(f"<{field}>" for field in ("key", *fields[1:]))
+        item = fields[-1].removesuffix("s")
+        arity, shown[-1] = -arity, f"<{item}> [<{item}> ...]"
+    usage = " ".join(shown)
     flags = f"{'write' if FACTS[command].order is Order.WRITE else 'readonly'} {flags}"
     layout = " ".join(takewhile(bool, words)) if first == 1 else None
     return family(name, arity, flags, parse, *docs, usage, keys=(first, last, 1), layout=layout, **more)

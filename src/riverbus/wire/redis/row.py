@@ -22,6 +22,7 @@ class CommandRow:
 
         key, value      one argument; `key` is also a channel, a group or a consumer
         keys, values    all remaining arguments, as a tuple
+        elements, pairs the same for the strings of a collection: at least one, or an even number
         fields, ids     all remaining arguments, as the body of an entry or as `Ids`
         scored          all remaining arguments, as a tuple of (score, member)
         numkeys         a count, and that many keys

@@ -20,6 +20,7 @@ from riverbus.wire.redis.channels import CHANNELS
 from riverbus.wire.redis.connection import CONNECTION
 from riverbus.wire.redis.figures import FIGURES
 from riverbus.wire.redis.groups import GROUPS
+from riverbus.wire.redis.hashes import HASHES
 from riverbus.wire.redis.keys import KEYS
 from riverbus.wire.redis.parsing import RESERVED_PREFIX, CommandError, LimitError, text_of, wrong_arity
 from riverbus.wire.redis.pubsub import BUS, PUBSUB
@@ -27,6 +28,7 @@ from riverbus.wire.redis.row import CommandRow, Parse
 from riverbus.wire.redis.rules import RULES
 from riverbus.wire.redis.scripts import SCRIPTS
 from riverbus.wire.redis.server import SERVER, command_rows
+from riverbus.wire.redis.sets import SETS
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.strings import STRINGS
 from riverbus.wire.redis.topology import TOPOLOGY
@@ -135,6 +137,8 @@ _TABLE: list[CommandRow] = [
     *GROUPS,
     *KEYS,
     *STRINGS,
+    *HASHES,
+    *SETS,
     *TRANSACTIONS,
     *TOPOLOGY,
     *SCRIPTS,

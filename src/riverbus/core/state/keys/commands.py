@@ -5,7 +5,6 @@ Writes happen at the time of their entry, `space.time_ms`. Reads are given the t
 
 from __future__ import annotations
 
-import re
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -43,19 +42,15 @@ from riverbus.core.levels import AT_HOME
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
-from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key, StreamKey, StringKey
+from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit, move
+from riverbus.core.state.keys.numbers import parse_integer
 from riverbus.core.steps import Steps, slices
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
-_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-
-
-def _type_of(key: Key) -> str:
-    return "string" if isinstance(key, StringKey) else "stream"
 
 
 # --- looking ----------------------------------------------------------------------------------------------------------
@@ -67,7 +62,7 @@ def exists(space: Keyspace, command: Exists, now_ms: int) -> Reply:
 
 def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
-    return Status("none" if key is None else _type_of(key))
+    return Status("none" if key is None else key.type_name)
 
 
 def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
@@ -97,7 +92,7 @@ def scan(space: Keyspace, command: Scan, now_ms: int) -> Reply:
         for key in space.names(now_ms, number, command.database):
             looked_at += 1
             name = plain_name(key.name)
-            if (matches is None or matches(name)) and (wanted is None or wanted == _type_of(key)):
+            if (matches is None or matches(name)) and (wanted is None or wanted == key.type_name):
                 found.append(name)
         number += 1
     return [number if number < PARTITIONS else 0, found]
@@ -128,15 +123,13 @@ def object_(space: Keyspace, command: Object, now_ms: int) -> Reply:
         return replies.NO_FREQUENCY
     if isinstance(key, StreamKey):
         return b"stream"
+    if isinstance(key, CollectionKey):
+        return key.items.encoding.encode()
     return b"int" if integer_of(key) is not None else b"embstr" if key.size <= _EMBEDDED_BYTES_MAX else b"raw"
 
 
 def integer_of(key: StringKey) -> int | None:
-    """None unless the string is a signed 64-bit integer in canonical form."""
-    if key.appended or not _INTEGER.fullmatch(key.first):
-        return None
-    number = int(key.first)
-    return number if -I64_MAX - 1 <= number <= I64_MAX else None
+    return None if key.appended else parse_integer(key.first)
 
 
 def ttl(space: Keyspace, command: Ttl, now_ms: int) -> Reply:
@@ -267,6 +260,11 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
             StringKey(new_name, space.store.epoch, space.index, key.first, key.expire_ms, appended=key.appended)
         )
         return
+    if isinstance(key, CollectionKey):
+        space.leave(key)
+        memory = key.memory - len(key.name) + len(new_name)
+        space.adopt(type(key)(new_name, space.store.epoch, space.index, key.items, memory, key.expire_ms))
+        return
     store = space.store
     source = store.get(key.name)
     target = store.get(new_name) or store.create(new_name, space.time_ms)
@@ -348,7 +346,7 @@ def set_(space: Keyspace, noun: SetString) -> Reply:
             return replies.invalid_expire(command)
     key, old = space.take(name), None
     if wants_old and key is not None:
-        if isinstance(key, StreamKey):
+        if not isinstance(key, StringKey):
             return replies.WRONG_TYPE
         old = key.value
     if xx if key is None else nx:
@@ -406,4 +404,4 @@ def _old_value_work(estimate: Estimate, command: GetDel | GetEx | SetString) -> 
         return 0
     key = estimate.expect(command.key)
     is_stream = key.channel is not None and key.channel.is_explicit
-    return (key.coming.size + (0 if is_stream else key.size)) // estimate.unit_bytes
+    return (key.coming.size + (0 if is_stream or key.elements else key.size)) // estimate.unit_bytes

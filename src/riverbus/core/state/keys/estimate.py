@@ -18,7 +18,7 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import FACTS, Command, Transaction
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.keys.key import Group, StreamKey, StringKey
+from riverbus.core.state.keys.key import CollectionKey, Group, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 
 KeyspaceOf: TypeAlias = Callable[[bytes], Keyspace]
@@ -52,7 +52,7 @@ class Forecast(msgspec.Struct, gc=False):
 
     source: bytes | None = None  # the key that will be renamed to this one
     size: int = 0
-    entries: int = 0
+    entries: int = 0  # or elements of a collection
     largest: int = 0  # the bytes of one entry
     widest: int = 0  # the names and values of one entry
     groups: int = 0  # created or set back
@@ -71,6 +71,7 @@ class Expected(msgspec.Struct, gc=False):
     channel: Channel | None
     groups: dict[bytes, Group]
     coming: Forecast
+    elements: int = 0  # of a collection
 
 
 class Estimate:
@@ -114,4 +115,6 @@ class Estimate:
         key, channel = space.find(name), space.store.get(name)
         if isinstance(key, StreamKey) and channel is not None:
             return Expected(name, channel.retained_bytes, channel, key.groups, coming)
+        if isinstance(key, CollectionKey):
+            return Expected(name, key.items.size, channel, {}, coming, len(key.items))
         return Expected(name, key.size if isinstance(key, StringKey) else 0, channel, {}, coming)

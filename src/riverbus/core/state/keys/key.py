@@ -1,4 +1,4 @@
-"""The records of keys. A key holds a string, or a stream's groups and windows of idempotency.
+"""The records of keys. A key holds a string, a collection, or a stream's groups and windows of idempotency.
 
 The messages of a stream are in the channel of the same name. A channel that only PUBLISH made has no key. The records
 refer to nothing that refers back to them, so the cyclic collector need not know them. `memory` is exactly what a key
@@ -8,15 +8,19 @@ costs, and `invariants` counts it anew.
 from __future__ import annotations
 
 from copy import copy
+from typing import Any, ClassVar, Self
 
 import msgspec
 
+from riverbus._native import Deque, Table
 from riverbus.core.state.idempotency.producers import Producers
 from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its place in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
+COLLECTION_COST = 280  # like KEY_COST, with an empty container
+ELEMENT_COST_MAX = 136  # what a container charges for an element beside its strings, at most
 GROUP_COST = 500
 CONSUMER_COST = 250
 PIECE_BYTES = 64 * 1024  # a piece of a string grows until it has this size: to copy it takes some microseconds
@@ -26,6 +30,8 @@ UNKNOWN = -1  # `entries_read` of a group that cannot know it
 
 class StringKey(msgspec.Struct, gc=False):
     """Its value is `first`, and then the pieces of `appended`. So APPEND copies one small piece at most."""
+
+    type_name: ClassVar[str] = "string"
 
     name: bytes
     epoch: int  # number of the last snapshot that has it
@@ -130,6 +136,8 @@ class Group(msgspec.Struct, gc=False):
 
 
 class StreamKey(msgspec.Struct, gc=False):
+    type_name: ClassVar[str] = "stream"
+
     name: bytes
     epoch: int
     version: int
@@ -166,4 +174,56 @@ class StreamKey(msgspec.Struct, gc=False):
         self.producers.invariants()
 
 
-Key = StringKey | StreamKey
+class CollectionKey(msgspec.Struct, gc=False):
+    """`items` is persistent, so a copy is cheap whatever its size. Commands use collections/access.py."""
+
+    type_name: ClassVar[str]
+    event_class: ClassVar[str]  # its letter in notify-keyspace-events
+
+    name: bytes
+    epoch: int
+    version: int
+    items: Any
+    memory: int = 0
+    expire_ms: int = NO_EXPIRY
+    queued_ms: int = NO_EXPIRY
+    queued_in: int = 0
+
+    @classmethod
+    def new_items(cls, encoding: str | None = None) -> Any:
+        return Deque() if cls is ListKey else Table(cls.type_name, encoding)
+
+    def frozen(self) -> Self:
+        return msgspec.structs.replace(self, items=self.items.frozen())
+
+    def counted(self) -> int:
+        """The value that `memory` must have."""
+        return COLLECTION_COST + len(self.name) + int(self.items.memory)
+
+    def invariants(self) -> None:
+        assert (self.expire_ms == NO_EXPIRY) or (NO_EXPIRY < self.queued_ms <= self.expire_ms)
+        assert self.items
+        assert self.memory == self.counted()
+
+
+class HashKey(CollectionKey):
+    type_name, event_class = "hash", "h"
+    items: Table[bytes]
+
+
+class SetKey(CollectionKey):
+    type_name, event_class = "set", "s"
+    items: Table[bytes]
+
+
+class SortedSetKey(CollectionKey):
+    type_name, event_class = "zset", "z"
+    items: Table[float]
+
+
+class ListKey(CollectionKey):
+    type_name, event_class = "list", "l"
+    items: Deque
+
+
+Key = StringKey | StreamKey | CollectionKey

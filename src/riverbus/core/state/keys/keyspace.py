@@ -95,6 +95,7 @@ class Keyspace:
         self.changes: list[Event] = []  # these three are for the present `AppliedEntry`
         self.expired = 0
         self.work = 0
+        self.digest = 0  # for the running hash: a sum over the collections that the present entry has changed
         self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
@@ -211,7 +212,7 @@ class Keyspace:
 
     def new_string(self, name: bytes, value: bytes) -> StringKey:
         key = StringKey(name, self.store.epoch, self.index, value)
-        self._add(key)
+        self.add(key)
         return key
 
     def new_stream(self, channel: Channel) -> StreamKey:
@@ -223,10 +224,10 @@ class Keyspace:
         store, memory = self.store, KEY_COST + STREAM_COST + len(channel.name)
         key = StreamKey(channel.name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
         channel.stream = key
-        self._add(key)
+        self.add(key)
         return key
 
-    def _add(self, key: Key) -> None:
+    def add(self, key: Key) -> None:
         self._enter(key)
         if self.wants_events:
             self.event("n", "new", key.name)

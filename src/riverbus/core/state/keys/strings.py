@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from decimal import Context, Decimal
 from itertools import repeat
 
 from riverbus.commands import Append, Increase, IncreaseFloat, MGet, MSet, Pairs, SetString
@@ -11,15 +9,11 @@ from riverbus.commands.bounds import I64_MAX
 from riverbus.core.state import replies
 from riverbus.core.state.keys.commands import integer_of, set_
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
-from riverbus.core.state.keys.key import KEY_COST, StreamKey, StringKey
+from riverbus.core.state.keys.key import KEY_COST, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.numbers import FLOAT_BYTES_MAX, float_sum, is_float
 from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import OK, ErrorReply, Reply
-
-_FLOAT = re.compile(rb"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?")
-_FLOAT_BYTES_MAX = 512
-_FLOATS = Context(prec=40)  # more than Redis' 80 bits, and the same on every machine
-_FLOAT_MAX = Decimal("1e308")
 
 
 def mget(space: Keyspace, command: MGet, now_ms: int) -> Reply:
@@ -62,7 +56,7 @@ def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, e
 
 def increase(space: Keyspace, command: Increase) -> Reply:
     key = space.take(command.key)
-    if isinstance(key, StreamKey):
+    if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
     if (value := 0 if key is None else integer_of(key)) is None:
         return replies.NOT_AN_INTEGER
@@ -74,22 +68,17 @@ def increase(space: Keyspace, command: Increase) -> Reply:
 
 def increase_float(space: Keyspace, command: IncreaseFloat) -> Reply:
     key = space.take(command.key)
-    if isinstance(key, StreamKey):
+    if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
-    terms = (b"0" if key is None else key.part(0, _FLOAT_BYTES_MAX + 1), command.by)
-    if not all(len(term) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(term) for term in terms):
+    terms = (b"0" if key is None else key.part(0, FLOAT_BYTES_MAX + 1), command.by)
+    if not all(map(is_float, terms)) or (value := float_sum(*terms)) is None:
         return replies.NOT_A_FLOAT
-    total = _FLOATS.add(*(Decimal(term.decode()) for term in terms))
-    if abs(total) > _FLOAT_MAX:
-        return replies.NOT_A_FLOAT
-    value = f"{total:.17f}".rstrip("0").rstrip(".").encode()
-    value = b"0" if value == b"-0" else value
     return _change(space, command.key, key, value, "incrbyfloat") or value
 
 
 def append(space: Keyspace, command: Append) -> Reply:
     key = space.take(command.key)
-    if isinstance(key, StreamKey):
+    if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
     size = len(command.value) + (0 if key is None else key.size)
     if size > MESSAGE_BYTES_MAX:

@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, those of page_records.py,
-    then for each key: STRING | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
+    then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
 be long comes in several records: pending entries, consumers, and windows of idempotency. The reader trusts nothing:
@@ -24,10 +24,16 @@ from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.producers import Producers, Used
-from riverbus.core.state.keys.key import Consumer, Group, Key, StreamKey, StringKey
+from riverbus.core.state.keys.key import CollectionKey, Consumer, Group, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY, new_pending
 from riverbus.core.state.snapshot import page_records
+from riverbus.core.state.snapshot.collection_records import (
+    COLLECTION,
+    ELEMENTS,
+    CollectionRestore,
+    records_of_collection,
+)
 from riverbus.core.state.snapshot.page_records import (
     ATTENDANCE,
     COUNTED,
@@ -43,7 +49,7 @@ from riverbus.messages import MessageId
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED = 27, 50, 51
 _OF_PAGES = (ATTENDANCE, HOOKS, COUNTED, SEEN, PLACES)
-RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, *_OF_PAGES)
+RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, COLLECTION, ELEMENTS, *_OF_PAGES)
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact places
 
 _Item = TypeVar("_Item")
@@ -195,6 +201,9 @@ def records_of(key: Key) -> Iterator[Record]:
     if isinstance(key, StringKey):
         yield STRING, _encode(_String(key.name, key.version, key.expire_ms, key.value))
         return
+    if isinstance(key, CollectionKey):
+        yield from records_of_collection(key)
+        return
     producers = key.producers
     idmp = (producers.duration_s, producers.size, producers.added, producers.duplicates)
     counts = len(key.groups), len(producers.by_name), key.memory
@@ -229,6 +238,7 @@ class KeyspaceRestore:
         self._space = space
         self._announced: _Keyspace | None = None
         self._stream: StreamKey | None = None
+        self._collection: CollectionRestore | None = None
         self._groups_left = 0
         self._producers_left = 0
         self._group: Group | None = None
@@ -236,7 +246,7 @@ class KeyspaceRestore:
         self._pending_left = 0
 
     def take(self, kind: int, payload: bytes) -> None:
-        if (self._announced is None) != (kind == KEYSPACE):
+        if (self._announced is None) != (kind == KEYSPACE) or (self._collection is None) == (kind == ELEMENTS):
             raise ValueError("the keyspace's records are not in order")
         if kind == KEYSPACE:
             self._take_head(payload)
@@ -258,6 +268,17 @@ class KeyspaceRestore:
             page_records.restore(self._space, kind, payload)
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")
+        else:
+            self._take_of_key(kind, payload)
+
+    def _take_of_key(self, kind: int, payload: bytes) -> None:
+        if self._collection is not None:
+            if (key := self._collection.take(payload)) is not None:
+                self._collection = None
+                self._adopt(key)
+        elif kind == COLLECTION:
+            self._close_stream()
+            self._collection = CollectionRestore(payload)
         elif kind in (STRING, STREAM):
             self._close_stream()
             self._take_string(payload) if kind == STRING else self._take_stream(payload)

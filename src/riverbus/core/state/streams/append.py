@@ -15,7 +15,7 @@ from riverbus.core.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id, visible_length
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
-from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey, StringKey
+from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.stream import COST_MAX, create
 from riverbus.core.state.streams.trimming import trim
@@ -79,7 +79,7 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
     channel = store.get(name)
     key = None if channel is None else channel.stream
     if key is None or space.flushed or NO_EXPIRY < key.expire_ms <= space.time_ms:
-        if isinstance(found := space.take(name), StringKey):
+        if (found := space.take(name)) is not None and not isinstance(found, StreamKey):
             return replies.WRONG_TYPE
         if (key := found) is None and no_mkstream:
             return None

@@ -1,0 +1,106 @@
+"""How a command gets at a collection, and what its work is estimated to be.
+
+A write opens its key with `for_adding` or `for_changing`, changes `key.items`, and then calls `changed`. No collection
+is empty between two commands.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from riverbus import limits
+from riverbus._native import size_of
+from riverbus.core.state import replies
+from riverbus.core.state.keys.estimate import Estimate
+from riverbus.core.state.keys.key import COLLECTION_COST, ELEMENT_COST_MAX, CollectionKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import ErrorReply
+
+KeyT = TypeVar("KeyT", bound=CollectionKey)
+
+
+def for_reading(space: Keyspace, name: bytes, kind: type[KeyT], now_ms: int) -> KeyT | ErrorReply | None:
+    key = space.see(name, now_ms)
+    return key if key is None or isinstance(key, kind) else replies.WRONG_TYPE
+
+
+def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | ErrorReply | None:
+    """For a write that creates no key. If it adds something, it must ask `refusal_to_grow`."""
+    key = space.take(name)
+    if not isinstance(key, kind):
+        return None if key is None else replies.WRONG_TYPE
+    if key.epoch != space.store.epoch:
+        space.touch(key)
+    return key
+
+
+def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[object, ...]) -> KeyT | ErrorReply:
+    """For a write that may add these strings. A missing key is created, and the caller must fill it."""
+    key = space.take(name)
+    if isinstance(key, kind):
+        if key.epoch != space.store.epoch:
+            space.touch(key)
+        return refusal_to_grow(space, key, strings) or key
+    if key is not None:
+        return replies.WRONG_TYPE
+    if not space.admits(COLLECTION_COST + len(name) + size_of(strings) + ELEMENT_COST_MAX * len(strings)):
+        return replies.OUT_OF_MEMORY
+    created = kind(name, space.store.epoch, space.index, kind.new_items())
+    space.add(created)
+    return created
+
+
+def refusal_to_grow(space: Keyspace, key: CollectionKey, strings: tuple[object, ...]) -> ErrorReply | None:
+    if len(key.items) >= limits.COLLECTION_ELEMENTS_MAX:
+        return replies.TOO_MANY_ELEMENTS
+    return None if space.admits(size_of(strings) + ELEMENT_COST_MAX * len(strings)) else replies.OUT_OF_MEMORY
+
+
+def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
+    """Accounts for a change of `key.items`, and deletes the key if it is empty."""
+    items = key.items
+    key.version = space.index
+    space.digest += items.digest
+    if growth := COLLECTION_COST + len(key.name) + items.memory - key.memory:
+        key.memory += growth
+        space.charge(growth)
+    if space.wants_events:
+        space.event(key.event_class, event, key.name)
+    if not items:
+        space.remove(key)
+        space.event("g", "del", key.name)
+
+
+# --- estimates --------------------------------------------------------------------------------------------------------
+
+
+def note_growth(estimate: Estimate, name: bytes, strings: tuple[object, ...]) -> None:
+    coming = estimate.forecasts[name]
+    coming.entries += len(strings)
+    coming.size += size_of(strings)
+
+
+def expected_length(estimate: Estimate, name: bytes) -> int:
+    key = estimate.expect(name)
+    return key.elements + key.coming.entries
+
+
+def read_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
+    """The work of returning so many elements of average size, or all."""
+    key = estimate.expect(name)
+    length, size = key.elements + key.coming.entries, key.size + key.coming.size
+    count = length if count is None else min(count, length)
+    return count // limits.READ_ELEMENTS_PER_WRITE + size * count // max(1, length) // estimate.unit_bytes
+
+
+def removal_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
+    length = expected_length(estimate, name)
+    return (length if count is None else min(count, length)) // limits.ELEMENTS_PER_WRITE
+
+
+def picks_work(estimate: Estimate, name: bytes, count: int | None) -> int:
+    """To pick one element takes as long as a small write. A negative count may exceed the length."""
+    if count is not None and count < 0:
+        return -count * (1 + read_work(estimate, name, 1))
+    count, length = count or 1, expected_length(estimate, name)
+    return read_work(estimate, name, count) + (count if count < length else 0)

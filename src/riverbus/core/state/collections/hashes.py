@@ -1,0 +1,191 @@
+"""Commands on hashes. They answer as Redis 7.2 does."""
+
+from __future__ import annotations
+
+from itertools import chain
+
+from riverbus._native import Table
+from riverbus.commands import (
+    HDel,
+    HExists,
+    HGet,
+    HGetAll,
+    HIncrBy,
+    HIncrByFloat,
+    HLen,
+    HMGet,
+    HRandField,
+    HScan,
+    HSet,
+    HSetNx,
+    HStrLen,
+)
+from riverbus.commands.bounds import I64_MAX, I64_MIN
+from riverbus.core.state import replies
+from riverbus.core.state.collections.access import (
+    changed,
+    for_adding,
+    for_changing,
+    for_reading,
+    note_growth,
+    picks_work,
+    read_work,
+)
+from riverbus.core.state.collections.reading import gathered, listing, random_name, random_picks, scan_page
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.key import HashKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.numbers import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
+from riverbus.limits import SCAN_KEYS_MAX
+from riverbus.messages import OK, Couples, ErrorReply, Fields, Reply
+
+_NOT_AN_INTEGER = ErrorReply("ERR hash value is not an integer")
+_NOT_A_FLOAT = ErrorReply("ERR hash value is not a float")
+_INFINITE_INCREMENT = ErrorReply("ERR value is NaN or Infinity")
+_INFINITE_SUM = ErrorReply("ERR increment would produce NaN or Infinity")
+_EMPTY = HashKey.new_items()
+
+
+def _fields(space: Keyspace, name: bytes, now_ms: int) -> Table[bytes] | ErrorReply:
+    """For reading. A missing key is an empty hash."""
+    key = for_reading(space, name, HashKey, now_ms)
+    return key.items if isinstance(key, HashKey) else key or _EMPTY
+
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def hset(space: Keyspace, command: HSet) -> Reply:
+    key = for_adding(space, command.key, HashKey, command.pairs)
+    if not isinstance(key, HashKey):
+        return key
+    added = key.items.update(command.pairs)
+    changed(space, key, "hset")
+    return added if command.command == "hset" else OK
+
+
+def _set(space: Keyspace, name: bytes, field: bytes, value: bytes, event: str) -> ErrorReply | None:
+    key = for_adding(space, name, HashKey, (field, value))
+    if not isinstance(key, HashKey):
+        return key
+    key.items.set(field, value)
+    changed(space, key, event)
+    return None
+
+
+def hsetnx(space: Keyspace, command: HSetNx) -> Reply:
+    if isinstance(fields := _fields(space, command.key, space.time_ms), ErrorReply):
+        return fields
+    return 0 if command.field in fields else _set(space, *command, "hset") or 1
+
+
+def hdel(space: Keyspace, command: HDel) -> Reply:
+    key = for_changing(space, command.key, HashKey)
+    if not isinstance(key, HashKey):
+        return key or 0
+    if removed := key.items.remove(command.fields):
+        changed(space, key, "hdel")
+    return removed
+
+
+def _number(space: Keyspace, name: bytes, field: bytes) -> bytes | ErrorReply:
+    """The text that an increment adds to. A value that is too long for a number is not copied."""
+    if isinstance(fields := _fields(space, name, space.time_ms), ErrorReply):
+        return fields
+    text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""
+    return b"0" if text is None else text
+
+
+def hincrby(space: Keyspace, command: HIncrBy) -> Reply:
+    name, field, increment = command
+    if isinstance(text := _number(space, name, field), ErrorReply):
+        return text
+    if (number := parse_integer(text)) is None:
+        return _NOT_AN_INTEGER
+    if not I64_MIN <= (total := number + increment) <= I64_MAX:
+        return replies.OVERFLOW
+    return _set(space, name, field, b"%d" % total, "hincrby") or total
+
+
+def _is_infinity(text: bytes) -> bool:
+    return text.lower() in (b"inf", b"+inf", b"-inf", b"infinity", b"+infinity", b"-infinity")
+
+
+def hincrbyfloat(space: Keyspace, command: HIncrByFloat) -> Reply:
+    name, field, increment = command
+    if not is_float(increment):
+        return _INFINITE_INCREMENT if _is_infinity(increment) else replies.NOT_A_FLOAT
+    if isinstance(text := _number(space, name, field), ErrorReply):
+        return text
+    if not is_float(text):
+        return _INFINITE_SUM if _is_infinity(text) else _NOT_A_FLOAT
+    if (total := float_sum(text, increment)) is None:
+        return _INFINITE_SUM
+    return _set(space, name, field, total, "hincrbyfloat") or total
+
+
+@GROWTH.register
+def _growth(estimate: Estimate, command: HSet | HSetNx | HIncrBy | HIncrByFloat) -> None:
+    note_growth(estimate, command.key, command.pairs if isinstance(command, HSet) else command[1:])
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def hget(space: Keyspace, command: HGet, now_ms: int) -> Reply:
+    fields = _fields(space, command.key, now_ms)
+    return fields if isinstance(fields, ErrorReply) else fields.get(command.field)
+
+
+def hmget(space: Keyspace, command: HMGet, now_ms: int) -> Reply:
+    fields = _fields(space, command.key, now_ms)
+    return fields if isinstance(fields, ErrorReply) else gathered(map(fields.frozen().get, command.fields))
+
+
+def hgetall(space: Keyspace, command: HGetAll, now_ms: int) -> Reply:
+    if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
+        return fields
+    if command.command == "hgetall":
+        return listing(fields, Table.flat, 0, len(fields), Fields)
+    return listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
+
+
+def hlen(space: Keyspace, command: HLen, now_ms: int) -> Reply:
+    fields = _fields(space, command.key, now_ms)
+    return fields if isinstance(fields, ErrorReply) else len(fields)
+
+
+def hexists(space: Keyspace, command: HExists, now_ms: int) -> Reply:
+    fields = _fields(space, command.key, now_ms)
+    return fields if isinstance(fields, ErrorReply) else int(command.field in fields)
+
+
+def hstrlen(space: Keyspace, command: HStrLen, now_ms: int) -> Reply:
+    fields = _fields(space, command.key, now_ms)
+    return fields if isinstance(fields, ErrorReply) else fields.value_size(command.field)
+
+
+def hrandfield(space: Keyspace, command: HRandField, now_ms: int) -> Reply:
+    name, picks, with_values, seed = command
+    key = for_reading(space, name, HashKey, now_ms)
+    if not isinstance(key, HashKey):
+        return key or (None if picks is None else [])
+    if picks is None:
+        return random_name(key.items, seed)
+    if with_values:
+        return random_picks(key.items, Table.pairs, picks, seed, Couples)
+    return random_picks(key.items, Table.names, picks, seed)
+
+
+def hscan(space: Keyspace, command: HScan, now_ms: int) -> Reply:
+    if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
+        return fields
+    cursor, page = scan_page(fields, command)
+    return [cursor, list(chain.from_iterable(page))]
+
+
+@WORK.register
+def _read_work(estimate: Estimate, command: HGetAll | HScan | HRandField) -> int:
+    if isinstance(command, HRandField):
+        return picks_work(estimate, command.key, command.picks)
+    return read_work(estimate, command.key, min(command.limit, SCAN_KEYS_MAX) if isinstance(command, HScan) else None)

@@ -1,0 +1,100 @@
+"""Reads of many elements: ranges, random picks and scans. A long one is read from a frozen copy while it is encoded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import Any, TypeAlias
+
+from xxhash import xxh3_64_intdigest
+
+from riverbus._native import Deque, Table, size_of
+from riverbus.core.glob import Glob
+from riverbus.core.steps import LazyArray, Wrap, streamed
+from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX
+from riverbus.messages import Reply
+
+Items: TypeAlias = Table[Any] | Deque
+Read: TypeAlias = Callable[[Any, int, int], list[Any]]  # a method of `Items` that reads a range
+
+
+def listing(items: Items, read: Read, start: int, stop: int, wrap: Wrap = None, is_reversed: bool = False) -> Reply:
+    """The elements of a range, or a task if they are many."""
+    count = min(stop, len(items)) - start
+    is_light = count <= CHUNK_ELEMENTS and (
+        items.size <= ELEMENT_CHUNK_BYTES or items.measure(start, stop, ELEMENT_CHUNK_BYTES)[0] >= count
+    )
+    if not is_light:
+        return streamed(LazyArray(chunks_of(items.frozen(), read, start, start + count, is_reversed), wrap))
+    found = read(items, start, stop)
+    if is_reversed:
+        found.reverse()
+    return found if wrap is None else wrap(found)
+
+
+def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool = False) -> Iterator[list[Any]]:
+    """A range of a frozen container, in lists of bounded length and size."""
+    step = -1 if is_reversed else 1
+    for at in range(start, stop, CHUNK_ELEMENTS)[::step]:
+        first, end, ranges = at, min(at + CHUNK_ELEMENTS, stop), []
+        while count := items.measure(first, end, ELEMENT_CHUNK_BYTES)[0]:
+            ranges.append((first, first + count))
+            first += count
+        for each in ranges[::step]:
+            yield read(items, *each)[::step]
+
+
+def gathered(found: Iterable[Reply], wrap: Wrap = None) -> Reply:
+    """Like `listing`, for elements that are looked up one by one in a frozen container."""
+    rest = iter(found)
+    first, second = _chunk(rest), _chunk(rest)
+    if not second:
+        return first if wrap is None else wrap(first)
+    return streamed(LazyArray(chain((first, second), iter(lambda: _chunk(rest), [])), wrap))
+
+
+def _chunk(found: Iterator[Reply]) -> list[Reply]:
+    chunk, size = [], 0
+    for each in found:
+        chunk.append(each)
+        size += size_of((each,))
+        if size >= ELEMENT_CHUNK_BYTES or len(chunk) == CHUNK_ELEMENTS:
+            break
+    return chunk
+
+
+def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
+    """Distinct ranks, by a Fisher-Yates shuffle that stores only what it has moved. A negative count allows repeats.
+
+    Log entries depend on the result, and the module `random` may change with Python's version.
+    """
+    moved: dict[int, int] = {}
+    for at in range(-count if count < 0 else min(count, length)):
+        number = xxh3_64_intdigest(b"%d %d" % (seed, at))
+        if count < 0:
+            yield number % length
+        else:
+            chosen = at + number % (length - at)
+            yield moved.get(chosen, chosen)
+            moved[chosen] = moved.pop(at, at)
+
+
+def random_name(items: Table[Any], seed: int) -> bytes:
+    [rank] = random_ranks(len(items), 1, seed)
+    return items.names(rank, rank + 1)[0]
+
+
+def random_picks(items: Table[Any], read: Read, count: int, seed: int, wrap: Wrap = None) -> Reply:
+    if count >= len(items):
+        return listing(items, read, 0, count, wrap)
+    frozen = items.frozen()
+    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), count, seed)), wrap)
+
+
+def scan_page(items: Table[Any], command: Any) -> tuple[bytes, list[tuple[bytes, Any]]]:
+    """The next cursor, and the matching names with their values."""
+    cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), ELEMENT_CHUNK_BYTES)
+    if command.pattern is not None:
+        matches = Glob(command.pattern).matches
+        page = [pair for pair in page if matches(pair[0])]
+    return b"%d" % cursor, page

@@ -1,0 +1,152 @@
+"""Commands on sets. They answer as Redis 7.2 does."""
+
+from __future__ import annotations
+
+from riverbus import limits
+from riverbus._native import Table
+from riverbus.commands import SAdd, SCard, SIsMember, SMembers, SMIsMember, SMove, SPop, SRandMember, SRem, SScan
+from riverbus.core.state import replies
+from riverbus.core.state.collections.access import (
+    changed,
+    for_adding,
+    for_changing,
+    for_reading,
+    note_growth,
+    picks_work,
+    read_work,
+)
+from riverbus.core.state.collections.reading import (
+    gathered,
+    listing,
+    random_name,
+    random_picks,
+    random_ranks,
+    scan_page,
+)
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.key import SetKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import ErrorReply, Members, Reply
+
+_EMPTY = SetKey.new_items()
+
+
+def _members(space: Keyspace, name: bytes, now_ms: int) -> Table[bytes] | ErrorReply:
+    """For reading. A missing key is an empty set."""
+    key = for_reading(space, name, SetKey, now_ms)
+    return key.items if isinstance(key, SetKey) else key or _EMPTY
+
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def sadd(space: Keyspace, command: SAdd) -> Reply:
+    key = for_adding(space, command.key, SetKey, command.members)
+    if not isinstance(key, SetKey):
+        return key
+    if added := key.items.add(command.members):
+        changed(space, key, "sadd")
+    return added
+
+
+def srem(space: Keyspace, command: SRem) -> Reply:
+    key = for_changing(space, command.key, SetKey)
+    if not isinstance(key, SetKey):
+        return key or 0
+    if removed := key.items.remove(command.members):
+        changed(space, key, "srem")
+    return removed
+
+
+def spop(space: Keyspace, command: SPop) -> Reply:
+    name, picks, seed = command
+    key = for_changing(space, name, SetKey)
+    if not isinstance(key, SetKey):
+        return key or (None if picks is None else Members(()))
+    count = 1 if picks is None else min(picks, len(key.items))
+    if count > limits.POPPED_ELEMENTS_MAX:
+        return replies.POP_TOO_LARGE
+    popped, size = [], 0
+    if count == len(key.items) and key.items.size <= limits.POPPED_BYTES_MAX:
+        popped, count = key.items.names(0, count), 0
+    for rank in random_ranks(len(key.items), count, seed):
+        popped += key.items.names(rank, rank + 1)
+        if (size := size + len(popped[-1])) > limits.POPPED_BYTES_MAX:
+            return replies.POP_TOO_LARGE
+    if key.items.remove(tuple(popped)):
+        changed(space, key, "spop")
+    return popped[0] if picks is None else Members(popped)
+
+
+def smove(space: Keyspace, command: SMove) -> Reply:
+    name, new_name, member = command
+    source = for_changing(space, name, SetKey)
+    if not isinstance(source, SetKey):
+        return source or 0
+    if isinstance(target := for_changing(space, new_name, SetKey), ErrorReply):
+        return target
+    if target is source or member not in source.items:
+        return int(member in source.items)
+    if isinstance(target := for_adding(space, new_name, SetKey, (member,)), ErrorReply):
+        return target
+    source.items.remove((member,))
+    changed(space, source, "srem")
+    if target.items.add((member,)):
+        changed(space, target, "sadd")
+    return 1
+
+
+@GROWTH.register
+def _growth(estimate: Estimate, command: SAdd) -> None:
+    note_growth(estimate, *command)
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def smembers(space: Keyspace, command: SMembers, now_ms: int) -> Reply:
+    members = _members(space, command.key, now_ms)
+    return members if isinstance(members, ErrorReply) else listing(members, Table.names, 0, len(members), Members)
+
+
+def scard(space: Keyspace, command: SCard, now_ms: int) -> Reply:
+    members = _members(space, command.key, now_ms)
+    return members if isinstance(members, ErrorReply) else len(members)
+
+
+def sismember(space: Keyspace, command: SIsMember, now_ms: int) -> Reply:
+    members = _members(space, command.key, now_ms)
+    return members if isinstance(members, ErrorReply) else int(command.member in members)
+
+
+def smismember(space: Keyspace, command: SMIsMember, now_ms: int) -> Reply:
+    if isinstance(members := _members(space, command.key, now_ms), ErrorReply):
+        return members
+    frozen = members.frozen()
+    return gathered(int(member in frozen) for member in command.members)
+
+
+def srandmember(space: Keyspace, command: SRandMember, now_ms: int) -> Reply:
+    name, picks, seed = command
+    key = for_reading(space, name, SetKey, now_ms)
+    if not isinstance(key, SetKey):
+        return key or (None if picks is None else [])
+    return random_name(key.items, seed) if picks is None else random_picks(key.items, Table.names, picks, seed)
+
+
+def sscan(space: Keyspace, command: SScan, now_ms: int) -> Reply:
+    if isinstance(members := _members(space, command.key, now_ms), ErrorReply):
+        return members
+    cursor, page = scan_page(members, command)
+    return [cursor, [member for member, _ in page]]
+
+
+@WORK.register
+def _read_work(estimate: Estimate, command: SMembers | SScan) -> int:
+    count = min(command.limit, limits.SCAN_KEYS_MAX) if isinstance(command, SScan) else None
+    return read_work(estimate, command.key, count)
+
+
+@WORK.register
+def _picks_work(estimate: Estimate, command: SPop | SRandMember) -> int:
+    return picks_work(estimate, command.key, command.picks)
