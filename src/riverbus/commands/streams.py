@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from riverbus.commands.bounds import Count, Name, References, Value
 from riverbus.commands.facts import AT_HOME, EXISTS, READ, WRITE, Order, command
@@ -117,7 +117,7 @@ class XLen(NamedTuple):
     channel: Name
 
 
-NEWEST = MessageId(-1, -1)  # no id: XREAD's `+`
+NEWEST: Final = "+"  # XREAD from the newest entry; in the log from level 8 on
 
 
 @command("xread", Order.READ, keys=READ, log=62)
@@ -125,7 +125,7 @@ class XRead(NamedTuple):
     """`after[i]` is None for `$`, NEWEST for `+`; `block_ms` None: don't block, 0: for ever."""
 
     channels: tuple[Name, ...]
-    after: tuple[MessageId | None, ...]
+    after: tuple[MessageId | Literal["+"] | None, ...]
     limit: Count | None
     block_ms: Count | None
 

@@ -21,6 +21,7 @@ from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import bounded, by_shard, new_estimate
 from riverbus.core.handlers.streams import starts_of
+from riverbus.core.levels import STREAMS_OF_8_8
 from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.rules import NONE
@@ -165,6 +166,8 @@ def _is_message(command: Command) -> bool:
 def prepared_for_log(session: Session, command: Command, among: int) -> Command:
     """The command as the log takes it: it does not block, nor depend on this node. See `bounded` for `among`."""
     match command:
+        case commands.XRead() if session.backend.view.level >= STREAMS_OF_8_8:
+            return command._replace(block_ms=None)
         case commands.XRead():
             starts = starts_of(session, command)
             after = tuple(None if one is None else start for one, start in zip(command.after, starts, strict=True))

@@ -115,12 +115,12 @@ def starts_of(session: Session, command: XRead) -> tuple[MessageId, ...]:
     return tuple(map(partial(_start_of, session), command.channels, command.after))
 
 
-def _start_of(session: Session, name: bytes, after: MessageId | None) -> MessageId:
+def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> MessageId:
     machine = machine_of(session.registry, name)
     if after is None:
         # A stream that is made anew may get any ids, even lower ones than it had before.
         return machine.last_id(name) if machine.is_stream(name) or machine.length(name) else ID_MIN
-    if after != NEWEST:
+    if not isinstance(after, str):
         return after
     newest = machine.range(name, ID_MIN, ID_MAX, 1, True)
     return newest[0].id.previous() if newest else machine.last_id(name)

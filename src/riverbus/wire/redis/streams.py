@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Literal
 
 from riverbus import commands
 from riverbus.commands import Command, Trim
@@ -265,7 +266,7 @@ def parse_xread(args: list[bytes]) -> Command:
     )
 
 
-def _read_position(argument: bytes) -> MessageId | None:
+def _read_position(argument: bytes) -> MessageId | Literal["+"] | None:
     if argument == b"$":
         return None
     if argument == b"+":

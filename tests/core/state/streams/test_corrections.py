@@ -64,3 +64,9 @@ def test_an_entry_can_be_released_again(level, count, deliveries):
     client = reader(level)
     assert ask(client, "XNACK s g FAIL IDS 1 1-0", "XNACK s g FAIL IDS 1 1-0 RETRYCOUNT 7 FORCE") == [1, count]
     assert ask(client, "XPENDING s g - + 1") == [[b"1-0", b"", -1, deliveries]]
+
+
+@pytest.mark.parametrize(("write", "newest"), [("XADD s 101-0 f v", b"101-0"), ("XDEL s 100-0", b"99-0")])
+def test_the_newest_entry_in_a_transaction_follows_its_writes(write, newest):
+    *_, (_, read) = ask(reader(), "MULTI", write, "XREAD STREAMS s +", "EXEC")
+    assert read == {b"s": [[newest, [b"f", b"v"]]]}

@@ -129,6 +129,13 @@ def xlen(space: Keyspace, command: XLen, now_ms: int) -> Reply:
     return history.visible_length(channel, _cut_ms(space, channel))
 
 
+def _range_after(name: bytes, after: MessageId | str, limit: int | None) -> XRange:
+    """What XREAD reads of one stream, after an id or with `+`."""
+    if isinstance(after, str):
+        return XRange(name, ID_MIN, ID_MAX, 1, True)
+    return XRange(name, after.next(), ID_MAX, limit or None, False)
+
+
 def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
     """Does not wait for messages. `$` stands for the last message of now, so it gives nothing."""
     channels = [_log(space, name, now_ms) for name in command.channels]
@@ -140,7 +147,7 @@ def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
     for name, channel, after in zip(command.channels, channels, command.after, strict=True):
         if not isinstance(channel, Channel) or after is None or after == ID_MAX:
             continue
-        messages = _messages(channel, _cut_ms(space, channel), after.next(), ID_MAX, command.limit or None, False)
+        messages = _messages(channel, _cut_ms(space, channel), *_range_after(name, after, command.limit)[1:])
         try:
             found = _entries(messages, room)
         except _TooLarge:
@@ -394,7 +401,7 @@ def _xrange_work(estimate: Estimate, command: XRange) -> int:
 @WORK.register
 def _xread_work(estimate: Estimate, command: XRead) -> int:
     starts = [(name, at) for name, at in zip(command.channels, command.after, strict=False) if at and at != ID_MAX]
-    return _ranges_work(estimate, [XRange(name, at.next(), ID_MAX, command.limit, False) for name, at in starts])
+    return _ranges_work(estimate, [_range_after(name, at, command.limit) for name, at in starts])
 
 
 @WORK.register
