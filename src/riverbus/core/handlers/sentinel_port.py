@@ -24,6 +24,7 @@ _ALLOWED = frozenset(
     (
         *("auth", "hello", "ping", "quit", "reset", "command", "info", "role", "sentinel", "acl|whoami"),
         *("client|getname", "client|id", "client|info", "client|setinfo", "client|setname"),
+        *("client|no-evict", "client|no-touch", "client|tracking"),  # rueidis sends these on every connection
         *("subscribe", "psubscribe", "unsubscribe", "punsubscribe"),
         *("unknown", "malformed"),  # the protocol's own errors
     )
