@@ -8,11 +8,13 @@ GIB = 1024 * MIB
 
 # --- what a client may send -------------------------------------------------------------------------------------------
 MESSAGE_BYTES_MAX = 8 * MIB  # one payload, or one XADD's fields; an entry must hold it, and a peer's link carry it
-CHANNEL_BYTES_MAX = 1024  # channel names are kept per channel and per subscription
+CHANNEL_BYTES_MAX = 16 * KIB  # a channel's or key's name may hold a GraphQL query; each entry of the log repeats it
+SHORT_NAME_BYTES_MAX = 1024  # the limit below level 8; tables count a longer name several times (core/long_names.py)
 MASTER_NAMES_MAX = 64  # master names that clients of Sentinel have asked a node for; a change is told for each
 DATABASES = 16  # SELECT knows so many, like Redis by default
 STORED_PREFIX_BYTES = 18  # the prefix of keys in databases other than 0 (commands/databases.py)
-PATTERN_BYTES_MAX = 1024
+PATTERN_BYTES_MAX = CHANNEL_BYTES_MAX
+PATTERN_WILDCARDS_MAX = 1024  # `*`, `?` and `[` in a pattern: each takes microseconds to compile and to match
 COMMAND_ARGS_MAX = 65_536  # bounds the list that a parser makes before it knows the command
 COMMAND_BYTES_MAX = 16 * MIB  # a whole command; one MESSAGE_BYTES_MAX payload and its framing, or many channel names
 DISCARDED_BYTES_MAX = 48 * MIB  # a too long command is read and refused; above this its client is dropped too
@@ -38,6 +40,7 @@ TRANSACTION_COMMANDS_MAX = 16_384
 TRANSACTION_WORK_MAX = 4096  # small writes in a transaction that is one operation of the log: 20 ms on every node
 CACHED_KEYS_MAX = 10_000  # a connection's keys in CLIENT TRACKING; with more, it is told to forget the oldest
 WATCHED_MAX = 4096  # keys of a connection: each is looked up by WATCH, and again by EXEC on every node
+WATCHED_BYTES_MAX = 5 * MIB  # their names: they are in the operation of EXEC
 TRANSACTION_BYTES_MAX = 8 * MIB  # for a transaction that is one operation of the log: as much as one message
 IDEMPOTENCY_KEY_BYTES_MAX = 256  # kept per key of a window
 STREAM_NODE_ENTRIES = 100  # the default of stream-node-max-entries
@@ -368,13 +371,15 @@ EDGE_BODY_S = 10.0  # a request's body has so long to arrive
 EDGE_BODY_BYTES_MAX = MIB
 HTTP_PIPELINE_MAX = 8  # requests of a connection that wait for the answer to the one before; also at the admin port
 HTTP_HEAD_BYTES_MAX = 16 * KIB  # a request's URL and headers
+ADMIN_HEAD_BYTES_MAX = HTTP_HEAD_BYTES_MAX + 3 * CHANNEL_BYTES_MAX  # the console has percent-encoded names in URLs
 HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
 
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
 assert PAGE_SILENT_S + PAGE_LOOK_S < PROXY_PATIENCE_S  # a page may have been looked at just before
 assert EVENTS_PER_REQUEST_MAX * 6 * PAGE_EVENT_BYTES_MAX < EDGE_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
-assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_MAX * (CHANNEL_BYTES_MAX + 64)
+assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_BYTES_MAX - WATCHED_MAX * 64
+assert CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES < 2**16, "the log and snapshots have 16 bits for the length of a name"
 assert PUBLISH_RUN_BYTES_MAX <= ENTRY_BYTES_TARGET <= RAFT_MESSAGE_BYTES_MAX <= RAFT_UNCOMMITTED_BYTES_MAX
 assert ENTRY_BYTES_TARGET < RAFT_COMMITTED_BYTES_PER_READY
 assert MESSAGE_BYTES_MAX < RAFT_UNCOMMITTED_BYTES_MAX <= PEER_OUTBOX_BYTES_MAX
@@ -389,7 +394,7 @@ assert TRANSACTION_BYTES_MAX <= MESSAGE_BYTES_MAX
 assert len(b"durable:") + DURABLE_NAME_BYTES_MAX <= CLIENT_NAME_BYTES_MAX
 assert DURABLE_TARGETS_MAX <= DURABLE_CURSORS_PER_NAME_MAX
 assert DURABLE_LEAVE_CURSORS_MAX < DURABLE_CURSORS_PER_NAME_MAX
-assert DURABLE_TARGETS_MAX * (CHANNEL_BYTES_MAX + 64) < MESSAGE_BYTES_MAX  # one DurableOpen
+assert DURABLE_TARGETS_MAX * (CHANNEL_BYTES_MAX + 64) < OPERATION_BYTES_MAX  # one DurableOpen
 assert DURABLE_EXACT_MAX * (CHANNEL_BYTES_MAX + 64) < MESSAGE_BYTES_MAX  # one cursor
 assert COMEBACK_TICKS >= 2 * 2 * ELECTION_TICKS, "others need two election timeouts, of up to twice ELECTION_TICKS"
 assert TICK_S < COMMAND_DEADLINE_S < 1.0 - TICK_S, "a deadline is noticed a tick late, and the reply has to travel"

@@ -6,14 +6,18 @@ can stretch. So matching is linear in the name for each segment, whatever the pa
 whole would backtrack, and a client could stop the node with `*a*a*a*a*b`.
 
 Only a segment between two stars that is more than text needs a regular expression. It is compiled when the pattern is
-first asked: that takes 0.1 ms, and a client may subscribe to thousands of patterns at once.
+first asked: that takes 0.1 ms, and a client may subscribe to thousands of patterns at once. Its search
+costs up to the product of both lengths, so long names are searched with bit masks instead (`_occur_in_order`).
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from functools import cached_property
 from typing import NamedTuple
+
+from riverbus.limits import SHORT_NAME_BYTES_MAX
 
 _SPECIAL = re.compile(rb"[*?\[\\]")
 
@@ -43,7 +47,7 @@ class Glob:
     def __init__(self, pattern: bytes) -> None:
         self.pattern = pattern
         self.segments = _segments(pattern)
-        self._least_bytes = sum([_size(segment) for segment in self.segments])
+        self.least_bytes = sum([_size(segment) for segment in self.segments])
         self._texts = _only_texts(self.segments)
 
     def matches(self, name: bytes) -> bool:
@@ -52,7 +56,7 @@ class Glob:
             return self._matches_parts(name)
         if len(texts) == 1:
             return name == texts[0]
-        if len(name) < self._least_bytes or not name.startswith(texts[0]) or not name.endswith(texts[-1]):
+        if len(name) < self.least_bytes or not name.startswith(texts[0]) or not name.endswith(texts[-1]):
             return False
         at = len(texts[0])
         for text in texts[1:-1]:
@@ -63,22 +67,45 @@ class Glob:
 
     def _matches_parts(self, name: bytes) -> bool:
         first, last = self.segments[0], self.segments[-1]
-        if len(name) < self._least_bytes or not _stands(first, name, 0):
+        if len(name) < self.least_bytes or not _stands(first, name, 0):
             return False
         if len(self.segments) == 1:
-            return len(name) == self._least_bytes
-        at = _size(first)
+            return len(name) == self.least_bytes
+        at, tail = _size(first), len(name) - _size(last)
+        if len(name) > SHORT_NAME_BYTES_MAX:
+            return _stands(last, name, tail) and _occur_in_order(self.segments[1:-1], name[at:tail])
         for regex in self._middle:
             found = regex.search(name, at)
             if found is None:
                 return False
             at = found.end()
-        tail = len(name) - _size(last)
         return at <= tail and _stands(last, name, tail)
 
     @cached_property
     def _middle(self) -> list[re.Pattern[bytes]]:
         return [re.compile(b"".join(map(_regex, segment)), re.DOTALL) for segment in self.segments[1:-1]]
+
+
+def _occur_in_order(segments: list[Segment], text: bytes) -> bool:
+    """Tries all offsets at once: bit i of `ends` is set if what was matched so far can end at offset i."""
+    backwards, ends = text[::-1], 1
+    masks: dict[bytes, int] = {}  # by a set of bytes: the offsets at which the text has one of them
+    for segment in segments:
+        ends |= -ends  # a star reaches all offsets from the lowest on
+        for allowed in bytes_allowed(segment):
+            if allowed not in masks:
+                digits = bytes.maketrans(_ANY_BYTE.allowed + allowed, b"0" * 256 + b"1" * len(allowed))
+                masks[allowed] = int(backwards.translate(digits), 2)
+            ends = (ends & masks[allowed]) << 1
+            if not ends:
+                return False
+    return True
+
+
+def bytes_allowed(segment: Segment) -> Iterator[bytes]:
+    """For each byte that the segment matches, the values that it may have."""
+    for part in segment:
+        yield from (part[at : at + 1] for at in range(len(part))) if isinstance(part, bytes) else part
 
 
 def _stands(segment: Segment, name: bytes, at: int) -> bool:

@@ -4,11 +4,14 @@ Many are asked by one automaton. Each pattern has a bit for every place before, 
 them are one large number. A byte of the name moves the bits of those patterns that take it there by one place, and
 leaves a bit at a star where it is. So 10,000 patterns cost four operations on large numbers for each byte of a name,
 instead of 10,000 calls: 0.1 ms instead of 10.
+
+For a long name the calls are cheaper. So patterns that only long names can match are in no automaton.
 """
 
 from __future__ import annotations
 
-from riverbus.core.glob import Glob
+from riverbus.core.glob import Glob, bytes_allowed
+from riverbus.limits import SHORT_NAME_BYTES_MAX
 
 ONE_BY_ONE_MAX = 32
 BLOCK_GLOBS = 256  # the patterns of one automaton: adding one builds some of its masks anew
@@ -44,10 +47,9 @@ class _Block:
         for number, segment in enumerate(glob.segments):
             if number:
                 self._loops |= bit
-            for part in segment:
-                for allowed in [part[at : at + 1] for at in range(len(part))] if isinstance(part, bytes) else part:
-                    takes[allowed] = takes.get(allowed, 0) | bit
-                    bit <<= 1
+            for allowed in bytes_allowed(segment):
+                takes[allowed] = takes.get(allowed, 0) | bit
+                bit <<= 1
         self._ends |= bit
         self._size = bit.bit_length()
         self._masks.clear()
@@ -98,11 +100,14 @@ class GlobGroup:
 
     def add(self, glob: Glob, number: int) -> None:
         self.numbers[glob] = number
+        if glob.least_bytes > SHORT_NAME_BYTES_MAX:
+            return
         if self._blocks:
             self._place(glob)
         elif len(self.numbers) > ONE_BY_ONE_MAX:
             for each in self.numbers:
-                self._place(each)
+                if each.least_bytes <= SHORT_NAME_BYTES_MAX:
+                    self._place(each)
 
     def _place(self, glob: Glob) -> None:
         if not self._blocks or self._blocks[-1].is_full:
@@ -119,7 +124,7 @@ class GlobGroup:
 
     def remove(self, glob: Glob) -> None:
         del self.numbers[glob]
-        if self._blocks:
+        if glob in self._places:
             block, number = self._places.pop(glob)
             block.remove(number)
             if block.is_wasteful:
@@ -127,6 +132,6 @@ class GlobGroup:
 
     def matching(self, name: bytes) -> list[tuple[int, Glob]]:
         numbers = self.numbers
-        if not self._blocks:
+        if not self._blocks or len(name) > SHORT_NAME_BYTES_MAX:
             return [(number, glob) for glob, number in numbers.items() if glob.matches(name)]
         return [(numbers[glob], glob) for block in self._blocks for glob in block.matching(name)]

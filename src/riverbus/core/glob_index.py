@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 
 from riverbus.core.glob import Glob
 from riverbus.core.glob_group import GlobGroup
+from riverbus.limits import SHORT_NAME_BYTES_MAX
 
 _WITHIN_BYTES_MAX = 8  # the length of a text that may stand anywhere: a name has one of each length at each place
 _WINDOWS_MAX = 64  # so many parts of a longer text are looked at to find the best one
@@ -53,7 +54,7 @@ class GlobIndex:
         self._starts, self._ends, self._within = _Texts(), _Texts(), _Texts()
         self._places: dict[Glob, tuple[_Texts, bytes]] = {}
         self._last_number = 0
-        self.asked = 0  # how many patterns were tried, for all names so far
+        self.asked = 0  # how many patterns were tried, for all names so far; a long name counts by its bytes
         for glob in globs:
             self.add(glob)
 
@@ -74,7 +75,8 @@ class GlobIndex:
             texts = {name[at : at + length] for at in range(size - length + 1)}
             candidates += [self._within.members.get(text) for text in texts]
         groups = [members for members in candidates if members is not None]
-        self.asked += sum(map(len, groups))
+        asked = sum(map(len, groups))
+        self.asked += asked if size <= SHORT_NAME_BYTES_MAX else size * (asked // 8 + len(self._within.lengths)) + asked
         found = [one for members in groups for one in members.matching(name)]
         found.sort()  # by number: no two have the same
         return [glob for _, glob in found]
@@ -93,9 +95,9 @@ class GlobIndex:
         """The texts under which a pattern may stand. Those that are cheapest to look up come first."""
         first, last = glob.segments[0], glob.segments[-1]
         if first and isinstance(first[0], bytes):
-            yield self._starts, first[0]
+            yield self._starts, first[0][:SHORT_NAME_BYTES_MAX]
         if last and isinstance(last[-1], bytes):
-            yield self._ends, last[-1]
+            yield self._ends, last[-1][-SHORT_NAME_BYTES_MAX:]
         for segment in glob.segments:
             for text in segment:
                 if isinstance(text, bytes):

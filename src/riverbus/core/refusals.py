@@ -11,6 +11,7 @@ from riverbus.limits import (
     TRANSACTION_BYTES_MAX,
     TRANSACTION_COMMANDS_MAX,
     TRANSACTION_WORK_MAX,
+    WATCHED_BYTES_MAX,
     WATCHED_MAX,
 )
 from riverbus.messages import ErrorReply
@@ -85,7 +86,9 @@ TOO_MANY_TARGETS = ErrorReply(f"ERR a durable name has at most {DURABLE_TARGETS_
 SUBSCRIPTIONS_FULL = ErrorReply(
     "OOM the subscriptions of this node's clients take as much memory as they may (limits.client_memory)"
 )
-TOO_MANY_WATCHED = ErrorReply(f"ERR a connection can WATCH at most {WATCHED_MAX} keys")
+TOO_MANY_WATCHED = ErrorReply(
+    f"ERR a connection can WATCH at most {WATCHED_MAX} keys, of {WATCHED_BYTES_MAX} bytes in all"
+)
 TOO_MANY_SUBSCRIPTIONS = ErrorReply(f"ERR a connection can have at most {SUBSCRIPTIONS_PER_SESSION_MAX} subscriptions")
 REPLY_TOO_LARGE = ErrorReply("ERR the reply would be too large: ask for less, as with COUNT")
 CLAIM_TOO_LARGE = ErrorReply(

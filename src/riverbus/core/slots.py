@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from binascii import crc_hqx
 from collections.abc import Callable
-from functools import lru_cache
 
 from riverbus.commands.databases import plain_name
+from riverbus.core.long_names import NameCache
 from riverbus.limits import SLOTS
 
 PARTITIONS = 1024  # of a shard's names, by CRC32: so many that growing, copying or scanning one takes no time
@@ -40,6 +40,7 @@ class ShardMap:
 
     def __init__(self, shards: int) -> None:
         self.shards = shards
-        self.shard_of: Callable[[bytes], int] = lru_cache(_CACHE_MAX)(lambda name: slot_of(name) * shards // SLOTS)
+        cache = NameCache(lambda name: slot_of(name) * shards // SLOTS, _CACHE_MAX)
+        self.shard_of: Callable[[bytes], int] = cache.__getitem__
         if shards == 1:
             self.shard_of = ().count  # 0 for any name, without a Python call

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import lru_cache
 
 from riverbus.core.access.replicated import AclState
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.levels import LEVEL_MIN
+from riverbus.core.long_names import NameCache
 from riverbus.core.rules import QUORUM, ChannelRule, Rules
 from riverbus.limits import MESSAGE_BYTES_MAX, RULE_MEMO_MAX
 
@@ -24,13 +24,14 @@ class ClusterView:
         self.has_special_rules = False  # some rule limits payloads, or has a durability other than quorum
         self.full_shards: set[int] = set()  # these take no more writes now (sessions/admission.py)
         self._indexes = [_RuleIndex(Rules())] * shards
-        self.rule_of = lru_cache(RULE_MEMO_MAX)(lambda channel: self._indexes[shard_of(channel)].find(channel))
+        self._found = NameCache(lambda channel: self._indexes[shard_of(channel)].find(channel), RULE_MEMO_MAX)
+        self.rule_of = self._found.__getitem__
 
     def set_rules(self, shard: int, rules: Rules) -> None:
         self._indexes[shard] = self._indexes[self.rules.index(rules)] if rules in self.rules else _RuleIndex(rules)
         self.rules[shard] = rules
         self.has_special_rules = any(index.is_special for index in self._indexes)
-        self.rule_of.cache_clear()
+        self._found.clear()
 
 
 class _RuleIndex:

@@ -17,6 +17,7 @@ import uvicorn
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.server import ServerState
 
+from riverbus.limits import ADMIN_HEAD_BYTES_MAX
 from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
 
 CONNECTIONS_MAX = 64
@@ -47,6 +48,8 @@ def exempt_from_eviction(scope: Scope) -> None:
 
 
 class _Connection(HttpConnection):
+    head_bytes_max = ADMIN_HEAD_BYTES_MAX
+
     def __init__(self, config: uvicorn.Config, server: HttpServer) -> None:
         super().__init__(server)
         self._state = ServerState()

@@ -135,6 +135,8 @@ class HttpConnection(asyncio.Protocol, ABC):
     A client gets a 400 for a head that is too long, for too many chunks, and for too many pipelined requests.
     """
 
+    head_bytes_max = limits.HTTP_HEAD_BYTES_MAX
+
     def __init__(self, server: HttpServer) -> None:
         self.server = server
         self.is_idle = False  # all requests are answered, and no byte of the next has arrived
@@ -297,7 +299,7 @@ class HttpConnection(asyncio.Protocol, ABC):
             return False
         except httptools.HttpParserUpgrade as upgrade:
             return self._on_upgrade(data[upgrade.args[0] :])
-        return self._unfinished_bytes <= limits.HTTP_HEAD_BYTES_MAX  # `on_header` never sees an endless header
+        return self._unfinished_bytes <= self.head_bytes_max  # `on_header` never sees an endless header
 
     def _on_upgrade(self, rest: bytes) -> bool:
         request = self._requests[-1]
@@ -317,13 +319,13 @@ class HttpConnection(asyncio.Protocol, ABC):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._head_bytes += len(name) + len(value)
-        if self._head_bytes > limits.HTTP_HEAD_BYTES_MAX:
+        if self._head_bytes > self.head_bytes_max:
             raise ValueError("the head is too long")
         name, headers = name.lower(), self._headers
         headers[name] = headers[name] + b"," + value if name in headers and name in _LISTS else value
 
     def on_headers_complete(self) -> None:
-        if self._head_bytes > limits.HTTP_HEAD_BYTES_MAX or len(self._requests) > limits.HTTP_PIPELINE_MAX:
+        if self._head_bytes > self.head_bytes_max or len(self._requests) > limits.HTTP_PIPELINE_MAX:
             raise ValueError("the URL is too long, or too many requests are pipelined")
         parser = self._parser
         assert parser is not None

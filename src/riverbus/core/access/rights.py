@@ -40,6 +40,7 @@ from riverbus.commands.users import KEY_FIRST
 from riverbus.core.access.rules import Selector, User, bytes_of
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
+from riverbus.core.long_names import weight_of
 from riverbus.limits import ACL_MEMO_MAX, DATABASES
 from riverbus.messages import ErrorReply
 
@@ -172,7 +173,7 @@ class Rights:
         try:
             of_channel, of_stream = self._publishes[key]
         except KeyError:
-            if len(self._publishes) >= ACL_MEMO_MAX:
+            if len(self._publishes) * weight_of(command.channel) >= ACL_MEMO_MAX:
                 self._publishes.clear()
             name, subjects = PUBLISH_NAMES[command.kind, command.style], FACTS[Publish].subjects_of(command)
             of_channel = self._judge(name, command, subjects)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.counters import UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Key
+from riverbus.core.long_names import weight_of
 from riverbus.messages import Kind, MessageId
 
 if TYPE_CHECKING:
@@ -98,7 +99,7 @@ class CatchUp:
         elif key not in self._cursors:
             self._cursors[key] = after
             if key[0] == "pattern":
-                self._pattern_cursors += 1
+                self._pattern_cursors += weight_of(key[1])
                 if self.is_overfull:
                     self._session.want_resume()  # `resume` disconnects it; here it may have half of a delivery
 
@@ -114,7 +115,7 @@ class CatchUp:
         for cursors in (self._cursors, self._sleeping):
             if space == "pattern":
                 gone = [key for key in cursors if key[0] == space and key[2] in names]
-                self._pattern_cursors -= len(gone)
+                self._pattern_cursors -= sum(weight_of(key[1]) for key in gone)
             else:
                 # Look up by name: a session may have as many cursors as subscriptions, and end or begin them one by
                 # one.
@@ -166,7 +167,7 @@ class CatchUp:
         elif after > history.end(channel):
             self._sleeping[key] = after
         elif space == "pattern":
-            self._pattern_cursors -= 1
+            self._pattern_cursors -= weight_of(channel)
         self._note_read(key, after, result)
         self._on_served(key, after, result)
         return size
@@ -215,5 +216,6 @@ class CatchUp:
 
     def invariants(self) -> None:
         assert not self._cursors.keys() & self._sleeping.keys()
-        assert self._pattern_cursors == sum(key[0] == "pattern" for key in (*self._cursors, *self._sleeping))
+        keys = (*self._cursors, *self._sleeping)
+        assert self._pattern_cursors == sum(weight_of(key[1]) for key in keys if key[0] == "pattern")
         assert not self.is_overfull or self._session.is_closed or self._session.is_resumable

@@ -9,7 +9,8 @@ from typing import Generic, TypeVar
 
 from riverbus.core.glob import Glob
 from riverbus.core.glob_index import GlobIndex
-from riverbus.limits import KIB, PATTERN_CACHE_CHANNELS_MAX
+from riverbus.core.long_names import weight_of
+from riverbus.limits import PATTERN_CACHE_CHANNELS_MAX
 
 _SPECIAL_COSTS = {b"*": 128, b"[": 512, b"?": 16}
 
@@ -52,7 +53,7 @@ class PatternTable(Generic[Value]):
             found = tuple([self._values[glob] for glob in self.index.matching(channel)])
         if self._young_size >= PATTERN_CACHE_CHANNELS_MAX:
             self._old, self._young, self._young_size = self._young, {}, 0
-        self._young_size += 1 + len(channel) // KIB
+        self._young_size += weight_of(channel)
         self._young[channel] = found
         return found
 

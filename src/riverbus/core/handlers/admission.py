@@ -10,8 +10,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, Answered, Command, Transaction, keys_of, needs_one_shard
-from riverbus.core.levels import ALL_OR_NOTHING
+from riverbus.core.levels import ALL_OR_NOTHING, LONG_NAMES
 from riverbus.core.local.state import machines_of
+from riverbus.core.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.refusals import CROSS_SHARD
 from riverbus.core.state.admission import refusal_of
 from riverbus.core.writes import ack_of
@@ -48,9 +49,19 @@ def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply |
     return None
 
 
+def long_name_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
+    """The route would refuse such a command too, but only after the other parts were done."""
+    if session.backend.view.level >= LONG_NAMES:
+        return None
+    is_long = any(FACTS[type(each)].log is not None and has_long_name(each) for each in commands)
+    return ErrorReply(f"ERR {NO_LONG_NAMES_YET}") if is_long else None
+
+
 def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> ErrorReply | None:
     """Why a shard would refuse its part, by the state of this node's replica."""
     for shard, command in parts:
+        if (refusal := long_name_refusal(session, [command])) is not None:
+            return refusal
         if isinstance(error := refusal_of(machines_of(session.registry)[shard].keyspace, command), ErrorReply):
             return error
     return None

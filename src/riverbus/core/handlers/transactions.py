@@ -23,7 +23,7 @@ from riverbus.commands import (
     name_of,
 )
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.handlers.admission import first_refusal
+from riverbus.core.handlers.admission import first_refusal, long_name_refusal
 from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import put_together
@@ -82,6 +82,8 @@ def watch(session: Session, command: Watch) -> Reply:
     watched = session.watched
     if not watched:
         session.watched_bytes = 0
+    if session.watched_bytes + sum(map(len, command.keys)) > limits.WATCHED_BYTES_MAX:
+        return TOO_MANY_WATCHED
     for key in command.keys:
         if key not in watched:
             watched[key] = version_of(session, key)
@@ -105,7 +107,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     if transaction.is_failed:
         return EXEC_ABORTED
     queued = _in_databases(session, judged(session, transaction.commands))
-    if (refusal := first_refusal(session, queued)) is not None:
+    if (refusal := first_refusal(session, queued) or long_name_refusal(session, queued)) is not None:
         return aborted(refusal.text)
     if not set(SCRIPTS).isdisjoint(map(type, queued)):
         return run_scripts(session, one_by_one(queued), watched)

@@ -211,6 +211,8 @@ class Journal:
 
 
 def _bytes_of(note: Note) -> int:
+    if type(note) is WasSubscribed:
+        return _NOTE_BYTES + len(note.name)
     return _NOTE_BYTES * (1 + len(note.cursors)) if type(note) is GaveUp else _NOTE_BYTES
 
 

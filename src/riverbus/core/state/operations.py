@@ -21,8 +21,9 @@ from riverbus._native import Ids, check_trim, check_xadd, most_fields
 from riverbus.commands import FACTS, Order, Transaction, level_of
 from riverbus.commands.bounds import Count, Name
 from riverbus.core import levels, roster
+from riverbus.core.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
-from riverbus.messages import XADD, NotAccepted
+from riverbus.messages import XADD, BusError, NotAccepted
 
 AnyCommand = Any  # a NamedTuple of the table below
 
@@ -64,8 +65,10 @@ _decode_ack_parts = msgspec.msgpack.Decoder(tuple[Name, Name, msgspec.Raw]).deco
 _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 
 
-def refusal_at(level: int, command: AnyCommand) -> NotAccepted | None:
+def refusal_at(level: int, command: AnyCommand) -> BusError | None:
     """The refusal of a command that needs a higher level than this one. None if it may be in the log."""
+    if level < levels.LONG_NAMES and has_long_name(command):
+        return BusError(NO_LONG_NAMES_YET)
     parts = command.commands if type(command) is Transaction else (command,)
     return NotAccepted(levels.UPGRADE_IS_UNDER_WAY) if any(level_of(each) > level for each in parts) else None
 

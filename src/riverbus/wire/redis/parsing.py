@@ -15,7 +15,7 @@ from collections.abc import Callable, Container, Iterator
 from riverbus._native import Ids
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.commands.databases import OTHERS
-from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
+from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, PATTERN_WILDCARDS_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 
 SYNTAX_ERROR = "ERR syntax error"
@@ -179,6 +179,8 @@ def checked_body(body: bytes) -> bytes:
 def checked_pattern(pattern: bytes) -> bytes:
     if len(pattern) > PATTERN_BYTES_MAX:
         raise LimitError(f"ERR pattern of {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
+    if sum(map(pattern.count, b"*?[")) > PATTERN_WILDCARDS_MAX:
+        raise LimitError(f"ERR a pattern has at most {PATTERN_WILDCARDS_MAX} of the characters *, ? and [")
     return pattern
 
 

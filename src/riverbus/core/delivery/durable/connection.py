@@ -16,12 +16,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus.commands import DurableCursor, DurablePlace, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
 from riverbus.core.journal.notes import Key
+from riverbus.core.long_names import weight_of
 from riverbus.core.queries import AppliedTime
 from riverbus.limits import DURABLE_EXACT_MAX, DURABLE_FLIGHTS_MAX, PATTERN_CACHE_CHANNELS_MAX
 from riverbus.messages import MessageId
@@ -64,8 +66,9 @@ class DurableProgress:
             self.whole = max(self.whole, last)
             return
         self.exact[channel] = max(last, self.exact.pop(channel, last))
-        if len(self.exact) > PATTERN_CACHE_CHANNELS_MAX:
-            del self.exact[next(iter(self.exact))]
+        if len(self.exact) * weight_of(channel) > PATTERN_CACHE_CHANNELS_MAX:
+            for oldest in list(islice(self.exact, weight_of(channel))):
+                del self.exact[oldest]
 
     def settle(self, whole: MessageId) -> None:
         """Notes that the client has received all messages of a pattern up to `whole`."""

@@ -20,6 +20,7 @@ from zlib import crc32
 from riverbus._native import CHUNK_COST, ChannelStore
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
+from riverbus.core.long_names import weight_of
 from riverbus.core.rules import MEMORY, UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
@@ -186,7 +187,8 @@ class Store(ChannelStore):
         most = TOMBSTONES_MAX
         if self.level >= SHARED_TOMBSTONES:
             most = min(most, max(TOMBSTONES_MIN, self.rules.shard_bytes_max // RETAINED_BYTES_PER_TOMBSTONE))
-        for _ in range(min(2, len(self.tombstones) - most)):  # two for one, if the bound has become lower
+        most = max(most, self.tombstones.weight - 2 * weight_of(channel.name))  # two for one, if the bound has fallen
+        while self.tombstones.weight > most:
             self.floor = max(self.floor, unpack(self.tombstones.pop_oldest()))
 
     def adopt(self, channel: Channel) -> None:

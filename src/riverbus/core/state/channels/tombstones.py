@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from zlib import crc32
 
+from riverbus.core.long_names import weight_of
 from riverbus.messages import SEQ_MAX, MessageId
 
 BLOCK_MAX = 512
@@ -25,12 +26,13 @@ def unpack(packed_id: int) -> MessageId:
 class Tombstones:
     """The last ids, by name. An id is packed as `ms << 64 | seq`: one object instead of three."""
 
-    __slots__ = ("_blocks", "_count", "_last", "_places", "_unread")
+    __slots__ = ("_blocks", "_count", "_last", "_places", "_unread", "weight")
 
     def __init__(self, partitions: int = 1) -> None:
         self._blocks: dict[int, Block] = {}  # none is empty
         self._places: list[dict[bytes, int]] = [{} for _ in range(partitions)]  # the block of each name
         self._count = 0
+        self.weight = 0  # of their names
         self._last = 0  # number of the newest block
         self._unread: dict[int, Block] = {}  # the blocks that `frozen` has not given yet
 
@@ -51,12 +53,14 @@ class Tombstones:
         self._writable(self._last)[name] = packed_id
         self._places_of(name)[name] = self._last
         self._count += 1
+        self.weight += weight_of(name)
 
     def pop(self, name: bytes) -> int | None:
         number = self._places_of(name).pop(name, None)
         if number is None:
             return None
         self._count -= 1
+        self.weight -= weight_of(name)
         block = self._writable(number)
         packed_id = block.pop(name)
         if not block:
@@ -101,6 +105,7 @@ class Tombstones:
         assert places == {name: number for number, block in self._blocks.items() for name in block}
         assert all(name in self for name in places)
         assert len(places) == self._count
+        assert self.weight == sum(map(weight_of, places))
         assert all(self._blocks.values())
         assert list(self._blocks) == sorted(self._blocks)
 
