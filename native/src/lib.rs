@@ -103,6 +103,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
     module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
+    module.add_function(wrap_pyfunction!(resp::doubles::format_double, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;
     module.add("RaftError", py.get_type::<errors::RaftError>())?;
     module.add("ProtocolError", py.get_type::<resp::requests::ProtocolError>())?;

@@ -1,6 +1,6 @@
 //! The RESP codec behind wire/redis/.
 
-mod doubles;
+pub mod doubles;
 mod framing;
 pub mod replies;
 pub mod requests;

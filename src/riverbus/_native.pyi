@@ -176,6 +176,7 @@ def send_each(sockets: list[int], data: list[bytes]) -> list[tuple[int, int]]:
     """
 
 def size_of(command: tuple[object, ...], item_bytes: int = 0, /) -> int: ...
+def format_double(number: float) -> str: ...
 def remove_file(path: Path) -> None:
     """Remove a file, if it is there. A thread frees a large one step by step, so the log doesn't wait for it.
 

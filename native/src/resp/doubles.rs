@@ -1,9 +1,12 @@
 //! Doubles as text, in the notation of Redis 7.2.
 
+use pyo3::prelude::*;
+
 /// Up to here, a whole number is written with all its digits.
 const WHOLE_MAX: f64 = (1u64 << 62) as f64;
 
 /// The fewest digits that read back as the same number.
+#[pyfunction]
 pub fn format_double(number: f64) -> String {
     if number.is_nan() {
         return "nan".into();

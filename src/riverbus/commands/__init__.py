@@ -22,6 +22,7 @@ from riverbus.commands.rules import *
 from riverbus.commands.scripts import *
 from riverbus.commands.server import *
 from riverbus.commands.sets import *
+from riverbus.commands.sorted_sets import *
 from riverbus.commands.streams import *
 from riverbus.commands.topology import *
 from riverbus.commands.transactions import *

@@ -99,7 +99,7 @@ def test_arity_keys_and_flags_are_redis_own(server: tuple[str, int]) -> None:
         assert len(our_row) == len(their_row) == 10
         for place, what in enumerate(["name", "arity", "flags", "first", "last", "step", "acl"]):
             their_field, our_field = their_row[place], our_row[place]
-            if name.startswith("command|getkeys") and what == "arity":
+            if name.startswith(("command|getkeys", "zrank", "zrevrank")) and what == "arity":
                 their_field = -3  # as since 7.2
             if isinstance(their_field, list):
                 their_field, our_field = sorted(their_field), sorted(our_field)

@@ -18,10 +18,12 @@ COMMON = [  # each # is data
     "EXPIRE k# 60", "XACK s# g# #-0 #-1", "BUS.ACK s# g# #-0", "XREAD COUNT 9 BLOCK 0 STREAMS s# #-#",
     "XREAD STREAMS s# t# $ 0", "XREADGROUP GROUP g# c# COUNT 1 STREAMS s# >", "XREADGROUP GROUP g c STREAMS s# #-1",
     "EVALSHA a# 2 k# l# x#", "EVAL a# 0", "MULTI", "PING",
+    "ZADD z# # m#", "ZADD z# GT CH -#.5 m# #e3 n#", "ZADD z# INCR # m#", "ZINCRBY z# # m#",
 ]  # fmt: skip
 WORDS = [
     *b"* $ > + ~ 0 1 2 -1 01 1-1 1-* 01-1 1-18446744073709551616 18446744073709551615 g1 c1 s1".split(),
     *b"GROUP STREAMS streams NOACK COUNT IDMP IDMPAUTO KEY EX NX __riverbus__:a __riverbus__:db01:a".split(),
+    *b"inf nan -0 +.5 5. 1e999 1e-999 0x1 1_0 INCR".split(),
     b"", b"k" * CHANNEL_BYTES_MAX, b"k" * (CHANNEL_BYTES_MAX + 1),
 ]  # fmt: skip
 

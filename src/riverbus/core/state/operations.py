@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import isnan
 from typing import Any, NamedTuple
 
 import msgspec
@@ -128,8 +129,15 @@ def _check_pairs(command: commands.HSet) -> None:
         raise ValueError("a field has no value")
 
 
+def _check_scores(command: commands.ZAdd) -> None:
+    for score, _ in command.scored:
+        if isnan(score):
+            raise ValueError("a score is not a number")
+
+
 _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
     commands.HSet: _check_pairs,
+    commands.ZAdd: _check_scores,
     commands.XAdd: check_xadd,
     commands.XAddCapped: lambda it: most_fields(it.bodies),
     commands.XTrim: lambda it: check_trim(it.trim),

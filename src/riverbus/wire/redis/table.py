@@ -29,6 +29,7 @@ from riverbus.wire.redis.rules import RULES
 from riverbus.wire.redis.scripts import SCRIPTS
 from riverbus.wire.redis.server import SERVER, command_rows
 from riverbus.wire.redis.sets import SETS
+from riverbus.wire.redis.sorted_sets import SORTED_SETS
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.strings import STRINGS
 from riverbus.wire.redis.topology import TOPOLOGY
@@ -139,6 +140,7 @@ _TABLE: list[CommandRow] = [
     *STRINGS,
     *HASHES,
     *SETS,
+    *SORTED_SETS,
     *TRANSACTIONS,
     *TOPOLOGY,
     *SCRIPTS,

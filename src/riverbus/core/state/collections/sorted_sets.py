@@ -1,0 +1,268 @@
+"""Commands on sorted sets. They answer as Redis 7.2 does. Every kind of range is first turned into ranks."""
+
+from __future__ import annotations
+
+from math import isnan
+
+from riverbus import limits
+from riverbus._native import Table, format_double
+from riverbus.commands import (
+    SCORED_PER_WRITE,
+    ZADD_CH,
+    ZADD_GT,
+    ZADD_INCR,
+    ZADD_LT,
+    ZADD_NX,
+    ZADD_XX,
+    RangeEnd,
+    ZAdd,
+    ZCard,
+    ZCount,
+    ZMScore,
+    ZPop,
+    ZRandMember,
+    ZRange,
+    ZRank,
+    ZRem,
+    ZRemRange,
+    ZScan,
+    ZScore,
+)
+from riverbus.core.state import replies
+from riverbus.core.state.collections.access import (
+    changed,
+    expected_length,
+    for_adding,
+    for_changing,
+    for_reading,
+    note_growth,
+    picks_work,
+    read_work,
+)
+from riverbus.core.state.collections.reading import gathered, listing, random_name, random_picks, scan_page
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.key import SortedSetKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
+
+_NOT_A_NUMBER = ErrorReply("ERR resulting score is not a number (NaN)")
+_EMPTY = SortedSetKey.new_items()
+
+
+def _scores(space: Keyspace, name: bytes, now_ms: int) -> Table[float] | ErrorReply:
+    """For reading. A missing key is an empty sorted set."""
+    key = for_reading(space, name, SortedSetKey, now_ms)
+    return key.items if isinstance(key, SortedSetKey) else key or _EMPTY
+
+
+def _rank_at(scores: Table[float], end: RangeEnd, length: int) -> int:
+    at, is_after = end
+    if isinstance(at, int):
+        return min(max(at + is_after + (length if at < 0 else 0), 0), length)
+    return scores.rank_of_name(at, is_after) if isinstance(at, bytes) else scores.rank_of_score(at, is_after)
+
+
+def _ranks(scores: Table[float], command: ZRange | ZCount | ZRemRange, coming: int = 0) -> range:
+    """The ranks between the command's ends. For an estimate, `coming` members count towards the length."""
+    length = len(scores) + coming
+    start = _rank_at(scores, command.low, length)
+    return range(start, max(start, _rank_at(scores, command.high, length)))
+
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def zadd(space: Keyspace, command: ZAdd) -> Reply:
+    name, scored, flags, _ = command
+    key = for_changing(space, name, SortedSetKey) if flags & ZADD_XX else for_adding(space, name, SortedSetKey, scored)
+    if not isinstance(key, SortedSetKey):
+        return key or (None if flags & ZADD_INCR else 0)
+    if flags & ZADD_INCR:
+        return _increase(space, key, *scored[0], flags)
+    scores, added, updated = key.items, 0, 0
+    for score, member in scored:
+        if flags and not _allows(flags, scores.get(member), score):
+            continue
+        old = scores.set(member, score or 0.0)  # -0 is stored as 0
+        if old is None:
+            added += 1
+        elif old != score:
+            updated += 1
+    if added or updated:
+        changed(space, key, "zadd")
+    return added + updated if flags & ZADD_CH else added
+
+
+def _allows(flags: int, old: float | None, new: float) -> bool:
+    if old is None:
+        return not flags & ZADD_XX
+    return not (flags & ZADD_NX or (flags & ZADD_GT and new <= old) or (flags & ZADD_LT and new >= old))
+
+
+def _increase(space: Keyspace, key: SortedSetKey, by: float, member: bytes, flags: int) -> Reply:
+    old = key.items.get(member)
+    score = by if old is None else old + by
+    if not _allows(flags, old, score):
+        return None
+    if isnan(score):
+        return _NOT_A_NUMBER
+    if score != old:
+        key.items.set(member, score or 0.0)
+        changed(space, key, "zincr")
+    return score
+
+
+def zrem(space: Keyspace, command: ZRem) -> Reply:
+    key = for_changing(space, command.key, SortedSetKey)
+    if not isinstance(key, SortedSetKey):
+        return key or 0
+    if removed := key.items.remove(command.members):
+        changed(space, key, "zrem")
+    return removed
+
+
+def zremrange(space: Keyspace, command: ZRemRange) -> Reply:
+    key = for_changing(space, command.key, SortedSetKey)
+    if not isinstance(key, SortedSetKey):
+        return key or 0
+    if ranks := _ranks(key.items, command):
+        key.items.remove_slice(ranks.start, ranks.stop)
+        changed(space, key, command.command)
+    return len(ranks)
+
+
+def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[bytes, float]] | ErrorReply:
+    """Removes up to `count` members from one end, and returns them with their scores, the outermost first."""
+    key = for_changing(space, name, SortedSetKey)
+    if not isinstance(key, SortedSetKey):
+        return key or []
+    scores = key.items
+    count = min(count, len(scores))
+    start, stop = (len(scores) - count, len(scores)) if is_max else (0, count)
+    if count > limits.POPPED_ELEMENTS_MAX or scores.measure(start, stop, limits.POPPED_BYTES_MAX)[0] < count:
+        return replies.POP_TOO_LARGE
+    if popped := scores.pairs(start, stop):
+        scores.remove_slice(start, stop)
+        changed(space, key, "zpopmax" if is_max else "zpopmin")
+    return popped[::-1] if is_max else popped
+
+
+def zpop(space: Keyspace, command: ZPop) -> Reply:
+    popped = pop(space, command.key, 1 if command.limit is None else command.limit, command.command == "zpopmax")
+    if isinstance(popped, ErrorReply) or not popped:
+        return popped
+    return list(popped[0]) if command.limit is None else Couples(popped)
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def zcard(space: Keyspace, command: ZCard, now_ms: int) -> Reply:
+    scores = _scores(space, command.key, now_ms)
+    return scores if isinstance(scores, ErrorReply) else len(scores)
+
+
+def zscore(space: Keyspace, command: ZScore, now_ms: int) -> Reply:
+    scores = _scores(space, command.key, now_ms)
+    return scores if isinstance(scores, ErrorReply) else scores.get(command.member)
+
+
+def zmscore(space: Keyspace, command: ZMScore, now_ms: int) -> Reply:
+    scores = _scores(space, command.key, now_ms)
+    return scores if isinstance(scores, ErrorReply) else gathered(map(scores.frozen().get, command.members))
+
+
+def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
+    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+        return scores
+    if (rank := scores.rank(command.member)) is None:
+        return NULL_ARRAY if command.with_score else None
+    if command.command == "zrevrank":
+        rank = len(scores) - 1 - rank
+    return [rank, scores.get(command.member)] if command.with_score else rank
+
+
+def zcount(space: Keyspace, command: ZCount, now_ms: int) -> Reply:
+    scores = _scores(space, command.key, now_ms)
+    return scores if isinstance(scores, ErrorReply) else len(_ranks(scores, command))
+
+
+def _limited(command: ZRange, count: int) -> int:
+    """How many of so many members LIMIT leaves."""
+    count = count - command.offset if 0 <= command.offset <= count else 0
+    return count if command.limit < 0 else min(count, command.limit)
+
+
+def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
+    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+        return scores
+    ranks = _ranks(scores, command)
+    if not (count := _limited(command, len(ranks))):
+        return []
+    start = ranks.stop - command.offset - count if command.is_reversed else ranks.start + command.offset
+    if command.with_scores:
+        return listing(scores, Table.pairs, start, start + count, Couples, command.is_reversed)
+    return listing(scores, Table.names, start, start + count, None, command.is_reversed)
+
+
+def zrandmember(space: Keyspace, command: ZRandMember, now_ms: int) -> Reply:
+    name, picks, with_scores, seed = command
+    key = for_reading(space, name, SortedSetKey, now_ms)
+    if not isinstance(key, SortedSetKey):
+        return key or (None if picks is None else [])
+    if picks is None:
+        return random_name(key.items, seed)
+    if with_scores:
+        return random_picks(key.items, Table.pairs, picks, seed, Couples)
+    return random_picks(key.items, Table.names, picks, seed)
+
+
+def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
+    """Its scores are strings in RESP3 too."""
+    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+        return scores
+    cursor, page = scan_page(scores, command)
+    return [cursor, [text for member, score in page for text in (member, format_double(score).encode())]]
+
+
+# --- estimates --------------------------------------------------------------------------------------------------------
+
+
+@GROWTH.register
+def _growth(estimate: Estimate, command: ZAdd) -> None:
+    note_growth(estimate, command.key, command.scored)
+
+
+def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
+    """What is stored, and how many members earlier commands may add."""
+    expected = estimate.expect(name)
+    key = estimate.keyspace_of(name).find(expected.name)
+    return key.items if isinstance(key, SortedSetKey) else _EMPTY, expected.coming.entries
+
+
+@WORK.register
+def _range_work(estimate: Estimate, command: ZRange) -> int:
+    scores, coming = _expected(estimate, command.key)
+    count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
+    return read_work(estimate, command.key, _limited(command, count))
+
+
+@WORK.register
+def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
+    """Coming members were counted when they were added. If fewer stay than go, the container copies those that stay."""
+    scores, _ = _expected(estimate, command.key)
+    count = len(_ranks(scores, command))
+    return min(count, len(scores) - count) // SCORED_PER_WRITE
+
+
+@WORK.register
+def _pop_work(estimate: Estimate, command: ZPop) -> int:
+    count = min(command.limit or 1, expected_length(estimate, command.key))
+    return count // SCORED_PER_WRITE + read_work(estimate, command.key, count)
+
+
+@WORK.register
+def _read_work(estimate: Estimate, command: ZScan | ZRandMember) -> int:
+    if isinstance(command, ZRandMember):
+        return picks_work(estimate, command.key, command.picks)
+    return read_work(estimate, command.key, min(command.limit, limits.SCAN_KEYS_MAX))

@@ -1,0 +1,223 @@
+"""Sorted sets: their parsers, which make a command of the arguments, and their rows of the table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial
+from math import inf, isinf
+from typing import TypeAlias
+
+from riverbus import commands
+from riverbus.commands import ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX, Command, RangeEnd
+from riverbus.wire.redis.collections import SCAN_USAGE, parse_picks, parse_scan_of
+from riverbus.wire.redis.makers import ONE, row, row_of
+from riverbus.wire.redis.parsing import (
+    SYNTAX_ERROR,
+    CommandError,
+    checked_body,
+    checked_channel,
+    integer,
+    writable_key,
+    wrong_arity,
+)
+from riverbus.wire.redis.row import CommandRow
+
+ParseEnd: TypeAlias = Callable[[bytes, bool], RangeEnd]  # the flag is True for the high end
+
+SCORE_BYTES_MAX = 2048
+_FLAGS = {b"NX": ZADD_NX, b"XX": ZADD_XX, b"GT": ZADD_GT, b"LT": ZADD_LT, b"CH": ZADD_CH, b"INCR": ZADD_INCR}
+_NOT_A_FLOAT = "ERR value is not a valid float"
+_DOUBLE = re.compile(  # what C's strtod reads, except NaN
+    rb"""[+-]? (?: (?P<decimal> \d++\.?\d* | \.\d+ ) (?: e[+-]?\d+ )?
+                 | 0x (?P<hex> [\da-f]++\.?[\da-f]* | \.[\da-f]+ ) (?: p[+-]?\d+ )?
+                 | inf | infinity )""",
+    re.IGNORECASE | re.VERBOSE,
+)
+
+# --- scores and ranges ------------------------------------------------------------------------------------------------
+
+
+def _double(text: bytes, error: str) -> tuple[float, bool]:
+    """The number, and whether it was rounded to zero or to infinity."""
+    if len(text) > SCORE_BYTES_MAX or (match := _DOUBLE.fullmatch(text)) is None:
+        raise CommandError(error)
+    try:
+        number = float.fromhex(text.decode()) if match["hex"] else float(text)
+    except OverflowError:
+        number = -inf if text.startswith(b"-") else inf
+    digits = match["decimal"] or match["hex"] or b""
+    return number, (number == 0 or isinf(number)) and bool(digits.strip(b"0."))
+
+
+def _score(text: bytes) -> float:
+    score, is_out_of_range = _double(text, _NOT_A_FLOAT)
+    if is_out_of_range:
+        raise CommandError(_NOT_A_FLOAT)
+    return score
+
+
+def _by_rank(text: bytes, is_high: bool) -> RangeEnd:
+    return RangeEnd(integer(text), is_high)
+
+
+def _by_score(text: bytes, is_high: bool) -> RangeEnd:
+    """Redis is more lenient here than with a score: it skips leading spaces, rounds, and takes no text as 0."""
+    score, _ = _double((text.removeprefix(b"(") or b"0").lstrip(), "ERR min or max is not a float")
+    return RangeEnd(score, is_high != text.startswith(b"("))
+
+
+def _by_member(text: bytes, is_high: bool) -> RangeEnd:
+    if text in (b"-", b"+"):
+        return RangeEnd(inf, True) if text == b"+" else RangeEnd(-inf, False)
+    if not text.startswith((b"(", b"[")):
+        raise CommandError("ERR min or max not valid string range item")
+    return RangeEnd(checked_body(text[1:]), is_high != text.startswith(b"("))
+
+
+_ORDERS = {b"BYSCORE": _by_score, b"BYLEX": _by_member}
+
+# --- commands ---------------------------------------------------------------------------------------------------------
+
+
+def parse_zadd(args: list[bytes]) -> Command:
+    """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...], ZINCRBY key increment member"""
+    name = args[0].lower().decode()
+    flags, at = ZADD_INCR if name == "zincrby" else 0, 2
+    while at < len(args) and (flag := _FLAGS.get(args[at].upper())):
+        flags |= flag
+        at += 1
+    scores, members = args[at::2], args[at + 1 :: 2]
+    if not members or len(scores) != len(members):
+        raise CommandError(SYNTAX_ERROR)
+    if flags & ZADD_NX and flags & ZADD_XX:
+        raise CommandError("ERR XX and NX options at the same time are not compatible")
+    if (flags & (ZADD_NX | ZADD_GT | ZADD_LT)).bit_count() > 1:
+        raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
+    if flags & ZADD_INCR and len(members) > 1:
+        raise CommandError("ERR INCR option supports a single increment-element pair")
+    scored = tuple(zip(map(_score, scores), map(checked_body, members), strict=True))
+    return commands.ZAdd(writable_key(args[1]), scored, flags, name)
+
+
+def _parse_ends(command: Callable[..., Command], by: ParseEnd, args: list[bytes]) -> Command:
+    """key min max"""
+    return command(checked_channel(args[1]), by(args[2], False), by(args[3], True), args[0].lower().decode())
+
+
+def _parse_range(by: ParseEnd, args: list[bytes]) -> Command:
+    """key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. Only ZRANGE has the first three."""
+    name = args[0].lower().decode()
+    is_reversed, with_scores, offset, limit, at = name.startswith("zrev"), False, 0, -1, 4
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"WITHSCORES":
+            with_scores = True
+        elif option == b"LIMIT" and at + 2 < len(args):
+            offset, limit = integer(args[at + 1]), integer(args[at + 2])
+            at += 2
+        elif option == b"REV" and name == "zrange" and not is_reversed:
+            is_reversed = True
+        elif option in _ORDERS and name == "zrange" and by is _by_rank:
+            by = _ORDERS[option]
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    if by is _by_rank and limit != -1:
+        raise CommandError(f"{SYNTAX_ERROR}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
+    if by is _by_member and with_scores:
+        raise CommandError(f"{SYNTAX_ERROR}, WITHSCORES not supported in combination with BYLEX")
+    low, high = (args[3], args[2]) if is_reversed else args[2:4]
+    if by is _by_rank and is_reversed:  # rank n from the top is rank -1 - n
+        ends = RangeEnd(-1 - integer(low), False), RangeEnd(-1 - integer(high), True)
+    else:
+        ends = by(low, False), by(high, True)
+    offset = 0 if by is _by_rank else offset
+    return commands.ZRange(checked_channel(args[1]), *ends, is_reversed, with_scores, offset, limit, name)
+
+
+def parse_zrank(args: list[bytes]) -> Command:
+    """ZRANK | ZREVRANK key member [WITHSCORE]"""
+    name = args[0].lower().decode()
+    if len(args) > 4:
+        raise wrong_arity(name)
+    if len(args) == 4 and args[3].upper() != b"WITHSCORE":
+        raise CommandError(SYNTAX_ERROR)
+    return commands.ZRank(checked_channel(args[1]), checked_body(args[2]), len(args) == 4, name)
+
+
+def parse_zpop(args: list[bytes]) -> Command:
+    """ZPOPMIN | ZPOPMAX key [count]"""
+    if len(args) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    limit = integer(args[2], "ERR value is out of range, must be positive", at_least=0) if len(args) == 3 else None
+    return commands.ZPop(checked_channel(args[1]), limit, args[0].lower().decode())
+
+
+def parse_zrandmember(args: list[bytes]) -> Command:
+    return commands.ZRandMember(*parse_picks(args, b"WITHSCORES"))
+
+
+# --- the rows of the command table ------------------------------------------------------------------------------------
+# fmt: off
+
+_zset = partial(row, group="sorted-set", categories="sortedset", keys=ONE, key_flags="RO access")
+_LOG, _LOG_EACH = "O(log N)", "O(log N) for each member"
+_LIMIT = "[LIMIT <offset> <count>]"
+
+SORTED_SETS: list[CommandRow] = [
+    _zset("zadd", -4, "write denyoom fast", parse_zadd, "1.2.0", _LOG_EACH, "Add members, or change their scores.",
+          "<key> [NX|XX] [GT|LT] [CH] [INCR] <score> <member> [<score> <member> ...]", key_flags="RW update",
+          layout="key flags scored"),
+    _zset("zincrby", 4, "write denyoom fast", parse_zadd, "1.2.0", _LOG, "Add to a member's score.",
+          "<key> <increment> <member>", key_flags="RW access update", layout="key scored"),
+    row_of(_zset, commands.ZRem, "fast", "1.2.0", _LOG_EACH, "Remove members.", key_flags="RW delete"),
+    *[
+        _zset(name, 4, "write", partial(_parse_ends, commands.ZRemRange, by), since, _LOG_EACH,
+              f"Remove the members in a range of {what}.", "<key> <min> <max>", key_flags="RW delete")
+        for name, by, since, what in (
+            ("zremrangebyrank", _by_rank, "2.0.0", "ranks"),
+            ("zremrangebyscore", _by_score, "1.2.0", "scores"),
+            ("zremrangebylex", _by_member, "2.8.9", "names"),
+        )
+    ],
+    *[
+        _zset(name, -2, "write fast", parse_zpop, "5.0.0", _LOG_EACH,
+              f"Remove and return the members with the {which} scores.", "<key> [<count>]",
+              key_flags="RW access delete")
+        for name, which in (("zpopmin", "lowest"), ("zpopmax", "highest"))
+    ],
+    row_of(_zset, commands.ZCard, "fast", "1.2.0", "O(1)", "The number of members.", key_flags="RO"),
+    row_of(_zset, commands.ZScore, "fast", "1.2.0", _LOG, "A member's score."),
+    row_of(_zset, commands.ZMScore, "fast", "6.2.0", _LOG_EACH, "The scores of several members."),
+    *[
+        _zset(name, -3, "readonly fast", parse_zrank, "2.0.0", _LOG, f"A member's rank, from the {which} score.",
+              "<key> <member> [WITHSCORE]", layout="key value")
+        for name, which in (("zrank", "lowest"), ("zrevrank", "highest"))
+    ],
+    *[
+        _zset(name, 4, "readonly fast", partial(_parse_ends, commands.ZCount, by), since, _LOG,
+              f"The number of members in a range of {what}.", "<key> <min> <max>")
+        for name, by, since, what in (
+            ("zcount", _by_score, "2.0.0", "scores"),
+            ("zlexcount", _by_member, "2.8.9", "names"),
+        )
+    ],
+    *[
+        _zset(name, -4, "readonly", partial(_parse_range, by), since, "O(log N + M) for M members returned", summary,
+              f"<key> {usage}")
+        for name, by, since, summary, usage in (
+            ("zrange", _by_rank, "1.2.0", "The members in a range of ranks, scores or names.",
+             f"<start> <stop> [BYSCORE|BYLEX] [REV] {_LIMIT} [WITHSCORES]"),
+            ("zrevrange", _by_rank, "1.2.0", "ZRANGE with REV.", "<start> <stop> [WITHSCORES]"),
+            ("zrangebyscore", _by_score, "1.0.5", "ZRANGE with BYSCORE.", f"<min> <max> [WITHSCORES] {_LIMIT}"),
+            ("zrevrangebyscore", _by_score, "2.2.0", "ZRANGE with BYSCORE REV.", f"<max> <min> [WITHSCORES] {_LIMIT}"),
+            ("zrangebylex", _by_member, "2.8.9", "ZRANGE with BYLEX.", f"<min> <max> {_LIMIT}"),
+            ("zrevrangebylex", _by_member, "2.8.9", "ZRANGE with BYLEX REV.", f"<max> <min> {_LIMIT}"),
+        )
+    ],
+    _zset("zrandmember", -2, "readonly", parse_zrandmember, "6.2.0", _LOG_EACH, "Random members.",
+          "<key> [<count> [WITHSCORES]]", tips="nondeterministic_output"),
+    _zset("zscan", -3, "readonly", parse_scan_of(commands.ZScan), "2.8.0", "O(log N) for each call",
+          "All members with their scores, step by step.", SCAN_USAGE, tips="nondeterministic_output"),
+]
