@@ -53,6 +53,7 @@ class Facts:
     one_shard: bool | Callable[[Any], bool]  # it is refused if its keys are of several shards
     is_plain: bool | Callable[[Any], bool]  # see `is_plain`
     frees_space: bool  # it removes data, so a leader with a full disk accepts it
+    has_limit: bool  # stored data may take it over a limit of its own, which refuses its whole transaction
     needs_no_auth: bool
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
@@ -77,6 +78,7 @@ def command(
     one_shard: bool | Callable[[Any], bool] = False,
     is_plain: bool | Callable[[Any], bool] = False,
     frees_space: bool = False,
+    has_limit: bool = False,
     needs_no_auth: bool = False,
     is_for_subscribers: bool = False,
     is_immediate: bool = False,
@@ -101,7 +103,7 @@ def command(
         else:
             assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
             subjects_of = nothing
-        flags = is_plain, frees_space, needs_no_auth, is_for_subscribers, is_immediate, is_followed, cost_us
+        flags = is_plain, frees_space, has_limit, needs_no_auth, is_for_subscribers, is_immediate, is_followed, cost_us
         weigh = work or _work_by_items(noun)
         FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, level, one_shard, *flags, weigh)
         return noun

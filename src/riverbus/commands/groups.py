@@ -13,7 +13,7 @@ from riverbus.messages import MessageId
 _REDELIVERY_WORK = 32  # the least that it takes to hand out pending entries
 
 
-@command("xgroup|create", Order.WRITE, keys=WRITE, log=8)
+@command("xgroup|create", Order.WRITE, keys=WRITE, log=8, has_limit=True)
 class XGroupCreate(NamedTuple):
     """`after` None: `$`."""
 
@@ -38,7 +38,7 @@ class XGroupDestroy(NamedTuple):
     group: Name
 
 
-@command("xgroup|createconsumer", Order.WRITE, keys=WRITE, log=11)
+@command("xgroup|createconsumer", Order.WRITE, keys=WRITE, log=11, has_limit=True)
 class XGroupCreateConsumer(NamedTuple):
     key: Name
     group: Name
@@ -71,7 +71,7 @@ def _work_of_claim(noun: XAutoClaim) -> int:
     return max(1 + noun.limit // 8, 1 if noun.just_id else _REDELIVERY_WORK)
 
 
-@command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read)
+@command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read, has_limit=True)
 class XReadGroup(NamedTuple):
     """`after[i]` None: `>`. Reply: `Pairs` of (key, entries), or NULL_ARRAY.
 
@@ -129,7 +129,7 @@ class XNack(NamedTuple):
     force: bool = False
 
 
-@command("xclaim", Order.WRITE, keys=WRITE, log=15)
+@command("xclaim", Order.WRITE, keys=WRITE, log=15, has_limit=True)
 class XClaim(NamedTuple):
     key: Name
     group: Name
@@ -144,7 +144,7 @@ class XClaim(NamedTuple):
     last_id: MessageId | None = None
 
 
-@command("xautoclaim", Order.WRITE, keys=WRITE, log=16, work=_work_of_claim)
+@command("xautoclaim", Order.WRITE, keys=WRITE, log=16, work=_work_of_claim, has_limit=True)
 class XAutoClaim(NamedTuple):
     """Reply: [where to go on, entries or ids, ids that were deleted]."""
 

@@ -236,7 +236,7 @@ class IncreaseFloat(NamedTuple):
     by: Value
 
 
-@command("append", Order.WRITE, keys=WRITE, log=113, level=AT_HOME, is_plain=True)
+@command("append", Order.WRITE, keys=WRITE, log=113, level=AT_HOME, is_plain=True, has_limit=True)
 class Append(NamedTuple):
     """Reply: the string's length."""
 

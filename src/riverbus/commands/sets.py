@@ -25,7 +25,7 @@ class SRem(NamedTuple):
     members: Elements
 
 
-@_write("spop", keys=READ | WRITE, log=155, frees_space=True)
+@_write("spop", keys=READ | WRITE, log=155, frees_space=True, has_limit=True)
 class SPop(NamedTuple):
     key: Name
     picks: Count | None = None

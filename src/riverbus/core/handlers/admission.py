@@ -10,11 +10,13 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, Answered, Command, Transaction, keys_of, needs_one_shard
-from riverbus.core.levels import ALL_OR_NOTHING, LONG_NAMES
+from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
 from riverbus.core.local.state import machines_of
 from riverbus.core.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.refusals import CROSS_SHARD
 from riverbus.core.state.admission import refusal_of
+from riverbus.core.state.operations import refusal_at
 from riverbus.core.writes import ack_of
 from riverbus.messages import ErrorReply
 
@@ -62,6 +64,9 @@ def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]])
     for shard, command in parts:
         if (refusal := long_name_refusal(session, [command])) is not None:
             return refusal
-        if isinstance(error := refusal_of(machines_of(session.registry)[shard].keyspace, command), ErrorReply):
+        space = machines_of(session.registry)[shard].keyspace
+        if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
+            return error_reply(too_new)
+        if isinstance(error := refusal_of(space, command), ErrorReply):
             return error
     return None

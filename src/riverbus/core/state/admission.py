@@ -18,10 +18,10 @@ from xxhash import xxh3_64_intdigest
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, touched_by
-from riverbus.core.levels import STAMPS
+from riverbus.core.levels import COLLECTIONS, STAMPS
 from riverbus.core.state import execute, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.state.keys.key import StreamKey, StringKey
+from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.overlay import Overlay
@@ -46,7 +46,7 @@ _IDLE_FIELDS: dict[type, str] = {
     commands.XClaim: "min_idle_ms",
     commands.XReadGroup: "claim_ms",
 }
-_LIMITED = frozenset((commands.Append, commands.XGroupCreate, *_MAKE_CONSUMERS))
+_LIMITED = frozenset(kind for kind, facts in FACTS.items() if facts.has_limit)
 
 
 def execute_whole(space: Keyspace, command: Transaction) -> Outcome:
@@ -159,7 +159,25 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
             growth += channel.memory()
     if growth and not transaction.ignores_memory and store.explicit_bytes + growth > store.memory_max:
         return True
-    return not _LIMITED.isdisjoint(map(type, transaction.commands)) and _is_near_a_limit(space, transaction, growth)
+    has_limit = not _LIMITED.isdisjoint(map(type, transaction.commands))
+    if has_limit and _is_near_a_limit(space, transaction, growth):
+        return True
+    may_be_full = space.bytes + growth >= ELEMENT_COST_MIN * limits.COLLECTION_ELEMENTS_MAX
+    return (
+        (has_limit or may_be_full)
+        and store.level >= COLLECTIONS
+        and _has_large_collection(space, transaction, growth, has_limit)
+    )
+
+
+def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int, may_pop: bool) -> bool:
+    """Might a collection be too long to grow, or too large to be popped?"""
+    keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
+    stored = [key.items for key in keys if isinstance(key, CollectionKey)]
+    length = max(map(len, stored), default=0) + growth // _ITEM_COST
+    size = sum(items.size for items in stored) + growth
+    is_too_much = length > limits.POPPED_ELEMENTS_MAX or size > limits.POPPED_BYTES_MAX
+    return length >= limits.COLLECTION_ELEMENTS_MAX or (may_pop and is_too_much)
 
 
 def _growth_at_level_6(space: Keyspace, command: AnyCommand, streams: set[bytes]) -> int:

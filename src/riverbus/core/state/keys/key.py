@@ -19,8 +19,8 @@ from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its place in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
-COLLECTION_COST = 280  # like KEY_COST, with an empty container
-ELEMENT_COST_MAX = 136  # what a container charges for an element beside its strings, at most
+COLLECTION_COST = 300  # like KEY_COST, with an empty container
+ELEMENT_COST_MIN, ELEMENT_COST_MAX = 48, 136  # what large containers charge for an element beside its strings
 GROUP_COST = 500
 CONSUMER_COST = 250
 PIECE_BYTES = 64 * 1024  # a piece of a string grows until it has this size: to copy it takes some microseconds

@@ -26,6 +26,7 @@ from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.snapshot.collection_records import ELEMENTS
 from riverbus.core.state.snapshot.records import FrozenKeyspace, records_of
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
@@ -46,6 +47,7 @@ NOT_RETIRED = -(2**63)  # in place of `cut_ms`, if the channel is under a presen
 FLAG_EXPLICIT, FLAG_QUEUED, FLAG_RETIRED = 1, 2, 4
 RECORDS_PER_SLICE = 256  # a record takes some microseconds, whatever its size; eight tombstones count as one
 TOMBSTONES_PER_RECORD = 512
+ELEMENTS_WEIGHT_MAX = 64  # a full record of elements counts as so many: each is put into a tree when it is read
 DISCARDS_PER_ENTRY = 256  # copies that one entry frees after a snapshot was given up
 PARTITIONS_PER_ENTRY = 8  # flushed keys that only the given-up snapshot still has
 
@@ -147,6 +149,8 @@ class SnapshotWriter:
                 if record is None:
                     break
                 records += 1 if record[0] != RECORD_TOMBSTONES else TOMBSTONES_PER_RECORD // 8
+                if record[0] == ELEMENTS:
+                    records += min(len(record) // 32, ELEMENTS_WEIGHT_MAX)
                 if len(record) <= room:
                     parts.append(record)
                     room -= len(record)

@@ -30,7 +30,7 @@ class Found(NamedTuple):
 
 
 def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
-    """The stream of this name; an error if the key is a string."""
+    """The stream of this name; an error if the key has another type."""
     key = space.take(name)
     if key is None:
         return None
