@@ -12,6 +12,8 @@ from tests.core.sessions.test_rights import KEY, user
 
 PUBLISHES = ["PUBLISH s m", "SPUBLISH s m", "BUS.PUBLISH s m", "BUS.PUBLISH s m KEY k", "BUS.PUBLISHRUN s p 1 m"]
 _OTHER_WRITES = """
+    HSET n f v; HMSET n f v; HSETNX n f v; HDEL n f; HINCRBY n f 1; HINCRBYFLOAT n f 1; SADD n m; SREM n m; SPOP n;
+    SMOVE n own m; SMOVE own n m;
     BUS.ERASE s; BUS.ERASE s 1-0; XADD s * f v; XADD s MAXLEN 1 * f v; XDEL s 1-0; XDELEX s IDS 1 1-0; XTRIM s MAXLEN 0;
     XSETID s 9-0; XCFGSET s IDMP-MAXSIZE 5; XGROUP CREATE s h 0; XGROUP CREATECONSUMER s g d; XGROUP DELCONSUMER s g c;
     XGROUP DESTROY s g; XGROUP SETID s g 0; XACK s g 1-0; BUS.ACK s g 1-0; XACKDEL s g IDS 1 1-0;

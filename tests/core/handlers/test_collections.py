@@ -10,7 +10,16 @@ from riverbus.core.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.state.restore import Restore
 from riverbus.sim.interpreter import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
-from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, fill, multi, nouns, script
+from tests.core.handlers.test_admission import (
+    assert_refused_whole,
+    connect,
+    each_form,
+    eval_of,
+    fill,
+    multi,
+    nouns,
+    script,
+)
 from tests.core.state.shard import FOREVER
 
 ROOMY = 2**30
@@ -159,6 +168,17 @@ def test_a_script_pops_what_it_was_told():
     client.do(SAdd(b"a", MANY[:300]))
     popped = script(client, "SPOP a 9")
     assert sorted(popped + ask(client, "SMEMBERS a")) == sorted(MANY[:300])
+
+
+def test_a_script_of_two_shards_shares_no_popped_member():
+    client = connect("SADD b job", shards=2)
+    rival = client.node.connect()
+    rival.send(*nouns("SPOP b"))
+    client.send(eval_of("SET a 1", "SPOP b"))
+    client.node.release_reads()
+    client.node.end_turn()
+    client.node.settle()
+    assert (rival.read(), client.read()) == ([b"job"], [None])
 
 
 def test_a_packing_threshold_has_two_names():

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus._native import size_of
-from riverbus.commands import Command, Transaction
+from riverbus.commands import FACTS, READ, Command, Transaction
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.parts import by_shard
@@ -23,6 +23,7 @@ from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.rules import NONE
 from riverbus.core.state.admission import ANY_RESULT, digest_of
+from riverbus.core.state.execute import ON_COLLECTIONS
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import ALWAYS, NEVER
 from riverbus.core.writes import Result, Write, ack_of
@@ -45,6 +46,13 @@ class Effect(msgspec.Struct, gc=False):
     outcome: Outcome = None
     is_on_stream: bool = False
     is_uncertain: bool = False  # its rehearsal lacked messages that the script had published to its own keys
+
+    @property
+    def must_match(self) -> bool:
+        """Is it wrong for its result to differ from the rehearsal's? So it is with ids, and with popped elements."""
+        if (kind := type(self.command)) not in ON_COLLECTIONS:
+            return self.is_on_stream
+        return any(access & READ for _, access in FACTS[kind].subjects_of(self.command).keys)
 
 
 class Commit:
@@ -90,12 +98,12 @@ class Commit:
         elif len(keyed) <= 1:
             self._submit_first(min(keyed or parts))
         else:
-            # Ids can diverge in all shards but the first, so streams of several shards are reserved beforehand.
-            with_streams = [shard for shard, some in parts.items() if any(each.is_on_stream for each in some)]
-            if not self._is_current() or (len(with_streams) > 1 and not self._job.conflicts):
+            # Results can diverge in all shards but the first. If that matters in several, the keys are reserved.
+            strict = [shard for shard, some in parts.items() if any(each.must_match for each in some)]
+            if not self._is_current() or (len(strict) > 1 and not self._job.conflicts):
                 self._reserve_all()
             else:
-                self._submit_first(next(shard for shard in (*with_streams, *parts, *keyed) if shard in keyed))
+                self._submit_first(next(shard for shard in (*strict, *parts, *keyed) if shard in keyed))
 
     def _is_current(self) -> bool:
         return all(self._rehearsal.is_current(name) for some in self._stamps.values() for name, _ in some)
@@ -133,8 +141,8 @@ class Commit:
         session.backend.submit(write)
 
     def _digests(self, effects: Sequence[Effect]) -> tuple[int, ...]:
-        digests = [digest_of(it.outcome) if it.is_on_stream and not it.is_uncertain else ANY_RESULT for it in effects]
-        return tuple(digests) if any(it.is_on_stream for it in effects) and admits_whole(self._session) else ()
+        digests = [digest_of(it.outcome) if it.must_match and not it.is_uncertain else ANY_RESULT for it in effects]
+        return tuple(digests) if any(it.must_match for it in effects) and admits_whole(self._session) else ()
 
     def _on_submitted(self, write: Any) -> None:
         job, [result] = self._job, write.results
