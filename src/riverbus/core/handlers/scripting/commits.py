@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus._native import size_of
-from riverbus.commands import FACTS, READ, Command, Transaction
+from riverbus.commands import COLLECTIONS, FACTS, READ, Command, Transaction, level_of
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.parts import by_shard
@@ -23,7 +23,6 @@ from riverbus.core.local.state import machine_of
 from riverbus.core.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.rules import NONE
 from riverbus.core.state.admission import ANY_RESULT, digest_of
-from riverbus.core.state.execute import ON_COLLECTIONS
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import ALWAYS, NEVER
 from riverbus.core.writes import Result, Write, ack_of
@@ -50,9 +49,9 @@ class Effect(msgspec.Struct, gc=False):
     @property
     def must_match(self) -> bool:
         """Is it wrong for its result to differ from the rehearsal's? So it is with ids, and with popped elements."""
-        if (kind := type(self.command)) not in ON_COLLECTIONS:
+        if self.is_on_stream or level_of(self.command) < COLLECTIONS:
             return self.is_on_stream
-        return any(access & READ for _, access in FACTS[kind].subjects_of(self.command).keys)
+        return any(access & READ for _, access in FACTS[type(self.command)].subjects_of(self.command).keys)
 
 
 class Commit:
