@@ -17,6 +17,8 @@ from riverbus.commands.facts import *
 from riverbus.commands.groups import *
 from riverbus.commands.hashes import *
 from riverbus.commands.keys import *
+from riverbus.commands.lists import *
+from riverbus.commands.pops import *
 from riverbus.commands.pubsub import *
 from riverbus.commands.rules import *
 from riverbus.commands.scripts import *

@@ -32,6 +32,7 @@ Word = Annotated[str, Meta(max_length=64)]
 if TYPE_CHECKING:  # parsers build these from a client's text
     Condition = str
     Durability = str
+    End = str
     NackMode = str
     ObjectFact = str
     References = str
@@ -40,6 +41,7 @@ if TYPE_CHECKING:  # parsers build these from a client's text
 else:
     Condition = Literal["", "nx", "xx", "gt", "lt", "xxgt", "xxlt"]
     Durability = Literal["quorum", "memory", "none"]
+    End = Literal["left", "right", "min", "max"]
     NackMode = Literal["silent", "fail", "fatal"]
     ObjectFact = Literal["encoding", "refcount", "idletime", "freq"]
     References = Literal["keepref", "delref", "acked"]

@@ -28,6 +28,7 @@ EPHEMERAL_UNREAD = "fleeting_unread"  # a message of durability none for a full 
 CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, which no leader took: more comes twice
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
+POP_UNDELIVERED = "pop_undelivered"  # an element whose blocked client left during the pop: not confirmed as put back
 PAGE_SILENT = "page_silent"  # a browser did not answer a ping: disconnected
 PAGE_REFUSED = "page_refused"  # its app does not take this page, or the node has no majority: disconnected
 PAGE_UNSIGNED = "page_unsigned"  # a page subscribed or signed in with a wrong signature: refused
@@ -55,6 +56,7 @@ REASONS = (
     CURSORS_UNSAVED,
     DURABLE_UNAVAILABLE,
     MEMORY_UNCONFIRMED,
+    POP_UNDELIVERED,
     PAGE_SILENT,
     PAGE_REFUSED,
     PAGE_UNSIGNED,

@@ -42,6 +42,18 @@ class KeyVersion(Query[int]):
     key: bytes
 
 
+class Summary(NamedTuple):
+    type: str
+    length: int  # 0 unless it is a collection
+    expire_ms: int | None
+
+
+class KeySummary(Query[Summary | None]):
+    """A key at the time of the last entry. The node's clock may be ahead, and hide a key that a write still finds."""
+
+    key: bytes
+
+
 class KeyBytes(Query[int | None]):
     key: bytes
 

@@ -9,6 +9,7 @@ import msgspec
 from riverbus._native import Runs
 
 Event = tuple[str, str, bytes]  # (class, event, key), as `notify-keyspace-events` has them
+CREATED = "created"  # only among `changes`: a collection has appeared under this name, for which pops may wait
 
 
 class BatchResult(msgspec.Struct):

@@ -20,6 +20,7 @@ const REASONS = {
   fleeting_unread: ['Messages of durability none did not reach a slow subscriber', 'They are in no history.'],
   cursors_unsaved: ['The last places of durable subscribers were not saved', 'They get some messages twice.'],
   durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, to try another node.'],
+  pop_undelivered: ['Popped elements may be lost', 'Their clients had left, and putting them back failed.'],
   memory_unconfirmed: ['Messages of durability memory were not seen on disk in time', 'They had been answered.'],
   page_silent: ['Browsers did not answer', 'They were disconnected.'],
   page_refused: ['Browsers were not let in', 'Their app does not take them, or the node had no majority.'],

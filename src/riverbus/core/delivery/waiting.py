@@ -2,22 +2,25 @@
 
 A change only marks its key as ready. A task of the run queue then wakes the key's waiters in order of arrival, so none
 sees half of a transaction. Waiters of one `group` compete for messages: only as many are woken as messages have come.
-Other changes (the key is gone, its group destroyed) wake them all.
+Other changes (the key is gone, its group destroyed) wake them all. Blocking pops compete in the same way, for the
+elements that their key has.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Sequence
 from typing import Protocol
 
+from riverbus.core.delivery.claims import Claims
+from riverbus.core.results import CREATED, Event
 from riverbus.core.run_queue import RunQueue
 from riverbus.core.steps import Task
 from riverbus.messages import Reply
 
 _EVERYONE = 2**62
 # These keyspace events concern no competing waiter. New entries are counted by `on_run`.
-_HARMLESS = frozenset(("xadd", "xtrim", "xdel", "expire", "persist", "xgroup-createconsumer"))
+_HARMLESS = frozenset(("xadd", "xtrim", "xdel", "expire", "persist", "xgroup-createconsumer", CREATED))
 
 
 class Waiting(Protocol):
@@ -60,6 +63,8 @@ class BlockedReads:
         self.woken: dict[bytes, int | None] = {}
         self.count = 0  # the number of blocked clients
         self.tracked = 0  # the number of cached keys
+        self.claims = Claims()
+        self._is_serving = False
 
     def add(self, read: BlockedRead) -> None:
         self.count += read.is_blocked
@@ -83,7 +88,21 @@ class BlockedReads:
                 self._queue.add(self._wake(channel))
             self.woken[channel] = (self.woken.get(channel) or 0) + count
 
-    def on_events(self, events: Iterable[tuple[str, str, bytes]]) -> None:
+    def serve(self, key: bytes) -> None:
+        """The key has elements. If the turn has time, its waiters pop them now: before the pusher's next command."""
+        if key in self.woken or self._is_serving or self._queue.left <= 0:
+            self.on_run(key, 0)
+            return
+        self.woken[key], self._is_serving = 0, True
+        if not self._queue.advance(task := self._wake(key)):
+            self._queue.add(task)
+        self._is_serving = False
+
+    def on_events(self, events: Sequence[Event]) -> None:
+        """The changes of a whole entry."""
+        for _, name, key in events:
+            if name == CREATED and key in self.waiting:
+                self.serve(key)
         for _, name, key in events:
             if key in self.waiting:
                 self.on_run(key, 0 if name in _HARMLESS else _EVERYONE)

@@ -15,6 +15,7 @@ from riverbus.core.handlers import (
     connection,
     groups,
     keys,
+    pops,
     pubsub,
     rules,
     scripts,
@@ -28,7 +29,21 @@ from riverbus.core.handlers import (
 if TYPE_CHECKING:
     from riverbus.core.sessions.pipeline import Handler
 
-FAMILIES = (connection, server, pubsub, channels, streams, groups, keys, transactions, scripts, users, rules, topology)
+FAMILIES = (
+    connection,
+    server,
+    pubsub,
+    channels,
+    streams,
+    groups,
+    keys,
+    pops,
+    transactions,
+    scripts,
+    users,
+    rules,
+    topology,
+)
 
 
 def _own() -> dict[type, Handler]:

@@ -8,6 +8,7 @@ from typing import Any
 from riverbus._native import node_entries
 from riverbus.core import queries
 from riverbus.core.state.channels.history import dropped_until, pieces_from
+from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.machine import StateMachine
 
 
@@ -42,11 +43,19 @@ def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: 
     return queries.Changes(last_ids, len(channels), machine.forgotten_until)
 
 
+def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.Summary | None:
+    if (key := machine.keyspace.see(query.key, machine.time_ms)) is None:
+        return None
+    length = len(key.items) if isinstance(key, CollectionKey) else 0
+    return queries.Summary(key.type_name, length, None if key.expire_ms == NO_EXPIRY else key.expire_ms)
+
+
 ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.AppliedIndex: lambda machine, *_: machine.applied_index,
     queries.AppliedTime: lambda machine, *_: machine.time_ms,
     queries.LongRead: lambda machine, query, now_ms: machine.query_in_steps(query.command, now_ms),
     queries.KeyVersion: lambda machine, query, now_ms: machine.version(query.key, now_ms),
+    queries.KeySummary: _key_summary,
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
     queries.NodeEntries: lambda machine, it, _: node_entries(machine.channel(it.key), it.most, it.first_bytes),
     queries.KeyCount: lambda machine, query, _: machine.keyspace.sizes(query.database)[0],

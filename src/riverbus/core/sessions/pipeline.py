@@ -33,6 +33,7 @@ from riverbus.commands import (
     name_of,
     touched_by,
 )
+from riverbus.core.delivery.claims import Claim
 from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
@@ -62,7 +63,9 @@ class Pipeline:
         "_backend",
         "_backlog",
         "_backlog_bytes",
+        "_claims",
         "_commands",
+        "_deferred",
         "_exclusive",
         "_handlers",
         "_is_muted",
@@ -89,6 +92,8 @@ class Pipeline:
         self._outbox = session.outbox
         self._handlers = session.registry.handlers
         self._commands = session.counters.commands
+        self._claims = session.registry.blocked.claims.newest
+        self._deferred: tuple[Command, list[Claim], float] | None = None  # a read, what it waits for, and until when
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
@@ -184,6 +189,8 @@ class Pipeline:
                 return 0
             if order is _WRITE and self.is_held_back(inflight, names):
                 return 0
+        if self._claims and order is _READ and self._defers_to_pops(asked, touched_by(command)):
+            return 0
         if self._queue.left <= 0:
             session.want_turn()
             return 0
@@ -202,6 +209,19 @@ class Pipeline:
         if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
         return 1
+
+    def _defers_to_pops(self, read: Command, names: tuple[bytes, ...]) -> bool:
+        """A read waits a moment for the pops that blocked clients had under way when it came, and for no later ones."""
+        now = self._backend.time()
+        if self._deferred is None or self._deferred[0] is not read:
+            if not (claims := [self._claims[name] for name in names if name in self._claims]):
+                return False
+            self._deferred = read, claims, now + limits.POP_PRECEDENCE_S
+            self._backend.schedule(self._deferred[2], self._session.want_turn)
+            for claim in claims:
+                claim.on_end.append(self._session.want_turn)
+        _, claims, until = self._deferred
+        return now < until and not all(claim.has_ended for claim in claims)
 
     def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
         """A write that its shard has no room for yet."""

@@ -69,7 +69,7 @@ class Session(Subscriber):
         self.opened_at = self.active_at = now
         self.last_command = ""  # its name: the command itself may be large
         self.library: dict[str, bytes] = {}  # lib-name, lib-ver
-        self.blocked_read: Waiting | None = None  # an XREAD or XREADGROUP that waits for a message
+        self.blocked_read: Waiting | None = None  # a command that blocks
         self.tracking: Tracking | None = None
         self._encoders = encoders
         self.pipeline = Pipeline(self)
@@ -217,7 +217,7 @@ class Session(Subscriber):
 
     @property
     def is_waiting(self) -> bool:
-        """True while an XREAD or XREADGROUP waits for a message."""
+        """True while a command blocks."""
         return self.blocked_read is not None
 
     @property

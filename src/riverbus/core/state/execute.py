@@ -18,7 +18,7 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, publishing, rule_changes
-from riverbus.core.state.collections import hashes, sets, sorted_sets
+from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -29,7 +29,7 @@ from riverbus.core.steps import LazyArray, Steps, whole
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
-_COLLECTIONS = (hashes, sets, sorted_sets)
+_COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
 _PLACES = (*_STREAMS, *_COLLECTIONS, cluster, publishing, key_commands, strings, rule_changes, Keyspace)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 

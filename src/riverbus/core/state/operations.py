@@ -135,9 +135,15 @@ def _check_scores(command: commands.ZAdd) -> None:
             raise ValueError("a score is not a number")
 
 
+def _check_put_back(command: commands.PutBack) -> None:
+    if len(command.scores) not in (0, len(command.values)) or any(map(isnan, command.scores)):
+        raise ValueError("a member has no score")
+
+
 _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
     commands.HSet: _check_pairs,
     commands.ZAdd: _check_scores,
+    commands.PutBack: _check_put_back,
     commands.XAdd: check_xadd,
     commands.XAddCapped: lambda it: most_fields(it.bodies),
     commands.XTrim: lambda it: check_trim(it.trim),

@@ -82,7 +82,7 @@ SESSIONS = (
     Row("memory_bytes", "riverbus_clients_memory_bytes", "unfinished commands and unread output of clients"),
     Row("memory_bytes_max", "riverbus_clients_memory_limit_bytes", "limit of riverbus_clients_memory_bytes"),
     Row("held_back", "riverbus_clients_held_back", "clients that have to wait because this memory is short"),
-    Row("blocked_reads", "riverbus_clients_blocked_reads", "clients that wait in XREAD BLOCK"),
+    Row("blocked_reads", "riverbus_clients_blocked_reads", "clients that wait in a blocking read or pop"),
     Row("published_messages", "riverbus_messages_published_total", "messages acknowledged to clients of this node"),
     Row("delivered_messages", "riverbus_messages_delivered_total", "messages delivered to subscribers of this node"),
     Row("early_answers", "riverbus_messages_answered_early_total", "messages acknowledged before they were in the log"),

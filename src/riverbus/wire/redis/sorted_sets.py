@@ -38,7 +38,7 @@ _DOUBLE = re.compile(  # what C's strtod reads, except NaN
 # --- scores and ranges ------------------------------------------------------------------------------------------------
 
 
-def _double(text: bytes, error: str) -> tuple[float, bool]:
+def read_double(text: bytes, error: str) -> tuple[float, bool]:
     """The number, and whether it was rounded to zero or to infinity."""
     if len(text) > SCORE_BYTES_MAX or (match := _DOUBLE.fullmatch(text)) is None:
         raise CommandError(error)
@@ -51,7 +51,7 @@ def _double(text: bytes, error: str) -> tuple[float, bool]:
 
 
 def _score(text: bytes) -> float:
-    score, is_out_of_range = _double(text, _NOT_A_FLOAT)
+    score, is_out_of_range = read_double(text, _NOT_A_FLOAT)
     if is_out_of_range:
         raise CommandError(_NOT_A_FLOAT)
     return score
@@ -63,7 +63,7 @@ def _by_rank(text: bytes, is_high: bool) -> RangeEnd:
 
 def _by_score(text: bytes, is_high: bool) -> RangeEnd:
     """Redis is more lenient here than with a score: it skips leading spaces, rounds, and takes no text as 0."""
-    score, _ = _double((text.removeprefix(b"(") or b"0").lstrip(), "ERR min or max is not a float")
+    score, _ = read_double((text.removeprefix(b"(") or b"0").lstrip(), "ERR min or max is not a float")
     return RangeEnd(score, is_high != text.startswith(b"("))
 
 

@@ -22,7 +22,9 @@ from riverbus.wire.redis.figures import FIGURES
 from riverbus.wire.redis.groups import GROUPS
 from riverbus.wire.redis.hashes import HASHES
 from riverbus.wire.redis.keys import KEYS
+from riverbus.wire.redis.lists import LISTS
 from riverbus.wire.redis.parsing import RESERVED_PREFIX, CommandError, LimitError, text_of, wrong_arity
+from riverbus.wire.redis.pops import POPS
 from riverbus.wire.redis.pubsub import BUS, PUBSUB
 from riverbus.wire.redis.row import CommandRow, Parse
 from riverbus.wire.redis.rules import RULES
@@ -141,6 +143,8 @@ _TABLE: list[CommandRow] = [
     *HASHES,
     *SETS,
     *SORTED_SETS,
+    *LISTS,
+    *POPS,
     *TRANSACTIONS,
     *TOPOLOGY,
     *SCRIPTS,

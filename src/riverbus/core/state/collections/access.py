@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from riverbus import limits
 from riverbus._native import size_of
+from riverbus.core.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.keys.key import COLLECTION_COST, ELEMENT_COST_MAX, CollectionKey
@@ -45,6 +46,12 @@ def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[ob
         return replies.WRONG_TYPE
     if not space.admits(COLLECTION_COST + len(name) + size_of(strings) + ELEMENT_COST_MAX * len(strings)):
         return replies.OUT_OF_MEMORY
+    return create(space, name, kind)
+
+
+def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
+    """A new key, whatever the budget. The caller must fill it."""
+    space.changes.append(("", CREATED, name))
     created = kind(name, space.store.epoch, space.index, kind.new_items())
     space.add(created)
     return created

@@ -39,6 +39,7 @@ from riverbus.commands import (
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.glob import Glob
 from riverbus.core.levels import AT_HOME
+from riverbus.core.results import CREATED
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
@@ -264,6 +265,7 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
         space.leave(key)
         memory = key.memory - len(key.name) + len(new_name)
         space.adopt(type(key)(new_name, space.store.epoch, space.index, key.items, memory, key.expire_ms))
+        space.changes.append(("", CREATED, new_name))
         return
     store = space.store
     source = store.get(key.name)

@@ -1,0 +1,208 @@
+"""Pops that may wait, or that choose among the keys of several shards: BLPOP, BLMOVE, ZMPOP and their relatives.
+
+A waiter writes to the log only when this node's replica has an element that no pop under way has claimed. So idle
+clients cost the cluster nothing, and one element wakes one waiter on each node. The log decides between the nodes.
+
+If the client has left by the time that its pop is applied, the elements are put back. A move needs no such care.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from riverbus import limits
+from riverbus.commands import ListMove, PopFirst, PutBack, keys_of, split_name, stored_name
+from riverbus.core.counters import POP_UNDELIVERED
+from riverbus.core.delivery.claims import Claim
+from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
+from riverbus.core.queries import KeySummary, Summary
+from riverbus.core.refusals import CROSS_SHARD
+from riverbus.core.sessions.writing import write_to
+from riverbus.core.state.operations import refusal_at
+from riverbus.core.steps import NOTHING
+from riverbus.core.writes import Write
+from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, NotAccepted, Reply
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+
+def pop(session: Session, command: PopFirst | ListMove) -> Reply:
+    backend = session.backend
+    shards = sorted(set(map(backend.shard_of, keys_of(command))))
+    if len(shards) > 1 and isinstance(command, ListMove):
+        return CROSS_SHARD
+    if (refusal := refusal_at(backend.view.level, command)) is not None:
+        return error_reply(refusal)
+    if len(shards) == 1 and command.timeout_ms is None:
+        return write_to(session, shards[0], command)
+    BlockingPop(session, command, shards).start()
+    return NOTHING
+
+
+class BlockingPop(BlockingWrite):
+    __slots__ = ("_command", "_is_fresh", "_refused_since", "_shards")
+
+    def __init__(self, session: Session, command: PopFirst | ListMove, shards: list[int]) -> None:
+        keys, kind = (command.keys, command.key_type) if isinstance(command, PopFirst) else ((command.key,), "list")
+        BlockingWrite.__init__(self, session, keys, kind, command.timeout_ms)
+        self._command = command
+        self._shards = shards
+        self._is_fresh = False  # the replicas have all that was acknowledged before the command came
+        self._refused_since: float | None = None
+
+    def start(self) -> None:
+        if self._command.timeout_ms is not None:
+            self.block()
+            self._pass_on()
+        if not self.is_asking and self._pending.owner is not None:
+            self._await_read_index()
+
+    # --- what the replicas have ---------------------------------------------------------------------------------------
+
+    def _summary(self, key: bytes) -> Summary | None:
+        backend = self._session.backend
+        return backend.query(backend.shard_of(key), KeySummary(key))
+
+    def supply(self, key: bytes, arrived: int = 0) -> int:
+        if (summary := self._summary(key)) is None or summary.type != self.group:
+            return 0
+        # A claim may fail. A last attempt can't wait for that, and leaves it to the log.
+        is_last = self._last_reply is not None
+        return summary.length - (0 if is_last else self._session.registry.blocked.claims.elements[key])
+
+    def _await_read_index(self) -> None:
+        self.is_asking = True
+        self._session.backend.await_read_index(self._shards, self._on_read_index)
+
+    def _on_read_index(self, error: BusError | None) -> None:
+        self.is_asking = False
+        if self._has_left:
+            return
+        if error is not None:
+            self._on_refused(error)
+        elif (key := self._key_of_wrong_type()) is not None and self._last_reply in (None, NULL_ARRAY):
+            self._submit(key)  # the answer is WRONGTYPE, unless the key has expired
+        else:
+            self._go_on(may_try_last=True)
+
+    def _go_on(self, may_try_last: bool) -> None:
+        """The cluster has answered, and nothing is popped yet."""
+        self._is_fresh, self._refused_since = True, None
+        if self._last_reply is None:
+            self._pass_on()
+        elif may_try_last and self._last_reply is NULL_ARRAY and (key := self._ready_key()) is not None:
+            self._submit(key)
+        else:
+            self._end(self._last_reply)
+
+    def _key_of_wrong_type(self) -> bytes | None:
+        for key in self.channels:
+            if (summary := self._summary(key)) is not None:
+                return None if summary.type == self.group else key
+        return None
+
+    def _ready_key(self) -> bytes | None:
+        return next((key for key in self.channels if self.supply(key) > 0), None)
+
+    # --- an attempt ---------------------------------------------------------------------------------------------------
+
+    def ask(self) -> None:
+        if self._has_left:
+            return
+        if (self._is_fresh or len(self._shards) == 1) and (key := self._ready_key()) is not None:
+            self._submit(key)
+        elif not self._is_fresh:
+            self._await_read_index()
+        else:
+            self._refused_since = None
+
+    def _submit(self, key: bytes) -> None:
+        """Within one shard, the log chooses among the keys."""
+        session, command, claims = self._session, self._command, self._session.registry.blocked.claims
+        if isinstance(command, ListMove):
+            claim = claims.add((key, command.new_key), 1)
+        else:
+            claim = claims.add((key,), command.limit or 1)
+            if len(self._shards) > 1:
+                command = command._replace(keys=(key,))
+        self.is_asking = True
+        summary = self._summary(key)
+        assert summary is not None
+        done = partial(self._on_written, claim, summary.expire_ms)
+        grace_s = 0.0 if command.timeout_ms is None else limits.POP_GRACE_S
+        session.backend.submit(Write((command,), done, session, grace_s=grace_s))
+
+    def _on_written(self, claim: Claim, expire_ms: int | None, write: Write) -> None:
+        session, command, [result] = self._session, self._command, write.results
+        self.is_asking = False
+        session.registry.blocked.claims.remove(claim)
+        if self._has_left:
+            if isinstance(command, PopFirst) and isinstance(result, list):
+                until = session.backend.time() + limits.POP_GRACE_S
+                _put_back(session, _undoing(command, result, claim.keys[0], expire_ms), until)
+            self._pass_on()
+        elif isinstance(result, BusError):
+            self._on_refused(result)
+        elif result is None or result is NULL_ARRAY:
+            self._go_on(may_try_last=len(self._shards) > 1)
+        else:
+            self._end(result)
+
+    def _on_refused(self, error: BusError) -> None:
+        """Rides out an election. After a longer outage the error lets the client try another node."""
+        now = self._session.backend.time()
+        if self._refused_since is None:
+            self._refused_since = now
+        self._on_error(error, isinstance(error, NotAccepted) and now < self._refused_since + limits.POP_GRACE_S)
+
+    # --- the end ------------------------------------------------------------------------------------------------------
+
+    @property
+    def _has_left(self) -> bool:
+        """A blocked client that has hung up is closed at the end of the turn."""
+        session = self._session
+        return session.is_closed or (session.blocked_read is self and session in session.registry.hung_up.sessions)
+
+    def give_up(self) -> None:
+        super().give_up()
+        self._pass_on()
+
+    def _pass_on(self) -> None:
+        """Only the creation of a key wakes its waiters. So whoever leaves elements behind wakes the next in line."""
+        registry = self._session.registry
+        registry.queue.spend(2 * len(self.channels))
+        for key in self.channels:
+            if key in registry.blocked.waiting and self.supply(key) > 0:
+                registry.blocked.serve(key)
+        if registry.blocked.woken:
+            registry.ask_for_turn()
+
+
+def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms: int | None) -> PutBack:
+    key = stored_name(reply[0], split_name(expected_key)[0])
+    if command.key_type == "list":
+        values, scores = tuple(reply[1:] if command.limit is None else reply[1]), ()
+    else:
+        values, scores = zip(*([reply[1:]] if command.limit is None else reply[1]), strict=True)
+    return PutBack(key, values, scores, command.end, expire_ms if key == expected_key else None)
+
+
+def _put_back(session: Session, command: PutBack, until: float) -> None:
+    """It is sent again only if it is known to be in no log."""
+    backend, half = session.backend, len(command.values) // 2
+    if half and sum(map(len, command.values)) > limits.MESSAGE_BYTES_MAX:
+        for part in (slice(half, None), slice(half)):
+            _put_back(session, command._replace(values=command.values[part], scores=command.scores[part]), until)
+        return
+
+    def done(write: Write) -> None:
+        [result] = write.results
+        if isinstance(result, NotAccepted) and backend.time() < until:
+            backend.schedule(backend.time() + RETRY_S, partial(_put_back, session, command, until))
+        elif isinstance(result, BusError | ErrorReply):
+            session.counters.dropped[POP_UNDELIVERED] += len(command.values)
+
+    backend.submit(Write((command,), done, grace_s=limits.POP_GRACE_S))

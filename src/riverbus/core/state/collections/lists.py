@@ -1,0 +1,209 @@
+"""Commands on lists. They answer as Redis 7.2 does."""
+
+from __future__ import annotations
+
+from riverbus import limits
+from riverbus._native import Deque
+from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LLen, LPos, LRange, LRem, LSet, LTrim
+from riverbus.core.state import replies
+from riverbus.core.state.collections.access import (
+    changed,
+    expected_length,
+    for_adding,
+    for_changing,
+    for_reading,
+    note_growth,
+    read_work,
+    refusal_to_grow,
+)
+from riverbus.core.state.collections.reading import listing
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.key import ListKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
+
+_OUT_OF_RANGE = ErrorReply("ERR index out of range")
+_COMPARED_PER_WRITE = 256  # to search so many elements takes as long as a small write
+
+
+def _span(length: int, start: int, stop: int) -> range:
+    return range(length)[start : None if stop == -1 else stop + 1] or range(0)
+
+
+def _index(items: Deque, position: int) -> int | None:
+    return position % len(items) if -len(items) <= position < len(items) else None
+
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def push(space: Keyspace, command: ListPush) -> Reply:
+    name, elements, event = command
+    if event in ("lpushx", "rpushx"):
+        if space.take(name) is None:
+            return 0
+        event = event[:-1]
+    key = for_adding(space, name, ListKey, elements)
+    if not isinstance(key, ListKey):
+        return key
+    length = key.items.push(elements, event == "lpush")
+    changed(space, key, event)
+    return length
+
+
+def take(space: Keyspace, key: ListKey, count: int, is_left: bool) -> list[bytes] | ErrorReply:
+    """Pops up to `count` elements, unless they are too many for one step or one reply."""
+    items, count = key.items, min(count, len(key.items))
+    first = 0 if is_left else len(items) - count
+    if count > limits.POPPED_ELEMENTS_MAX or items.measure(first, first + count, limits.POPPED_BYTES_MAX)[0] < count:
+        return replies.POP_TOO_LARGE
+    if popped := items.pop(count, is_left):
+        changed(space, key, "lpop" if is_left else "rpop")
+    return popped
+
+
+def pop(space: Keyspace, command: ListPop) -> Reply:
+    name, limit, word = command
+    key = for_changing(space, name, ListKey)
+    if not isinstance(key, ListKey):
+        return key or (None if limit is None else NULL_ARRAY)
+    popped = take(space, key, 1 if limit is None else limit, word == "lpop")
+    return popped[0] if limit is None else popped
+
+
+def move(space: Keyspace, command: ListMove) -> Reply:
+    source = for_changing(space, command.key, ListKey)
+    if not isinstance(source, ListKey):
+        return source
+    target = for_adding(space, command.new_key, ListKey, ())  # the element's memory is counted already
+    if not isinstance(target, ListKey):
+        return target
+    from_left, to_left = command.from_end == "left", command.to_end == "left"
+    [element] = source.items.pop(1, from_left)
+    target.items.push((element,), to_left)
+    changed(space, target, "lpush" if to_left else "rpush")
+    changed(space, source, "lpop" if from_left else "rpop")
+    return element
+
+
+def linsert(space: Keyspace, command: LInsert) -> Reply:
+    key = for_changing(space, command.key, ListKey)
+    if not isinstance(key, ListKey):
+        return key or 0
+    if not (found := key.items.find(command.pivot, False, 0, 1, 0)):
+        return -1
+    if refusal := refusal_to_grow(space, key, (command.element,)):
+        return refusal
+    key.items.insert(found[0] + command.is_after, command.element)
+    changed(space, key, "linsert")
+    return len(key.items)
+
+
+def lset(space: Keyspace, command: LSet) -> Reply:
+    key = for_changing(space, command.key, ListKey)
+    if not isinstance(key, ListKey):
+        return key or replies.NO_SUCH_KEY
+    if (at := _index(key.items, command.position)) is None:
+        return _OUT_OF_RANGE
+    growth = len(command.element) - key.items.measure(at, at + 1, 1)[1]
+    if growth > 0 and not space.admits(growth):
+        return replies.OUT_OF_MEMORY
+    key.items.set(at, command.element)
+    changed(space, key, "lset")
+    return OK
+
+
+def lrem(space: Keyspace, command: LRem) -> Reply:
+    key = for_changing(space, command.key, ListKey)
+    if not isinstance(key, ListKey):
+        return key or 0
+    if removed := key.items.remove(command.element, command.limit):
+        changed(space, key, "lrem")
+    return removed
+
+
+def ltrim(space: Keyspace, command: LTrim) -> Reply:
+    """As in Redis, it counts as a change even if it removes nothing."""
+    key = for_changing(space, command.key, ListKey)
+    if not isinstance(key, ListKey):
+        return key or OK
+    kept = _span(len(key.items), command.start, command.stop)
+    key.items.remove_slice(kept.stop, len(key.items))
+    key.items.remove_slice(0, kept.start)
+    changed(space, key, "ltrim")
+    return OK
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def llen(space: Keyspace, command: LLen, now_ms: int) -> Reply:
+    key = for_reading(space, command.key, ListKey, now_ms)
+    return len(key.items) if isinstance(key, ListKey) else key or 0
+
+
+def lindex(space: Keyspace, command: LIndex, now_ms: int) -> Reply:
+    key = for_reading(space, command.key, ListKey, now_ms)
+    if not isinstance(key, ListKey):
+        return key
+    return None if (at := _index(key.items, command.position)) is None else key.items.get(at)
+
+
+def lrange(space: Keyspace, command: LRange, now_ms: int) -> Reply:
+    key = for_reading(space, command.key, ListKey, now_ms)
+    if not isinstance(key, ListKey):
+        return key or []
+    span = _span(len(key.items), command.start, command.stop)
+    return listing(key.items, Deque.values, span.start, span.stop)
+
+
+def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
+    name, element, rank, limit, compared_max = command
+    key = for_reading(space, name, ListKey, now_ms)
+    if not isinstance(key, ListKey):
+        return key or (None if limit is None else [])
+    found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
+    return next(iter(found), None) if limit is None else found
+
+
+# --- estimates --------------------------------------------------------------------------------------------------------
+
+
+@GROWTH.register
+def _growth(estimate: Estimate, command: ListPush | LInsert | LSet) -> None:
+    note_growth(estimate, command.key, command.elements if isinstance(command, ListPush) else (command.element,))
+
+
+@GROWTH.register
+def _move_growth(estimate: Estimate, command: ListMove) -> None:
+    if command.key != command.new_key:
+        source, coming = estimate.expect(command.key), estimate.forecasts[command.new_key]
+        coming.entries += 1
+        coming.size += (source.size + source.coming.size) // max(1, source.elements + source.coming.entries)
+
+
+@WORK.register
+def _element_work(estimate: Estimate, command: ListPop | ListMove | LIndex) -> int:
+    return read_work(estimate, command.key, (command.limit or 1) if isinstance(command, ListPop) else 1)
+
+
+@WORK.register
+def _range_work(estimate: Estimate, command: LRange) -> int:
+    name, start, stop = command
+    return read_work(estimate, name, len(_span(expected_length(estimate, name), start, stop)))
+
+
+@WORK.register
+def _trim_work(estimate: Estimate, command: LTrim) -> int:
+    """Each of its two cuts visits the smaller side."""
+    length = expected_length(estimate, command.key)
+    kept = _span(length, command.start, command.stop)
+    return (min(kept.stop, length - kept.stop) + min(kept.start, len(kept))) // limits.READ_ELEMENTS_PER_WRITE
+
+
+@WORK.register
+def _search_work(estimate: Estimate, command: LInsert | LRem | LPos) -> int:
+    length = expected_length(estimate, command.key)
+    if isinstance(command, LPos) and command.compared_max:
+        length = min(length, command.compared_max)
+    return length // _COMPARED_PER_WRITE

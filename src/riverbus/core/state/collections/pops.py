@@ -1,0 +1,52 @@
+"""Pops from the first of several lists or sorted sets, and their undoing. core/handlers/pops.py does the waiting."""
+
+from __future__ import annotations
+
+from riverbus.commands import SCORED_PER_WRITE, PopFirst, PutBack, plain_name
+from riverbus.core.state.collections import lists, sorted_sets
+from riverbus.core.state.collections.access import changed, create, expected_length, for_changing, read_work
+from riverbus.core.state.keys.estimate import WORK, Estimate
+from riverbus.core.state.keys.key import ListKey, SortedSetKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
+
+
+def pop_first(space: Keyspace, command: PopFirst) -> Reply:
+    name = next((name for name in command.keys if space.take(name) is not None), None)
+    if name is None:
+        return NULL_ARRAY
+    count, is_single = command.limit or 1, command.limit is None
+    if command.key_type == "zset":
+        if isinstance(pairs := sorted_sets.pop(space, name, count, command.end == "max"), ErrorReply):
+            return pairs
+        return [plain_name(name), *pairs[0]] if is_single else [plain_name(name), [*map(list, pairs)]]
+    if not isinstance(key := for_changing(space, name, ListKey), ListKey):
+        return key
+    if isinstance(elements := lists.take(space, key, count, command.end == "left"), ErrorReply):
+        return elements
+    return [plain_name(name), elements[0] if is_single else elements]
+
+
+def put_back(space: Keyspace, command: PutBack) -> Reply:
+    """A member that was added again meanwhile keeps its new score."""
+    kind = SortedSetKey if command.scores else ListKey
+    if isinstance(key := for_changing(space, command.key, kind), ErrorReply):
+        return key
+    if key is None:
+        key = create(space, command.key, kind)
+        if command.expire_ms is not None:
+            space.set_expiry(key, command.expire_ms)
+    if isinstance(key, ListKey):
+        key.items.push(command.values[::-1], command.end == "left")
+    for member, score in zip(command.values, command.scores, strict=False):
+        if member not in key.items:
+            key.items.set(member, score)
+    changed(space, key, "zadd" if command.scores else "lpush" if command.end == "left" else "rpush")
+    return OK
+
+
+@WORK.register
+def _work(estimate: Estimate, command: PopFirst) -> int:
+    count = min(command.limit or 1, max(expected_length(estimate, name) for name in command.keys))
+    removal = count // SCORED_PER_WRITE if command.key_type == "zset" else 0
+    return removal + max(read_work(estimate, name, count) for name in command.keys)

@@ -1,0 +1,100 @@
+"""Pops that name several keys or may block, of lists and sorted sets."""
+
+from __future__ import annotations
+
+from functools import partial
+from math import ceil
+
+from riverbus.commands import ListMove, PopFirst
+from riverbus.wire.redis.makers import row
+from riverbus.wire.redis.parsing import BLOCK_MS_MAX, SYNTAX_ERROR, CommandError, checked_channel, integer, writable_key
+from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.sorted_sets import read_double
+
+_LIST_ENDS, _SORTED_ENDS = (b"left", b"right"), (b"min", b"max")
+
+
+def _timeout_ms(seconds: bytes) -> int:
+    ms = read_double(seconds, "ERR timeout is not a float or out of range")[0] * 1000
+    if ms > BLOCK_MS_MAX:
+        raise CommandError("ERR timeout is out of range")
+    if ms <= -1:
+        raise CommandError("ERR timeout is negative")
+    return ceil(ms)
+
+
+def _end(argument: bytes, ends: tuple[bytes, bytes] = _LIST_ENDS) -> str:
+    if (end := argument.lower()) not in ends:
+        raise CommandError(SYNTAX_ERROR)
+    return end.decode()
+
+
+def parse_blocking_pop(end: str, args: list[bytes]) -> PopFirst:
+    return PopFirst(tuple(map(checked_channel, args[1:-1])), end, None, _timeout_ms(args[-1]), args[0].lower().decode())
+
+
+def parse_multi_pop(ends: tuple[bytes, bytes], args: list[bytes]) -> PopFirst:
+    name = args[0].lower().decode()
+    blocks = name.startswith("b")
+    number, *rest = args[1 + blocks :]
+    count = integer(number, "ERR numkeys should be greater than 0", at_least=1)
+    if count >= len(rest):
+        raise CommandError(SYNTAX_ERROR)
+    end, options, limit = _end(rest[count], ends), rest[count + 1 :], 1
+    if len(options) >= 2 and options[0].upper() == b"COUNT":
+        limit, options = integer(options[1], "ERR count should be greater than 0", at_least=1), options[2:]
+    if options:
+        raise CommandError(SYNTAX_ERROR)
+    keys = tuple(map(checked_channel, rest[:count]))
+    return PopFirst(keys, end, limit, _timeout_ms(args[1]) if blocks else None, name)
+
+
+def parse_move(args: list[bytes]) -> ListMove:
+    name = args[0].lower().decode()
+    from_end, to_end = (_end(args[3]), _end(args[4])) if name.endswith("lmove") else ("right", "left")
+    timeout_ms = _timeout_ms(args[-1]) if name.startswith("b") else None
+    return ListMove(checked_channel(args[1]), writable_key(args[2]), from_end, to_end, timeout_ms, name)
+
+
+# --- the rows of the command table ------------------------------------------------------------------------------------
+# fmt: off
+
+_list = partial(row, group="list", categories="list", key_flags="RW access delete")
+_sorted = partial(row, group="sorted-set", categories="sortedset", key_flags="RW access delete")
+_move = partial(_list, keys=(1, 2, 1), layout="key key")
+_KEYS = "O(N) over the keys"
+_KEYS_AND_ELEMENTS = "O(N) over the keys and the elements returned"
+_BLOCKING = "<key> [<key> ...] <timeout>"
+_LMPOP = "<numkeys> <key> [<key> ...] LEFT|RIGHT [COUNT <count>]"
+_ZMPOP = "<numkeys> <key> [<key> ...] MIN|MAX [COUNT <count>]"
+_LMOVE = "<source> <destination> LEFT|RIGHT LEFT|RIGHT"
+
+POPS: list[CommandRow] = [
+    *[
+        _list(name, -3, "write blocking", partial(parse_blocking_pop, end), "2.0.0", _KEYS,
+              f"Pop from the {end} of the first list that exists, or wait for one.", _BLOCKING, keys=(1, -2, 1))
+        for name, end in (("blpop", "left"), ("brpop", "right"))
+    ],
+    _list("lmpop", -4, "write movablekeys", partial(parse_multi_pop, _LIST_ENDS), "7.0.0", _KEYS_AND_ELEMENTS,
+          "Pop elements from the first list that exists.", _LMPOP, key_count_at=1),
+    _list("blmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _LIST_ENDS), "7.0.0", _KEYS_AND_ELEMENTS,
+          "LMPOP that waits for a list.", f"<timeout> {_LMPOP}", key_count_at=2),
+    _move("lmove", 5, "write denyoom", parse_move, "6.2.0", "O(1)",
+          "Move an element from one list to another; both must be of one shard.", _LMOVE),
+    _move("blmove", 6, "write denyoom blocking", parse_move, "6.2.0", "O(1)",
+          "LMOVE that waits for an element.", f"{_LMOVE} <timeout>"),
+    _move("rpoplpush", 3, "write denyoom", parse_move, "1.2.0", "O(1)",
+          "LMOVE with RIGHT LEFT.", "<source> <destination>"),
+    _move("brpoplpush", 4, "write denyoom blocking", parse_move, "2.2.0", "O(1)",
+          "BLMOVE with RIGHT LEFT.", "<source> <destination> <timeout>"),
+    *[
+        _sorted(f"bzpop{end}", -3, "write blocking fast", partial(parse_blocking_pop, end), "5.0.0", _KEYS,
+                f"Pop the {which} member of the first sorted set that exists, or wait for one.", _BLOCKING,
+                keys=(1, -2, 1))
+        for end, which in (("min", "lowest"), ("max", "highest"))
+    ],
+    _sorted("zmpop", -4, "write movablekeys", partial(parse_multi_pop, _SORTED_ENDS), "7.0.0", _KEYS_AND_ELEMENTS,
+            "Pop members from the first sorted set that exists.", _ZMPOP, key_count_at=1),
+    _sorted("bzmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _SORTED_ENDS), "7.0.0",
+            _KEYS_AND_ELEMENTS, "ZMPOP that waits for a sorted set.", f"<timeout> {_ZMPOP}", key_count_at=2),
+]
