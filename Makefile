@@ -1,6 +1,6 @@
 # make run     a cluster of three on this machine, with what that needs in .venv
 # make setup   .venv with everything in it, the native crate built; does nothing when nothing changed
-# make clients the applications of others that tests/clients runs; without them those tests are skipped
+# make clients the applications of others that tests/clients and tests/programs run; without them those tests are skipped
 # make suites  all of those applications' own tests that take a server; the tables of docs/reference/commands.md
 # make failover  clients in seven languages while nodes are killed: the table of docs/benchmarks/client-failover.md
 # make wheel   the packages of a release, in dist/, tried with each Python of this machine
@@ -52,7 +52,7 @@ $(VENV)/.installed: $(VENV)/.built requirements.lock
 CLIENTS := .venv-clients
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python node go php ruby suites)
+clients: $(addprefix $(CLIENTS)/., python node programs go php ruby suites)
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -61,11 +61,13 @@ $(CLIENTS)/.python: tests/clients/requirements.lock
 		--target $(CLIENTS)/redis5 $(REDIS_5)
 	@touch $@
 
-$(CLIENTS)/.node: $(addprefix tests/clients/node/, package.json package-lock.json) | $(CLIENTS)/.python
-	@mkdir -p $(CLIENTS)/node
-	cp $^ $(CLIENTS)/node/
+$(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)
+$(CLIENTS)/.programs: $(wildcard tests/programs/node/package*.json)
+$(CLIENTS)/.node $(CLIENTS)/.programs: $(CLIENTS)/.%: | $(CLIENTS)/.python
+	@mkdir -p $(CLIENTS)/$*
+	cp $^ $(CLIENTS)/$*/
 	@if command -v npm >/dev/null; \
-		then cd $(CLIENTS)/node && npm ci --no-audit --no-fund --ignore-scripts --loglevel=error; \
+		then cd $(CLIENTS)/$* && npm ci --no-audit --no-fund --ignore-scripts --loglevel=error; \
 		else echo "there is no npm: the Node.js applications are not installed" >&2; fi
 	@touch $@
 

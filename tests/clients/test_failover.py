@@ -24,7 +24,7 @@ import pytest
 
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
 from tests.kit.cluster import Cluster, die_with_parent, running, until
-from tests.kit.ports import free_ports
+from tests.kit.haproxy import HAPROXY, haproxy
 
 KILLS = 6
 PERIOD_S, DOWN_S = 10.0, 4.0
@@ -52,7 +52,6 @@ def ways(libraries: str, *command: str | Path, needs: Path, modes: str = "sentin
     return [Way(library, mode, command, needs) for library in libraries.split() for mode in modes.split()]
 
 
-HAPROXY = Path("/usr/sbin/haproxy")
 PYTHON = HERE / "apps" / "failover.py"
 GO = INSTALLED / "go-redis"
 PHP = HERE / "php" / "failover.php"
@@ -74,37 +73,14 @@ QUICK = ("redis-py", "ioredis", "node-redis", "go-redis", "rueidis")  # what sta
 pytestmark = pytest.mark.needs("node", INSTALLED / "node/node_modules")
 
 
-PROXY = """
-defaults
-    mode tcp
-    timeout connect 1s
-    timeout client 1h
-    timeout server 1h
-
-listen riverbus
-    bind 127.0.0.1:{port}
-    balance leastconn
-    option redispatch 1
-    default-server check inter 500ms fall 2 rise 1 on-marked-down shutdown-sessions
-"""  # docs/use/redis-clients.md
-
-
 @asynccontextmanager
 async def proxy(path: Path, cluster: Cluster) -> AsyncIterator[str]:
     """HAProxy in front of the nodes. Its address; none if it is not installed."""
     if not installed(WAYS[-1:]):
         yield ""
         return
-    [port] = free_ports(1)
-    servers = [f"    server node{node.id} 127.0.0.1:{node.resp_port}\n" for node in cluster.nodes]
-    config = path / "haproxy.cfg"
-    config.write_text(PROXY.format(port=port) + "".join(servers))
-    process = await asyncio.create_subprocess_exec(HAPROXY, "-db", "-f", config, preexec_fn=die_with_parent)
-    try:
+    async with haproxy(path, cluster.nodes) as port:
         yield f"127.0.0.1:{port}"
-    finally:
-        process.kill()
-        await process.wait()
 
 
 class Client:

@@ -21,7 +21,7 @@ def redis_server(directory, *options, program="redis-server", port=None):
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, preexec_fn=die_with_parent) as server:
         try:
             deadline = time.monotonic() + DEADLINE_S
-            while not _answers(port):
+            while not answers(port):
                 assert time.monotonic() < deadline, f"{program} does not answer"
                 with suppress(subprocess.TimeoutExpired):
                     raise AssertionError(f"{program} ended with code {server.wait(0.01)}")
@@ -30,7 +30,7 @@ def redis_server(directory, *options, program="redis-server", port=None):
             server.kill()
 
 
-def _answers(port):
+def answers(port):
     try:
         with socket.create_connection(("127.0.0.1", port), timeout=1) as client:
             client.sendall(b"PING\r\n")
