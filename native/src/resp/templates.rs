@@ -25,6 +25,7 @@ type Value<'py> = Bound<'py, PyAny>;
 enum Part {
     Option,
     OptionsThrough(&'static str),
+    NewId,
     Flags,
     Key,
     Keys,
@@ -43,7 +44,7 @@ enum Part {
 fn part_of(word: &str) -> PyResult<Part> {
     Ok(match word {
         "_" => Part::Option,
-        "..*" => Part::OptionsThrough("*"),
+        "..*" => Part::NewId,
         "..STREAMS" => Part::OptionsThrough("STREAMS"),
         "flags" => Part::Flags,
         "key" => Part::Key,
@@ -89,7 +90,7 @@ impl Parts {
         self.data.clear();
         let is_key = |key: &&[u8]| key.len() <= limits.key_bytes && !key.starts_with(&limits.reserved_prefix);
         let are_ids = |ids: &[&[u8]]| !ids.is_empty() && ids.iter().all(|id| parse_id(id).is_some());
-        let mut at = 1;
+        let (mut at, mut given_id) = (1, None);
         for &part in layout {
             let rest = &args[at..];
             let count = match part {
@@ -97,6 +98,7 @@ impl Parts {
                 Part::OptionsThrough(last) => {
                     1 + rest.iter().position(|arg| arg.eq_ignore_ascii_case(last.as_bytes()))?
                 }
+                Part::NewId => 1 + (0..rest.len()).find(|&at| is_new_id(rest, at))?,
                 Part::Flags => rest.iter().take_while(|arg| arg.first().is_some_and(u8::is_ascii_alphabetic)).count(),
                 Part::Scored => {
                     self.options[0] = u8::from(rest.len() > 2); // some options allow only one pair
@@ -115,7 +117,13 @@ impl Parts {
             let taken = args[at..].get(..count)?;
             at += count;
             let is_valid = match part {
-                Part::Option | Part::OptionsThrough(_) | Part::Flags => {
+                Part::NewId if taken[count - 1] != b"*" => {
+                    self.options[0] = 1; // the template has one more field of data
+                    self.add_options(&taken[..count - 1], limits)?;
+                    given_id = Some((part, at - 1..at));
+                    continue;
+                }
+                Part::Option | Part::OptionsThrough(_) | Part::NewId | Part::Flags => {
                     self.add_options(taken, limits)?;
                     continue;
                 }
@@ -137,6 +145,7 @@ impl Parts {
             };
             is_valid.then(|| self.data.push((part, at - count..at)))?;
         }
+        self.data.extend(given_id);
         self.add_options(&args[at..], limits)
     }
 
@@ -179,6 +188,7 @@ impl Parts {
         Ok(match part {
             Part::Key | Part::Value | Part::Fields => PyBytes::new(py, self.bytes(args, at)?).into_any(),
             Part::Ids => Bound::new(py, Ids(ids.collect()))?.into_any(),
+            Part::NewId => message_id(py, new_id(taken[0]).unwrap_or_default())?.into_any(),
             Part::Scored => PyTuple::new(py, scored(taken))?.into_any(),
             Part::Offsets => {
                 PyTuple::new(py, ids.map(|id| message_id(py, id)).collect::<PyResult<Vec<_>>>()?)?.into_any()
@@ -190,6 +200,17 @@ impl Parts {
     fn values<'py>(&mut self, py: Python<'py>, args: &[&[u8]]) -> PyResult<Vec<Value<'py>>> {
         (0..self.data.len()).map(|at| self.value(py, args, at)).collect()
     }
+}
+
+/// `ms` or `ms-seq`, above 0-0.
+fn new_id(text: &[u8]) -> Option<(u64, u64)> {
+    let (ms, rest) = number(text)?;
+    if rest.is_empty() { Some((ms, 0)) } else { parse_id(text) }.filter(|id| *id != (0, 0))
+}
+
+/// A number after a word is the value of an option. A wrong guess makes no template: see `Templates::learn`.
+fn is_new_id(args: &[&[u8]], at: usize) -> bool {
+    args[at] == b"*" || ((at == 0 || number(args[at - 1]).is_some()) && new_id(args[at]).is_some())
 }
 
 fn scored<'a>(args: &'a [&[u8]]) -> impl ExactSizeIterator<Item = (Option<f64>, &'a [u8])> {

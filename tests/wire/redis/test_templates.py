@@ -19,6 +19,7 @@ COMMON = [  # each # is data
     "XREAD STREAMS s# t# $ 0", "XREADGROUP GROUP g# c# COUNT 1 STREAMS s# >", "XREADGROUP GROUP g c STREAMS s# #-1",
     "EVALSHA a# 2 k# l# x#", "EVAL a# 0", "MULTI", "PING",
     "ZADD z# # m#", "ZADD z# GT CH -#.5 m# #e3 n#", "ZADD z# INCR # m#", "ZINCRBY z# # m#",
+    "XADD s# #-# f v#", "XADD s# MAXLEN 100 # f# v",
 ]  # fmt: skip
 WORDS = [
     *b"* $ > + ~ 0 1 2 -1 01 1-1 1-* 01-1 1-18446744073709551616 18446744073709551615 g1 c1 s1".split(),
@@ -72,6 +73,9 @@ def test_every_row_with_a_layout_is_parsed_alike():
         ("XREADGROUP GROUP g c GROUP g c STREAMS s >", "XREADGROUP GROUP x y GROUP g c STREAMS s >"),
         ("XREADGROUP NOACK COUNT 1 GROUP COUNT 1 STREAMS s >", "XREADGROUP NOACK COUNT 2 GROUP COUNT 1 STREAMS s >"),
         ("XADD s IDMP * a * f v", "XADD s IDMP * b * f v"),
+        ("XADD s 1 f v", "XADD s 0 f v"),
+        ("XADD s IDMP 1 2 * f v", "XADD s IDMP 1 3 * f v"),
+        ("XADD s 1-* 1 1 v w", "XADD s 1-* 2 1 v w"),
         ("XADD s 1-1 f * g v", "XADD s 1-1 f * h w"),
         (
             "XREADGROUP GROUP g c STREAMS s 1-1",

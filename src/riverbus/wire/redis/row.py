@@ -30,7 +30,7 @@ class CommandRow:
         offsets         the second half, if all are complete ids
         _               one option
         flags           options, as long as they begin with a letter
-        ..*, ..STREAMS  options, up to and including that word
+        ..*, ..STREAMS  options, up to and including that word; an id in place of * is data, and comes last
     """
 
     name: str  # lower case; a subcommand's with its container: "client|list"
