@@ -7,6 +7,7 @@ from riverbus.limits import (
     HELLO_SUBSCRIPTIONS_MAX,
     READ_GROUP_BYTES_MAX,
     SCRIPT_COMMANDS_BYTES_MAX,
+    SCRIPT_WORK_MAX,
     SUBSCRIPTIONS_PER_SESSION_MAX,
     TRANSACTION_BYTES_MAX,
     TRANSACTION_COMMANDS_MAX,
@@ -54,7 +55,7 @@ SCRIPT_CONFLICT = ErrorReply(
     "BUSY other clients changed the script's keys each time that it ran. Nothing was carried out: a retry is safe"
 )
 SCRIPT_TOO_LONG = ErrorReply(
-    f"ERR a script can do as much work as {TRANSACTION_WORK_MAX} small writes. Each key, id and entry that its "
+    f"ERR a script can do as much work as {SCRIPT_WORK_MAX} small writes. Each key, id and entry that its "
     "commands name or read counts"
 )
 SCRIPT_TOO_LARGE = ErrorReply(f"ERR the commands of a script can have {SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together")

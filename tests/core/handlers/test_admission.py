@@ -133,7 +133,7 @@ def test_a_consumer_joins_all_streams_or_none(low_limits):
 
 
 def test_a_script_with_too_much_work_does_nothing():
-    assert_refused_whole(connect("SET a 1"), script, "DEL" + " k" * limits.TRANSACTION_WORK_MAX, "as much work")
+    assert_refused_whole(connect("SET a 1"), script, "DEL" + " k" * limits.SCRIPT_WORK_MAX, "as much work")
 
 
 @each_form

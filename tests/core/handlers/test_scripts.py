@@ -266,13 +266,22 @@ def test_a_script_can_not_wait_for_a_message(node: FakeNode, client: FakeClient)
 
 def test_a_script_has_a_bound_of_work(node: FakeNode, client: FakeClient) -> None:
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
-        some = tuple(b"%d" % number for number in range(limits.TRANSACTION_WORK_MAX // 4))
+        some = tuple(b"%d" % number for number in range(limits.SCRIPT_WORK_MAX // 4))
         for _ in range(5):
             reply = yield Del(some)
         return reply
 
     with_scripts(node, script=script)
-    assert error_text(client.do(call("script", b"k"))).startswith("ERR a script can do as much work as 4096")
+    assert error_text(client.do(call("script", b"k"))).startswith("ERR a script can do as much work as 16384")
+
+
+def test_scripts_with_too_much_work_for_a_batch_run_alone(node: FakeNode, client: FakeClient) -> None:
+    def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
+        yield SetString(b"k", b"v")
+        return (yield Del((b"k",) * limits.TRANSACTION_WORK_MAX))
+
+    with_scripts(node, script=script)
+    assert client.do(call("script", b"k"), call("script", b"k")) == [1, 1]
 
 
 @pytest.mark.parametrize("make", [SetString, publish])
@@ -314,7 +323,7 @@ def test_a_script_succeeds_though_the_replies_of_its_writes_are_too_large_togeth
 def test_commands_without_keys_are_work_too(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("riverbus.limits.TRANSACTION_WORK_MAX", 10)
+    monkeypatch.setattr("riverbus.limits.SCRIPT_WORK_MAX", 10)
 
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         for _ in range(10):
@@ -322,7 +331,7 @@ def test_commands_without_keys_are_work_too(
         return (yield Time())
 
     with_scripts(node, script=script)
-    assert error_text(client.do(call("script"))).startswith("ERR a script can do as much work as 4096")
+    assert error_text(client.do(call("script"))).startswith("ERR a script can do as much work as 16384")
 
 
 def test_a_client_that_leaves_stops_neither_its_script_nor_the_others(node: FakeNode) -> None:

@@ -25,7 +25,14 @@ from typing import cast
 from msgspec import msgpack
 
 from riverbus.core.interpreter import Caller, Script
-from riverbus.limits import SCRIPT_CPU_S, SCRIPT_MEMORY_BYTES, SCRIPT_SILENT_S, SCRIPT_SUSPECT_CPU_S
+from riverbus.limits import (
+    SCRIPT_CALL_CPU_S,
+    SCRIPT_CPU_S,
+    SCRIPT_MEMORY_BYTES,
+    SCRIPT_SILENT_S,
+    SCRIPT_SUSPECT_CPU_S,
+    SCRIPT_WORK_MAX,
+)
 from riverbus.messages import Encoded, ErrorReply, Reply
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import command_in_script, command_to_check
@@ -42,7 +49,7 @@ _SLICE_S = 0.002  # the commands of scripts get so much of one turn
 _WAIT_MS, _WAIT_FOR_MAX = 1, 4  # so few scripts usually answer in less time than another turn would take
 _CONCURRENT_MAX = 256
 
-_Request = tuple[int, bytes, list[bytes]]  # a script's number, and a request as sandbox.lua describes it
+_Request = tuple[int, list[bytes]]  # a script's number, and a request as sandbox.lua describes it
 _decode = msgpack.Decoder(list[_Request]).decode
 
 
@@ -69,7 +76,7 @@ class ScriptProcess(asyncio.SubprocessProtocol):
         self._is_exclusive = False  # the script that started last
         self._received = bytearray()
         self._requests: deque[_Request] = deque()
-        self._outgoing: list[tuple[int, object]] = []
+        self._outgoing: list[tuple[int, object, float]] = []
         self._is_exchange_due = False
         self._unanswered = 0  # messages that were sent: each leads to one request
         self._heard_at = 0.0
@@ -203,8 +210,8 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             self._running[number] = self._queued.popleft()
             inputs = () if script.call is None else (script.call.keys, script.call.arguments)
             cpu_s = SCRIPT_SUSPECT_CPU_S if script.is_suspect else SCRIPT_CPU_S
-            message = script.text, script.digest, script.protocol, script.is_exclusive, inputs, cpu_s
-            self._outgoing.append((number, message))
+            message = script.text, script.digest, script.protocol, script.is_exclusive, inputs
+            self._outgoing.append((number, message, cpu_s))
 
     def _send(self, pipe: asyncio.WriteTransport) -> None:
         if not self._outgoing or pipe.is_closing():
@@ -220,7 +227,8 @@ class ScriptProcess(asyncio.SubprocessProtocol):
     def _serve(self) -> None:
         end = monotonic() + _SLICE_S
         while self._requests:
-            number, kind, words = self._requests.popleft()
+            number, words = self._requests.popleft()
+            kind = words.pop(0)
             script, caller = self._running[number]
             if (encode := self._encoders.get(kind)) is not None:
                 caller.call(command_in_script(words, script.is_read_only), partial(self._answer, number, encode))
@@ -242,6 +250,10 @@ class ScriptProcess(asyncio.SubprocessProtocol):
 
     def _answer(self, number: int, encode: Callable[[Reply], bytes], reply: Reply) -> None:
         if number in self._running:
-            self._outgoing.append((number, encode(reply)))
+            script = self._running[number][0]
+            script.calls += 1
+            is_granted = script.calls <= SCRIPT_WORK_MAX and not script.is_suspect
+            granted_s = SCRIPT_CALL_CPU_S if is_granted else -SCRIPT_CALL_CPU_S  # so that endless commands end soon
+            self._outgoing.append((number, reply if type(reply) is int else encode(reply), granted_s))
             if not self._is_exchange_due:
                 self._want_exchange()

@@ -225,6 +225,7 @@ function read(data, at)
   mark, at = take(data, at, 1)
   mark = byte(mark)
   if mark < 0x80 or mark >= 0xE0 then return mark < 0x80 and mark or mark - 256, at end
+  if mark >= 0xA0 and mark < 0xC0 then return take(data, at, mark - 0xA0) end -- the most common: a short text
   if mark == 0xC0 then return nil, at end
   if mark == 0xC2 or mark == 0xC3 then return mark == 0xC3, at end
   if NUMBERS[mark] then

@@ -2,7 +2,7 @@
 -- and the libraries of cjson.lua and libraries.lua. A script reaches none of them: it has copies of harmless functions.
 --
 -- This returns `start` and `continue`. Each runs one script up to its next request, which is one of:
---   "c" or "C", arguments   a command, to be answered in RESP2 or RESP3
+--   "c" or "C", arguments   a command, to be answered in RESP2 or RESP3, or with a number
 --   "a", arguments          may the user run this command?
 --   "d", RESP               the script has ended with this reply
 --   "x"                     the script must run again, exclusively
@@ -23,8 +23,12 @@ local job -- the state of the running script: see `start`
 
 -- --- RESP ------------------------------------------------------------------------------------------------------------
 
+-- Lua formats every number as a float, which takes longer than all else in a short reply.
+local DIGITS = {}
+for number = 0, 1023 do DIGITS[number] = tostring(number) end
+
 local function bulk(text)
-  return "$" .. #text .. "\r\n" .. text .. "\r\n"
+  return "$" .. (DIGITS[#text] or #text) .. "\r\n" .. text .. "\r\n"
 end
 
 local function one_line(text)
@@ -88,7 +92,7 @@ function read(data, at)
 end
 
 local function number_text(number)
-  if number % 1 == 0 and number > 0 and number < 2 ^ 31 then return format("%d", number) end
+  if number % 1 == 0 and number > 0 and number < 2 ^ 31 then return DIGITS[number] or format("%d", number) end
   if number == floor(number) and number > -1e17 and number < 1e17 then return format("%.0f", number) end
   for digits = 15, 16 do
     local text = format("%." .. digits .. "g", number)
@@ -144,7 +148,7 @@ local function write_table(value, parts)
   else
     local count = 0
     while value[count + 1] ~= nil do count = count + 1 end
-    parts[#parts + 1] = "*" .. count .. "\r\n"
+    parts[#parts + 1] = "*" .. (DIGITS[count] or count) .. "\r\n"
     for index = 1, count do write(value[index], parts) end
   end
 end
@@ -155,7 +159,7 @@ function write(value, parts)
     parts[#parts + 1] = bulk(value)
   elseif kind == "number" then
     local whole = value < 0 and ceil(value) or floor(value)
-    parts[#parts + 1] = ":" .. (whole == whole and format("%d", whole) or "0") .. "\r\n"
+    parts[#parts + 1] = ":" .. (DIGITS[whole] or whole == whole and format("%d", whole) or "0") .. "\r\n"
   elseif kind == "table" then
     write_table(value, parts)
   elseif kind == "boolean" and job.protocol == 3 then
@@ -169,33 +173,35 @@ end
 
 -- --- redis -----------------------------------------------------------------------------------------------------------
 
-local function ask(kind, ...)
-  local count = select("#", ...)
-  if count == 0 then return { err = "ERR Please specify at least one argument for this redis lib call" } end
-  local arguments = { ... }
-  for index = 1, count do
-    local argument = arguments[index]
-    if type(argument) == "number" then
-      arguments[index] = number_text(argument)
-    elseif type(argument) ~= "string" then
-      return { err = "ERR Lua redis lib command arguments must be strings or integers" }
+-- Returns a function that sends its arguments to the node. It has no helpers, as each would copy the arguments again.
+local function requester(raises, kind)
+  return function(...)
+    local count, arguments, reply = select("#", ...), { ... }, nil
+    if count == 0 then reply = "-ERR Please specify at least one argument for this redis lib call\r\n" end
+    for index = 1, count do
+      local given = type(arguments[index])
+      if given == "number" then
+        arguments[index] = number_text(arguments[index])
+      elseif given ~= "string" then
+        reply = "-ERR Lua redis lib command arguments must be strings or integers\r\n"
+      end
     end
+    reply = reply or (job.thread and yield or exchange)(kind or job.protocol == 3 and "C" or "c", unpack(arguments))
+    if type(reply) == "number" then return reply end
+    reply = read(reply, 1)
+    if raises and type(reply) == "table" and reply.err then error(reply, 0) end
+    return reply
   end
-  return (read((job.thread and yield or exchange)(kind, unpack(arguments)), 1))
 end
 
 local redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
 redis.REPL_NONE, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_AOF, redis.REPL_ALL = 0, 2, 2, 1, 3
 redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.2.0", 0x00070200
 
-local function raised(reply)
-  if type(reply) == "table" and reply.err then error(reply, 0) end
-  return reply
-end
+redis.call, redis.pcall = requester(true), requester(false)
 
-function redis.pcall(...) return ask(job.protocol == 3 and "C" or "c", ...) end
-function redis.call(...) return raised(redis.pcall(...)) end
-function redis.acl_check_cmd(...) return raised(ask("a", ...)) == 1 end
+local check_rights = requester(true, "a")
+function redis.acl_check_cmd(...) return check_rights(...) == 1 end
 
 function redis.sha1hex(...)
   local text = select("#", ...) == 1 and tostring((...))

@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Callable
 from hashlib import sha1
+from itertools import starmap
 from math import copysign, inf, isfinite
 from pathlib import Path
 from struct import Struct, pack, unpack
@@ -23,7 +24,8 @@ from msgspec import msgpack
 
 SIZE = Struct(">I")  # before each frame, which is a msgpack array of messages
 FLUSH_S = 0.01  # a request waits so long at most for slow scripts after it
-STEP_S = 20e-6  # a script is charged this for each exchange, so that endless commands end soon
+TIMER_SLACK_S = 0.01  # the timer may be so late, and then need not be set for each step
+ENDS = {b"d", b"x"}  # the last request of a script
 BITS = 32  # the size of a number in the library `bit`
 BITWISE: dict[bytes, Callable[[int, int], int]] = {
     b"band": lambda left, right: left & right,
@@ -87,7 +89,7 @@ def receive() -> Any:
 
 
 class Sandbox:
-    """A message from the node has a script's number, and either the script or the reply to its last request."""
+    """A message from the node has a script's number, the script or the reply to its request, and more CPU time."""
 
     def __init__(self, memory_bytes: int) -> None:
         lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
@@ -98,30 +100,36 @@ class Sandbox:
         self._start, self._continue = program(self._exchange, sha1hex, rand48, new_cjson, *libraries)
         self._table = lua.table
         self._left_s: dict[int, float] = {}  # processor time, by suspended script
-        self._number = 0  # of the running script
+        self._number = 0  # of the script that started last
         self._deadline = inf
 
     def serve(self, messages: list[Any]) -> None:
         requests: list[Any] = []
         flushed = now = process_time()
-        for self._number, message in messages:
+        alarm = inf
+        for number, message, granted_s in messages:
             if now - flushed > FLUSH_S:
                 send(requests)
                 requests, flushed = [], now
-            left_s = self._left_s.pop(self._number) if isinstance(message, bytes) else message.pop()
-            self._deadline = now + left_s - STEP_S
-            signal.setitimer(signal.ITIMER_PROF, left_s)
-            if isinstance(message, bytes):
-                kind, *words = self._continue(self._number, message)
+            self._deadline = now + self._left_s.pop(number, 0.0) + granted_s
+            if not 0 <= alarm - self._deadline <= TIMER_SLACK_S:
+                alarm = self._set_timer(now)
+            if type(message) is list:
+                self._number, inputs = number, message.pop()
+                request = self._start(number, *message, *starmap(self._table, inputs))
             else:
-                *script, inputs = message
-                kind, *words = self._start(self._number, *script, *[self._table(*each) for each in inputs])
+                request = self._continue(number, message)
             now = self._checked_time()
-            if kind not in b"dx":
-                self._left_s[self._number] = self._deadline - now
-            requests.append((self._number, kind, words))
+            if request[0] not in ENDS:
+                self._left_s[number] = self._deadline - now
+            requests.append((number, request))
         signal.setitimer(signal.ITIMER_PROF, 0)
         send(requests)
+
+    def _set_timer(self, now: float) -> float:
+        alarm = self._deadline + TIMER_SLACK_S / 2
+        signal.setitimer(signal.ITIMER_PROF, alarm - now)
+        return alarm
 
     def _checked_time(self) -> float:
         """The timer is coarse: a script that computes only briefly between its commands may escape it."""
@@ -129,12 +137,13 @@ class Sandbox:
             signal.raise_signal(signal.SIGPROF)
         return now
 
-    def _exchange(self, kind: bytes, *words: bytes) -> bytes:
+    def _exchange(self, *request: bytes) -> object:
         """The request of a script that runs exclusively."""
-        self._checked_time()
-        send([(self._number, kind, words)])
-        [(_, reply)] = receive()
-        return cast(bytes, reply)
+        send([(self._number, request)])
+        [(_, reply, granted_s)] = receive()
+        self._deadline += granted_s
+        self._set_timer(self._checked_time())
+        return reply
 
 
 def main(memory_bytes: int) -> None:

@@ -151,7 +151,7 @@ class Attempt:
         if self.at and FACTS[type(command)].order is not Order.FREE:
             self._batch.expel(self)  # KEYS and the like would miss the writes of the scripts before it
         self._batch.load.work += 1
-        if self._batch.load.work > limits.TRANSACTION_WORK_MAX:
+        if self._batch.load.work > self._batch.load.work_max:
             answer(self._refuse(refusals.SCRIPT_TOO_LONG))
         else:
             self.job.line.ask(command, answer)
@@ -200,8 +200,11 @@ class Attempt:
             backend.await_read_index(shards - batch.fresh, partial(self._on_read_index, shards, command, answer))
 
     def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
-        is_plain = commands.is_plain(command)
-        command = with_node_size(self._session, command) if is_plain else prepared_for_log(self._session, command, 1)
+        is_plain, is_on_stream = commands.is_plain(command), type(command) in ON_STREAMS
+        if not is_plain:
+            command = prepared_for_log(self._session, command, 1)
+        elif is_on_stream:
+            command = with_node_size(self._session, command)
         if (refusal := self._count(command)) is not None:
             return refusal
         outcome = self._batch.rehearsal.execute(command, names)
@@ -211,11 +214,12 @@ class Attempt:
             return reply if is_small else self._refuse(refusals.REPLY_TOO_LARGE)
         if isinstance(reply, ErrorReply):
             return self._refuse(reply) if reply in LIMIT_ERRORS else reply
-        effect = Effect(command, command, names, is_plain, outcome, type(command) in ON_STREAMS)
+        effect = Effect(command, command, names, is_plain, outcome, is_on_stream)
         if type(command) is XAdd and type(outcome) is bytes and command.key not in self.published:
-            id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
-            effect.command = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))
-        elif effect.is_on_stream and not self.published.isdisjoint(self.used):
+            if command.id is None or command.is_seq_auto:
+                id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
+                effect.command = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))
+        elif is_on_stream and not self.published.isdisjoint(self.used):
             effect.is_uncertain = True
             self._batch.rehearsal.order_sensitive.update(names)
         self.effects.append(effect)

@@ -77,6 +77,8 @@ class ScriptBatch:
         self.jobs = jobs
         self._session = jobs[0].session
         self.load = new_estimate(self._session)
+        if len(jobs) == 1:
+            self.load.work_max = limits.SCRIPT_WORK_MAX
         self.size = 0
         self.fresh = set(jobs[0].shards)
         self._attempts: list[Attempt] = []

@@ -86,22 +86,23 @@ class Estimate:
         self.is_cautious = is_cautious
         self.unit_bytes = limits.COPIED_BYTES_OF_WRITE * (1 if is_cautious else 2)  # a transaction may copy 32 MiB
         self.work = 0
+        self.work_max = limits.TRANSACTION_WORK_MAX
         self.stored_work = 0  # the part of `work` that is due to stored data
         self.ahead: list[Command] = []  # earlier commands; their growth is noted only when somebody asks
         self.forecasts: defaultdict[bytes, Forecast] = defaultdict(Forecast)
 
     def add(self, commands: Iterable[Command]) -> bool:
-        """False if the work is more than a transaction may have. From then on, stored data is not looked at."""
+        """False if the work is above `work_max`. From then on, stored data is not looked at."""
         for command in commands:
             facts, weigh = FACTS[type(command)], WORK.get(type(command))
             self.work += 1 if facts.work is None else facts.work(command)
-            if weigh is not None and self.work <= limits.TRANSACTION_WORK_MAX:
+            if weigh is not None and self.work <= self.work_max:
                 work = weigh(self, command)
                 self.work += work
                 self.stored_work += work
             if type(command) is not Transaction:  # whose commands were added one by one
                 self.ahead.append(command)
-        return self.work <= limits.TRANSACTION_WORK_MAX
+        return self.work <= self.work_max
 
     def expect(self, name: bytes) -> Expected:
         ahead, self.ahead = self.ahead, []

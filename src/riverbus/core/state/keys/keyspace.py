@@ -137,7 +137,7 @@ class Keyspace:
 
     def see(self, name: bytes, now_ms: int) -> Key | None:
         """The key for a read, which changes nothing."""
-        key = self.find(name)
+        key = self.partitions[crc32(name) % PARTITIONS].get(name)
         return None if key is None or NO_EXPIRY < key.expire_ms <= now_ms else key
 
     def take(self, name: bytes) -> Key | None:
