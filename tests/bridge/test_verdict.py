@@ -1,11 +1,13 @@
 """The bridge says that Redis can go only when it has asked every server, and each has answered."""
 
+import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
 import redis.asyncio as redis
 
-from riverbus.bridge.redis_servers import cluster_nodes
+from riverbus.bridge.collections import CollectionUse
+from riverbus.bridge.redis_servers import Survey, cluster_nodes
 from riverbus.bridge.verdict import Results
 from riverbus.client.address import parse_url
 from tests.kit.cluster import running, until
@@ -155,3 +157,52 @@ def test_time_in_which_redis_was_not_heard_is_not_quiet_time():
 def test_cluster_nodes_are_found_by_hostname_or_address():
     text = "a :1@2 myself,master -\nb ::1:7001@2 slave a\nc 10.0.0.3:7002@2,c.example,shard-id=x master,fail -\n"
     assert cluster_nodes(text) == [("::1", 7001), ("c.example", 7002)]
+
+
+@needs_redis
+async def test_redis_stays_while_scripts_or_blocked_clients_of_any_database_use_collections(there):
+    async with bridge_to(there, there.redis_port) as bridge, redis.Redis(port=there.redis_port, db=3) as client:
+
+        async def check_named(command):
+            def is_named():
+                report = bridge.report()
+                return command in report["at_redis"]["collection_commands"] and not report["redis_can_go"]
+
+            await until(is_named, f"{command} is named")
+
+        await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
+        await client.eval("redis.call('HSET', 'h', 'f', 1)", 0)
+        await check_named("HSET")
+        blocked = asyncio.create_task(client.blpop("jobs"))
+        for _ in range(3):
+            await next_report(bridge)
+        await check_named("BLPOP")
+        await client.rpush("jobs", "x")
+        await blocked
+        await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
+
+
+@needs_redis
+async def test_the_commands_on_collections_are_those_that_redis_says(there):
+    names = [name.decode() for name in await there.old.command_list()]
+    kinds = ("hash", "set", "sortedset", "list", "geo")
+    expected = {name.upper() for kind in kinds for name in await there.old.acl_cat(kind)}
+    assert set(CollectionUse(1).take(Survey(calls={"a": dict.fromkeys(names, 1)}), 0)) == expected
+
+
+def test_each_server_has_its_own_counts_and_a_reset_hides_no_use():
+    use = CollectionUse(5)
+    assert use.take(Survey(calls={"a": {"sadd": 1}, "b": {"sadd": 2}}), 0) == ["SADD"]
+    assert use.take(Survey(calls={"a": {"sadd": 1, "get": 7}, "b": {"sadd": 2}}), 10) == []
+    assert use.take(Survey(calls={"a": {"sadd": 1}, "b": {}}), 20) == ["SADD"]
+
+
+@needs_redis
+async def test_a_name_with_xadd_and_publish_is_reported_until_it_has_the_rule(there):
+    async with bridge_to(there, there.redis_port) as bridge:
+        await there.old.xadd("both", {"a": 1})
+        await there.old.publish("both", "x")
+        await there.old.publish("channel", "x")
+        await until(lambda: bridge.report()["stream_and_channel"] == ["both"], "it is named")
+        await there.new.execute_command("BUS.RULE SET b* STREAMS apart")
+        await until(lambda: not bridge.report()["stream_and_channel"], "the rule is seen")

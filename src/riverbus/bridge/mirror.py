@@ -17,9 +17,10 @@ from typing import Any, NamedTuple
 from riverbus.bridge.lock import RENEW_S, STALE_S, Lock
 from riverbus.bridge.redis_clients import BRIDGES, RedisClients, bridges, count_listened
 from riverbus.bridge.redis_servers import RedisServers
+from riverbus.bridge.shared_names import SharedNames
 from riverbus.bridge.sides import RedisSide, RiverbusSide
 from riverbus.bridge.streams import REDIS, Streams
-from riverbus.bridge.verdict import Direction, Results
+from riverbus.bridge.verdict import Direction, Results, name_as_text
 from riverbus.client.address import Address
 from riverbus.client.bus import Bus
 from riverbus.client.commander import ONCE_S_MAX, Backoff
@@ -87,6 +88,7 @@ class Mirror:
         self._streaming: asyncio.Task[None] | None = None  # while this bridge publishes
         self._servers = RedisServers(redis)
         self._clients = RedisClients(plan.quiet_s)
+        self._shared = SharedNames(self._bus)
         self.started = asyncio.Event()  # it has published, or waits for another bridge
         self._change = asyncio.Event()
         self._is_stopping = False
@@ -100,6 +102,7 @@ class Mirror:
         if self._is_of_server(channel, payload, self.riverbus.direction):
             return
         now = monotonic()
+        self._shared.on_message(channel)
         echo = self.redis.direction.echoes.recognise(channel, payload, self._is_publishing)
         if echo is not None:
             self.redis.direction.on_echo(echo, now)
@@ -279,6 +282,7 @@ class Mirror:
         if streams is not None:
             self.results.news_at = max(self.results.news_at, streams.news_at)
         report = self.results.report(monotonic(), self._problems())
+        report["stream_and_channel"] = list(map(name_as_text, self._shared.found))
         if streams is not None:
             report["streams"] = streams.report()
             report["is_clean"] = report["is_clean"] and not streams.refused
@@ -309,6 +313,8 @@ class Mirror:
                 if not survey.clients:
                     found = found._replace(listened=await count_listened(connection, self._plan.channels))
                 self.results.still_at_redis = found
+                if self._streams is not None or any("xadd" in calls for calls in survey.calls.values()):
+                    await self._shared.look(connection, self._streams or ())
             await asyncio.sleep(max(period_s, min(3600.0, cost_s * CLIENTS_COST)))
 
     # --- the end ------------------------------------------------------------------------------------------------------

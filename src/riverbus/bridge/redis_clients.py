@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.bridge.collections import CollectionUse
 from riverbus.bridge.redis_servers import Fields, NotKnown, Survey, client_list
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.nouns import ConnectionLost
@@ -33,16 +34,18 @@ class StillAtRedis(NamedTuple):
     others: int = 0  # clients that do something else, such as reading keys
     problem: str = ""  # why not all clients are known
     listened: int = 0  # if the clients are not known: at least so many channels and patterns have subscribers
+    collection_commands: tuple[str, ...] = ()  # in use on hashes, sets, sorted sets or lists
 
     @property
     def is_nobody(self) -> bool:
-        return not (self.subscribers or self.publishers or self.problem)
+        return not (self.subscribers or self.publishers or self.problem or self.collection_commands)
 
 
 class RedisClients:
     def __init__(self, quiet_s: float) -> None:
         self._quiet_s = quiet_s
         self._published_at: dict[tuple[str, str], float] = {}  # by server and client id
+        self._collections = CollectionUse(quiet_s)
 
     def take(self, survey: Survey, now: float) -> StillAtRedis:
         subscribers, publishers = [], []
@@ -63,7 +66,9 @@ class RedisClients:
             elif not is_listening:
                 others += 1
         self._published_at = published_at
-        return StillAtRedis(subscribers, publishers, others, "; ".join(sorted(survey.problems)[:PROBLEMS_SHOWN_MAX]))
+        problem = "; ".join(sorted(survey.problems)[:PROBLEMS_SHOWN_MAX])
+        in_use = tuple(self._collections.take(survey, now))
+        return StillAtRedis(subscribers, publishers, others, problem, collection_commands=in_use)
 
 
 async def bridges(connection: Connection) -> set[str]:

@@ -18,6 +18,7 @@ from riverbus.messages import BusError
 
 ASKED_AT_ONCE = 16
 _REPLICA = re.compile(r"^slave\d+:ip=([^,]*),port=(\d+)", re.MULTILINE)
+_CALLS = re.compile(r"^cmdstat_([^:]+):calls=(\d+)", re.MULTILINE)
 _WRONG_ADDRESS = "a replica is not at the address that it announces: set replica-announce-ip and replica-announce-port"
 
 Host = tuple[str, int]
@@ -36,6 +37,7 @@ class Survey:
     """It is complete if there are no `problems`."""
 
     clients: dict[str, list[Fields]] = field(default_factory=dict)  # by server
+    calls: dict[str, dict[str, int]] = field(default_factory=dict)  # by server and command, since its start
     problems: list[str] = field(default_factory=list)
     cost_s: float = 0.0  # of the slowest CLIENT LIST
 
@@ -88,10 +90,15 @@ class RedisServers:
                 connection.close("its clients are listed")
 
     async def _ask(self, connection: Connection, found: Survey) -> set[Host]:
-        """Adds a server's clients to `found`. Returns its replicas, unless CLUSTER NODES lists them."""
+        """Adds a server's clients and calls to `found`. Returns its replicas, unless CLUSTER NODES lists them."""
         begun_at = monotonic()
         clients = found.clients[connection.node] = await client_list(connection)
         found.cost_s = max(found.cost_s, monotonic() - begun_at)
+        try:
+            counts = _CALLS.findall(await _text(connection, "INFO commandstats"))
+            found.calls[connection.node] = {name: int(count) for name, count in counts}
+        except NotKnown as error:  # the clients of the other servers are still worth listing
+            found.on_failure(connection.node, error)
         links = sum("S" in client.get("flags", "") for client in clients)
         if self._is_cluster or not links:
             return set()

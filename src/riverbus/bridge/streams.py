@@ -113,6 +113,9 @@ class Streams:
             for connection in opened:
                 connection.close("the streams are begun anew")
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._streams
+
     def report(self) -> dict[str, Any]:
         return {
             "to_redis": self.mirrored[REDIS],

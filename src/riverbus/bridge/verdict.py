@@ -117,6 +117,7 @@ class Results:
                 "publishers": [each._asdict() for each in found.publishers[:CLIENTS_SHOWN_MAX]],
                 "publisher_count": len(found.publishers),
                 "other_count": found.others,
+                "collection_commands": list(found.collection_commands),
                 "listened_to": found.listened,
                 "problem": found.problem,
                 "quiet_s": round(quiet_s, 1),

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 REDIS_PORT = 6379
 OPEN = "the bridge is open: clients can move, one by one, in any order"
+NOT_MOVED = "the bridge does not move hashes, sets, sorted sets, lists or strings"
 CLIENTS_SHOWN = 5
 CHANNELS_SHOWN = 20
 
@@ -177,7 +178,9 @@ def _way(title: str, way: dict[str, Any]) -> str:
 
 
 def _remarks(report: dict[str, Any]) -> list[str]:
-    found = list(report["problems"])
+    found = [*report["problems"], NOT_MOVED]
+    for name in map(output.printable_name, report.get("stream_and_channel", ())):
+        found.append(f'{name} gets both XADD and PUBLISH: set streams = "apart" at Riverbus, or they share one log')
     for title, key in (("Riverbus", "to_riverbus"), ("Redis", "to_redis")):
         way = report[key]
         for each in way["differences"][:CHANNELS_SHOWN]:
@@ -215,6 +218,8 @@ def _remaining(report: dict[str, Any]) -> list[str]:
         if count := there[f"{kind}_count"]:
             more = f" and {count - len(clients):,} more" if count > len(clients) else ""
             found.append(f"{count:,} {kind}{'s' * (count > 1)} still at Redis: {', '.join(clients)}{more}")
+    if commands := there["collection_commands"]:
+        found.append(f"hashes, sets, sorted sets or lists may still be in use at Redis: {', '.join(commands)}")
     if report["redis_can_go"]:
         quiet = format_duration(round(there["quiet_wanted_s"] * 1000))
         others = there["other_count"]
