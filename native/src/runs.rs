@@ -87,6 +87,8 @@ impl Run {
 
 pub struct Appended {
     pub run: Run,
+    /// For XADD, the name of the log that has the ids. It is not the run's name if the stream is apart.
+    pub log: Option<Py<PyBytes>>,
     pub first: Id,
     /// The index in its batch of the operation that appended it.
     pub operation: usize,
@@ -105,6 +107,7 @@ impl Runs {
         Runs(
             all.map(|((run, first), operation)| Appended {
                 run: run.clone_ref(py),
+                log: None,
                 first: *first,
                 operation,
                 is_hashed: true,
@@ -120,7 +123,8 @@ impl Runs {
     fn between(&self, py: Python<'_>, start: usize, stop: usize) -> Runs {
         let rest = &self.0[self.0.partition_point(|each| each.operation < start)..];
         let some = rest.iter().take_while(|each| each.operation < stop);
-        Runs(some.map(|each| Appended { run: each.run.clone_ref(py), ..*each }).collect())
+        let log_of = |each: &Appended| each.log.as_ref().map(|log| log.clone_ref(py));
+        Runs(some.map(|each| Appended { run: each.run.clone_ref(py), log: log_of(each), ..*each }).collect())
     }
 
     #[pyo3(signature = (table = None))]
@@ -159,8 +163,8 @@ impl Runs {
 
     fn records<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let mut records = Vec::with_capacity(RECORD_BYTES * self.0.len());
-        for Appended { run, first: (ms, seq), .. } in &self.0 {
-            records.extend((run.channel.bind(py).hash()? as i64).to_le_bytes());
+        for Appended { run, log, first: (ms, seq), .. } in &self.0 {
+            records.extend((log.as_ref().unwrap_or(&run.channel).bind(py).hash()? as i64).to_le_bytes());
             records.extend(ms.to_le_bytes());
             records.extend(seq.to_le_bytes());
             records.extend(run.count.to_le_bytes());

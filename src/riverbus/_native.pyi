@@ -381,7 +381,7 @@ class Cut:
         """Returns False: there is no room."""
 
 _Id: TypeAlias = tuple[int, int]
-_Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], MessageId | ErrorReply]
+_Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], tuple[Channel, MessageId] | ErrorReply]
 
 class ChannelStore:
     """The base of `Store`. Its methods keep the counters exact."""
@@ -389,7 +389,7 @@ class ChannelStore:
     def get(self, name: bytes) -> Channel | None: ...
     def append(self, run: Run, time_ms: int, opener: _Open, space: Keyspace, /) -> MessageId | ErrorReply:
         """Assigns ids, appends and trims. First calls `opener` for a stream, or a channel that needs `Store.open`."""
-    def append_entry(self, channel: Channel, body: bytes, time_ms: int, floor: tuple[int, int]) -> bytes:
+    def append_entry(self, key: bytes, channel: Channel, body: bytes, time_ms: int, floor: tuple[int, int]) -> bytes:
         """Appends to a stream. Returns the id: the lowest from `time_ms` on that is above the last one and `floor`."""
     def is_ready(self, channel: Channel, key_epoch: int, floor: tuple[int, int], count: int) -> bool:
         """True if the stream has entries and `count` more ids, and no snapshot needs a copy of it or its key."""

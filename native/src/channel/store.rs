@@ -128,15 +128,16 @@ impl ChannelStore {
 
     fn append_entry<'py>(
         &mut self,
+        key: Py<PyBytes>,
         channel: &mut Channel,
         body: Bound<'py, PyBytes>,
         time_ms: u64,
         floor: Id,
     ) -> PyResult<Bound<'py, PyBytes>> {
         let py = body.py();
-        let run = Run::of_one(channel.name.clone_ref(py), KIND_XADD, body)?;
+        let run = Run::of_one(key, KIND_XADD, body)?;
         let first = self.push(py, channel, &run, time_ms, floor)?;
-        self.record(run, first, false);
+        self.record(py, channel, run, first, false);
         Ok(id_text(py, first))
     }
 
@@ -201,13 +202,13 @@ impl ChannelStore {
             drop(this);
             let known = channel.into_pyobject(py)?;
             let answer = open.call1((space, name, &known, run.kind, run.count, run.body_bytes))?;
-            let Ok(id) = answer.extract() else { return Ok(Err(answer)) };
+            let Ok((opened, id)) = answer.extract::<(Bound<'py, Channel>, Id)>() else { return Ok(Err(answer)) };
             (this, floor) = (store.borrow_mut(), id);
-            channel = known.cast_into().map(Some).or_else(|_| this.get(name))?.map(|it| it.borrow_mut());
+            channel = Some(opened.borrow_mut());
         }
         let mut channel = channel.ok_or_else(|| PyLookupError::new_err("the channel was not opened"))?;
         let first = this.push(py, &mut channel, run, time_ms, floor)?;
-        this.record(run.clone_ref(py), first, true);
+        this.record(py, &channel, run.clone_ref(py), first, true);
         Ok(Ok(first))
     }
 
@@ -253,8 +254,9 @@ impl ChannelStore {
         Ok(first)
     }
 
-    fn record(&mut self, run: Run, first: Id, is_hashed: bool) {
-        self.appended.push(Appended { run, first, operation: self.operation, is_hashed });
+    fn record(&mut self, py: Python<'_>, channel: &Channel, run: Run, first: Id, is_hashed: bool) {
+        let log = (run.kind == KIND_XADD).then(|| channel.name.clone_ref(py));
+        self.appended.push(Appended { run, log, first, operation: self.operation, is_hashed });
     }
 
     /// Counts what `drop` takes from the channel. Returns the number of messages.

@@ -19,7 +19,8 @@ from riverbus.messages import XADD
 
 OTHERS = b"__riverbus__:db"  # the names of all keys but those of database 0 begin with this
 _PREFIXES = [b"", *(OTHERS + b"%02d:" % number for number in range(1, DATABASES))]
-_NUMBERS = {prefix: number for number, prefix in enumerate(_PREFIXES) if number}
+APART_PREFIX = OTHERS + b"00:"  # no key has it, only the log of a stream that is apart (core/state/streams/apart.py)
+_NUMBERS = {prefix or APART_PREFIX: number for number, prefix in enumerate(_PREFIXES)}
 assert set(map(len, _NUMBERS)) == {STORED_PREFIX_BYTES}
 
 CommandT = TypeVar("CommandT", bound=Command)
@@ -27,8 +28,8 @@ CommandT = TypeVar("CommandT", bound=Command)
 
 def split_name(name: bytes) -> tuple[int, bytes]:
     """The database of a stored name, and the key as clients know it."""
-    number = _NUMBERS.get(name[:STORED_PREFIX_BYTES], 0)
-    return number, name[STORED_PREFIX_BYTES:] if number else name
+    number = _NUMBERS.get(name[:STORED_PREFIX_BYTES])
+    return (0, name) if number is None else (number, name[STORED_PREFIX_BYTES:])
 
 
 def plain_name(name: bytes) -> bytes:

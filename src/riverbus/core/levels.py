@@ -34,6 +34,7 @@ COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
 STREAMS_OF_8_8 = 8  # from this level on, lag, ENTRIESREAD, trims with ACKED and a repeated XNACK follow Redis 8.8
 LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
 CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber counts
+STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channel of its name apart
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

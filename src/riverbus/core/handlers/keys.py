@@ -92,7 +92,7 @@ def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
 
 def xclaim(session: Session, command: XClaim) -> Reply:
     """It can't leave entries for a next call, so it is refused if they are too large. Very many count by average."""
-    channel, count = machine_of(session.registry, command.key).channel(command.key), len(command.ids)
+    channel, count = machine_of(session.registry, command.key).keyspace.store.log_of(command.key), len(command.ids)
     if not command.just_id and channel is not None and channel.length:
         session.registry.queue.spend(LOOKUP_US * min(count, WRITE_ITEMS_MAX))
         size = channel.retained_bytes // channel.length * min(count, channel.length)

@@ -64,7 +64,7 @@ def _chunks(view: View, first: MessageId, last: MessageId, limit: int, reverse: 
 
 def _history(session: Session, name: bytes) -> View | ErrorReply | None:
     """The messages of a name; None if it has none, and an error if its key has another type."""
-    view = machine_of(session.registry, name).view(name)
+    view = machine_of(session.registry, name).stream_view(name)
     if view is not None and view.channel.is_explicit and view.cut_ms < 0:  # only a flushed stream has a cut
         return view
     if query(session, name, Type(name)) != NO_KEY:
@@ -117,13 +117,14 @@ def starts_of(session: Session, command: XRead) -> tuple[MessageId, ...]:
 
 def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> MessageId:
     machine = machine_of(session.registry, name)
+    log = machine.log_name(name)
     if after is None:
         # A stream that is made anew may get any ids, even lower ones than it had before.
-        return machine.last_id(name) if machine.is_stream(name) or machine.length(name) else ID_MIN
+        return machine.last_id(log) if machine.is_stream(name) or machine.length(log) else ID_MIN
     if not isinstance(after, str):
         return after
-    newest = machine.range(name, ID_MIN, ID_MAX, 1, True)
-    return newest[0].id.previous() if newest else machine.last_id(name)
+    newest = machine.range(log, ID_MIN, ID_MAX, 1, True)
+    return newest[0].id.previous() if newest else machine.last_id(log)
 
 
 def _read(session: Session, command: XRead, starts: tuple[MessageId, ...], is_woken: bool = False) -> Reply:

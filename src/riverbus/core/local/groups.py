@@ -80,7 +80,7 @@ class Groups:
     def _groups_of(self, shard: int, name: bytes) -> Iterator[GroupTold]:
         machine, now_ms = self._local.machines[shard], self._backend.time_ms(shard)
         heads = machine.query(XInfoGroups(name), now_ms)
-        channel = machine.channel(name)
+        channel = machine.keyspace.store.log_of(name)
         if not isinstance(heads, list) or channel is None or not isinstance(stream := channel.stream, StreamKey):
             return  # it was deleted since
         database, shown = split_name(name)

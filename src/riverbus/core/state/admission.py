@@ -131,7 +131,7 @@ def _count_flush(space: Keyspace, overlay: Overlay, command: AnyCommand, unflush
         unflushed.remove(command.database)
         for key in space.of(command.database, (key for part in space.partitions for key in part.values())):
             if key.name not in overlay.store.sources:
-                channel = space.store.get(key.name) if isinstance(key, StreamKey) else None
+                channel = space.store.get(key.log_name) if isinstance(key, StreamKey) else None
                 overlay.store.explicit_bytes -= key.memory + (0 if channel is None else channel.memory())
 
 

@@ -38,8 +38,9 @@ from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
+from riverbus.core.state.streams.apart import is_of_xadd
 from riverbus.core.state.streams.append import open_channel
-from riverbus.messages import XADD, Message, MessageId, Reply
+from riverbus.messages import Message, MessageId, Reply
 
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
@@ -155,21 +156,27 @@ class StateMachine:
         return isinstance(self.keyspace.see(name, self.time_ms), StreamKey)
 
     def is_xadd_stream(self, name: bytes) -> bool:
-        """True for a stream, unless it is a channel that a consumer group shares."""
+        """Would a publish write into a stream that XADD has made?"""
         key = self.keyspace.see(name, self.time_ms)
         if not isinstance(key, StreamKey) or (channel := self._store.get(name)) is None:
             return False
-        if key.is_channel is not None:
-            return not key.is_channel
-        oldest = next(history.pieces_from(channel, 0, 0), None)
-        return bool(channel.added and not key.groups) if oldest is None else oldest.kind == XADD
+        return channel.is_explicit and is_of_xadd(key, channel) and not self._store.keeps_apart(name)
+
+    def log_name(self, name: bytes) -> bytes:
+        """The name under which the methods for history find what stream commands see."""
+        return self._store.log_name(name)
+
+    def shown_log(self, name: bytes) -> bytes:
+        """Which log tools show under a name: the channel's, unless only a stream that is apart has messages."""
+        log_name = self._store.log_name(name)
+        return log_name if log_name != name and self.length(log_name) and not self.length(name) else name
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""
         key = self.keyspace.see(name, max(now_ms, self.time_ms))
         if key is None:
             return None
-        channel = self._store.get(name) if isinstance(key, StreamKey) else None
+        channel = self._store.get(key.log_name) if isinstance(key, StreamKey) else None
         return key.memory + (channel.memory() if channel is not None else 0)
 
     @property
@@ -313,6 +320,12 @@ class StateMachine:
         """
         channel = self._store.get(name)
         return None if channel is None else View(channel, self._store.cut_ms(channel, self.time_ms))
+
+    def stream_view(self, name: bytes) -> View | None:
+        """Like `view`, for stream commands."""
+        store = self._store
+        channel = store.get(store.log_name(name) if store.may_have_apart else name)
+        return None if channel is None else View(channel, store.cut_ms(channel, self.time_ms))
 
     def read_after(
         self,

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from riverbus.commands import APART_PREFIX
 from riverbus.core.rules import UNLIMITED
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.ranking import Ranking
@@ -33,9 +34,10 @@ _EPOCH = -1  # no shard has it, so whatever a copy shares with its original is c
 
 class _Channels(Store):
     ranking = Ranking([])  # never built
-    snapshot = None
+    snapshot = mixed = None
     memory_max = due_ms = UNLIMITED
     flushes = 0
+    may_have_apart = False
 
     def __init__(self, real: Store) -> None:
         self.sources: dict[bytes, Store] = {}  # by borrowed name
@@ -86,19 +88,23 @@ class Overlay(Keyspace):
         """Copies a key with its channel, but of a stream only these parts."""
         store = self.store
         store.sources[name] = real.store
-        key, channel = real.find(name), real.store.get(name)
+        key = real.find(name)
         if isinstance(key, StreamKey) and not parts >= WHOLE:
             key = replace(key, groups={group: key.groups[group].frozen() for group in key.groups.keys() & parts})
         elif key is not None:
             key = key.frozen()
-        if channel is not None:
-            if isinstance(key, StreamKey) and not parts >= ENTRIES:
-                copy = Channel(channel.queued, name, channel.rule, None, _EPOCH, channel.last_id)
+        logs = [name]
+        if real.store.may_have_apart:
+            logs.append(APART_PREFIX + name)
+            store.may_have_apart, store.sources[logs[-1]] = True, real.store
+        for channel in filter(None, map(real.store.get, logs)):
+            if channel.is_explicit and isinstance(key, StreamKey) and not parts >= ENTRIES:
+                copy = Channel(channel.queued, channel.name, channel.rule, None, _EPOCH, channel.last_id)
             else:
                 copy = channel.frozen()
-                copy.rule, copy.home, copy.epoch = store.window_for(name), None, _EPOCH
-            store.partitions[0][name] = copy
-            if isinstance(key, StreamKey):
+                copy.rule, copy.home, copy.epoch = store.window_for(channel.name), None, _EPOCH
+            store.partitions[0][channel.name] = copy
+            if channel.is_explicit and isinstance(key, StreamKey):
                 key.flushes, copy.stream, copy.is_explicit = 0, key, True
             elif real.store.is_hidden(channel):
                 copy.stream = channel.stream

@@ -80,7 +80,7 @@ class Rehearsal:
     def _use(self, name: bytes, parts: Parts) -> Keyspace:
         real, with_groups = self._keyspace_of(name), not parts <= ENTRIES
         stamp, before = stamp_of(real, name, self.time_ms), self.stamps.get(name)
-        channel = real.store.get(name)
+        channel = real.store.log_of(name)
         is_newer = channel is not None and self.time_ms < channel.last_ms <= real.time_ms  # its ids could go back
         if is_newer or (before is not None and not stamp.startswith(before)):
             self.stamps[name] = NEVER

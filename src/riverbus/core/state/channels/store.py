@@ -18,10 +18,11 @@ from typing import Any, Protocol
 from zlib import crc32
 
 from riverbus._native import CHUNK_COST, ChannelStore
+from riverbus.commands import APART_PREFIX, OTHERS
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.long_names import weight_of
-from riverbus.core.rules import MEMORY, UNLIMITED, Rules
+from riverbus.core.rules import APART, MEMORY, UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
@@ -75,6 +76,8 @@ class Store(ChannelStore):
         self.retired: list[Window] = []  # the windows of earlier rules that still have channels
         self.next_rules: Rules | None = None
         self.flushes = 0  # how many times FLUSHALL has run
+        self.may_have_apart = False  # False: no rule and no stream is apart, which saves lookups
+        self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
         self._take_rules(rules)
 
     # --- rules --------------------------------------------------------------------------------------------------------
@@ -88,6 +91,7 @@ class Store(ChannelStore):
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
         in_order = rules.in_order
         self.has_memory_rules = any(rule.durability == MEMORY for rule in in_order)
+        self.may_have_apart |= any(rule.streams == APART for rule in in_order)
 
     @property
     def latest_rules(self) -> Rules:
@@ -127,6 +131,22 @@ class Store(ChannelStore):
         if self._window_of and (matching := self._patterns.matching(name)):
             return self._window_of[matching[0]]
         return self.windows[-1]
+
+    def keeps_apart(self, name: bytes) -> bool:
+        """Does a new stream of this name get a log of its own? A key of another database has one by its prefix."""
+        return self.may_have_apart and self.window_for(name).rule.streams == APART and not name.startswith(OTHERS)
+
+    def log_name(self, name: bytes) -> bytes:
+        """Where stream commands find a name's entries. An existing stream stays where it is, whatever the rule says."""
+        if not self.may_have_apart:
+            return name
+        for each in (apart := APART_PREFIX + name, name):
+            if (channel := self.get(each)) is not None and channel.is_explicit:
+                return each
+        return apart if self.keeps_apart(name) else name
+
+    def log_of(self, name: bytes) -> Channel | None:
+        return self.get(self.log_name(name) if self.may_have_apart else name)
 
     def cut_ms(self, channel: Channel, time_ms: int) -> int:
         """Messages of this millisecond and before are too old."""
@@ -193,6 +213,7 @@ class Store(ChannelStore):
 
     def adopt(self, channel: Channel) -> None:
         """Takes a channel from a snapshot. Its chunks follow."""
+        self.may_have_apart |= channel.name.startswith(APART_PREFIX)
         self.partitions[crc32(channel.name) % PARTITIONS][channel.name] = channel
         self.channels += 1
         self.messages += channel.length
@@ -278,6 +299,20 @@ class Store(ChannelStore):
         channel.queued = channel.key()
         channel.home = window
         self.enqueue(channel, window)
+
+    def requeue(self, channel: Channel) -> None:
+        """Call it if a channel's oldest chunk may end earlier than its place in the heap says."""
+        window = channel.home
+        if window is None or channel.key() >= channel.queued:
+            return
+        heap = window.heap
+        at = next(at for at, each in enumerate(heap) if each is channel)  # some milliseconds in a large heap
+        channel.queued = channel.key()
+        while at and channel < heap[above := (at - 1) // 2]:
+            heap[at] = heap[above]
+            at = above
+        heap[at] = channel
+        self.due_ms = min(self.due_ms, self.tears.due_ms(channel.queued, window.age_ms))
 
     def _migrate(self) -> None:
         enough = len(self.garbage) + CHUNKS_PER_ENTRY

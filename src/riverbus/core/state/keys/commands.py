@@ -254,7 +254,7 @@ def _rename_growth(estimate: Estimate, command: Rename | Move) -> None:
 
 
 def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
-    """The new name has no key. If it has an ordinary channel, its messages go, and its ids are not used again."""
+    """The new name has no key. If a stream takes over a channel, its messages go, and its ids are not reused."""
     if isinstance(key, StringKey):
         space.leave(key)
         space.adopt(
@@ -268,15 +268,16 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
         space.changes.append(("", CREATED, new_name))
         return
     store = space.store
-    source = store.get(key.name)
-    target = store.get(new_name) or store.create(new_name, space.time_ms)
+    source = store.get(key.log_name)
+    log_name = store.log_name(new_name)
+    target = store.get(log_name) or store.create(log_name, space.time_ms)
     assert source is not None
     space.leave(key)
     store.preserve(target)
     store.discard(target)
     floor = max(key.floor, target.last_id)
     memory = key.memory - len(key.name) + len(new_name)
-    renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor)
+    renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)
     store.explicit_bytes += target.memory()
     target.is_explicit = True
     target.stream = renamed

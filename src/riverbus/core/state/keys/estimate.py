@@ -113,7 +113,7 @@ class Estimate:
         space, coming = self.keyspace_of(name), self.forecasts[name]
         if coming.source is not None and space.find(coming.source) is not None:
             name = coming.source
-        key, channel = space.find(name), space.store.get(name)
+        key, channel = space.find(name), space.store.log_of(name)
         if isinstance(key, StreamKey) and channel is not None:
             return Expected(name, channel.retained_bytes, channel, key.groups, coming)
         if isinstance(key, CollectionKey):

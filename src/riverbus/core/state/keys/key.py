@@ -1,6 +1,6 @@
 """The records of keys. A key holds a string, a collection, or a stream's groups and windows of idempotency.
 
-The messages of a stream are in the channel of the same name. A channel that only PUBLISH made has no key. The records
+The messages of a stream are in the channel of its `log_name`. A channel that only PUBLISH made has no key. The records
 refer to nothing that refers back to them, so the cyclic collector need not know them. `memory` is exactly what a key
 costs, and `invariants` counts it anew.
 """
@@ -153,6 +153,7 @@ class StreamKey(msgspec.Struct, gc=False):
     floor: MessageId = ID_MIN  # the bus makes only ids above this, as the name had the others before
     is_channel: bool | None = None  # it began with published messages, not with XADD; None: not known yet
     revision: int = 0  # if above `version`: the index of the entry that last changed its groups or settings
+    log_name: bytes = b""  # of the channel that has its entries: `name`, unless it is apart (streams/apart.py)
 
     def frozen(self) -> StreamKey:
         copied = copy(self)

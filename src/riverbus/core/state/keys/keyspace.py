@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator
 from zlib import crc32
 
 from riverbus.commands import (
+    APART_PREFIX,
     OTHERS,
     AclDelUser,
     AclSetUser,
@@ -221,9 +222,10 @@ class Keyspace:
 
     def new_stream_key(self, channel: Channel, floor: MessageId) -> StreamKey:
         """Makes the key of a channel that is a stream already."""
-        store, memory = self.store, KEY_COST + STREAM_COST + len(channel.name)
-        key = StreamKey(channel.name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
-        channel.stream = key
+        name = channel.name.removeprefix(APART_PREFIX)
+        store, memory = self.store, KEY_COST + STREAM_COST + len(name)
+        key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
+        channel.stream, key.log_name = key, channel.name
         self.add(key)
         return key
 
@@ -251,7 +253,7 @@ class Keyspace:
         """Deletes a key; with a stream also its messages."""
         self.leave(key)
         if isinstance(key, StreamKey):
-            channel = self.store.get(key.name)
+            channel = self.store.get(key.log_name)
             assert channel is not None
             make_implicit(self.store, channel, self.time_ms)
 
@@ -286,7 +288,7 @@ class Keyspace:
         self._expiries.clear()
 
     def _unhide(self, name: bytes) -> None:
-        channel = self.store.get(name)
+        channel = self.store.log_of(name)
         if channel is not None and self.store.is_hidden(channel):
             make_implicit(self.store, channel, self.time_ms)
 
@@ -452,7 +454,7 @@ class Keyspace:
                 key.invariants()
                 count += 1
                 memory += key.memory
-                channel = self.store.get(name)
+                channel = self.store.log_of(name)
                 assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
                 if key.expire_ms != NO_EXPIRY:
                     expiring.append(key)

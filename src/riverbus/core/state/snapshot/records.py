@@ -332,7 +332,7 @@ class KeyspaceRestore:
 
     def _take_stream(self, payload: bytes) -> None:
         record = _decode_stream(payload)
-        channel = self._space.store.get(record.name)
+        channel = self._space.store.log_of(record.name)
         if channel is None or not channel.is_explicit or channel.stream is not None:
             raise ValueError(f"stream {record.name!r} has no channel")
         self._stream = channel.stream = StreamKey(
@@ -349,6 +349,7 @@ class KeyspaceRestore:
             node_base=record.node_base,
             is_channel=record.is_channel,
             revision=record.revision,
+            log_name=channel.name,
         )
         self._groups_left, self._producers_left = record.groups, record.producers
 

@@ -92,6 +92,7 @@ class SnapshotWriter:
         self._store = store
         self._space = keyspace
         self._generation = store.generation
+        self._cuts = {window: window.cut_ms for window in store.retired}  # a later FLUSHALL changes them
         counters = (store.channels, store.messages, store.bytes, store.memory_bytes, store.explicit_bytes)
         rules = rules_to_bytes(store.rules)
         fields = (applied_index, time_ms, running_hash, *store.floor, *counters, store.dropped, len(rules))
@@ -274,7 +275,7 @@ class SnapshotWriter:
             head.skip if head else 0,
             head.count if head else 0,
             head.bytes if head else 0,
-            channel.rule.cut_ms if is_retired else NOT_RETIRED,
+            self._cuts.get(channel.rule, channel.rule.cut_ms) if is_retired else NOT_RETIRED,
             len(channel.name),
             flags,
         )

@@ -17,6 +17,7 @@ from riverbus.core.state.channels.history import Id, visible_length
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.streams.apart import is_of_xadd, note_mixed, separate
 from riverbus.core.state.streams.stream import COST_MAX, create
 from riverbus.core.state.streams.trimming import trim
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
@@ -29,14 +30,16 @@ def append(space: Keyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -
 
 def open_channel(
     space: Keyspace, name: bytes, channel: Channel | None, kind: int, count: int, body_bytes: int
-) -> MessageId | ErrorReply:
-    """Prepares a channel for a run, or refuses the run. Returns an id that the run's ids must be above."""
+) -> tuple[Channel, MessageId] | ErrorReply:
+    """Prepares a log for a run, or refuses the run. Returns it with an id that the run's ids must be above."""
+    store = space.store
+    if store.may_have_apart:
+        channel = _log_for(space, name, channel, kind)
     key = None if channel is None else channel.stream
     if key is not None and (space.flushed or NO_EXPIRY < key.expire_ms <= space.time_ms):
         key = key if space.take(name) is key else None
     if key is None and kind != XADD:
-        space.store.open(name, space.time_ms)
-        return ID_MIN
+        return store.open(name, space.time_ms), ID_MIN
     converted = channel.memory() if key is None and channel is not None else 0
     if not space.admits(COST_MAX + len(name) + 4 * count + body_bytes + converted):
         return replies.OUT_OF_MEMORY
@@ -47,7 +50,20 @@ def open_channel(
         key, channel = created
     if not _open_stream(space, key, channel, kind, count, key.floor):
         return replies.EXHAUSTED
-    return key.floor
+    return channel, key.floor
+
+
+def _log_for(space: Keyspace, name: bytes, channel: Channel | None, kind: int) -> Channel | None:
+    """The first publish under the rule `apart` separates a stream from its channel."""
+    store = space.store
+    if kind == XADD:
+        key = space.find(name)
+        return store.get(key.log_name) if type(key) is StreamKey else store.log_of(name)
+    if channel is not None and channel.is_explicit and store.keeps_apart(name):
+        key = space.take(name)
+        if isinstance(key, StreamKey) and is_of_xadd(key, channel):
+            separate(space, key, channel)
+    return channel
 
 
 def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, count: int, floor: Id) -> bool:
@@ -65,6 +81,8 @@ def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, c
             if floor >= key.floor > channel.dropped_id:
                 channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
     key.version = space.index
+    if key.is_channel is (kind == XADD):
+        note_mixed(space, key)
     if space.wants_events and kind == XADD:
         for _ in range(count):
             space.event("t", "xadd", key.name)
@@ -83,6 +101,8 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
             return replies.WRONG_TYPE
         if (key := found) is None and no_mkstream:
             return None
+        if store.may_have_apart:
+            channel = store.log_of(name) if key is None else store.get(key.log_name)
     if producer is not None:
         iid = xxh3_128_digest(body) if iid is None else iid
         if key is not None and (first := key.producers.find(producer, iid, space.time_ms)) is not None:
@@ -100,7 +120,7 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
         key, channel = created
     if not _open_stream(space, key, channel, XADD, 1, floor := floor or key.floor):
         return replies.EXHAUSTED
-    reply = store.append_entry(channel, body, space.time_ms if given is None else 0, floor)
+    reply = store.append_entry(name, channel, body, space.time_ms if given is None else 0, floor)
     if producer is not None and iid is not None:
         before = key.producers.memory
         key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch)

@@ -435,7 +435,9 @@ def _of_few_fields(keyspace_of: KeyspaceOf, command: Any, among: int) -> tuple[A
 
 @IDS_MAX.register
 def _xclaim_ids_max(space: Keyspace, command: XClaim) -> int:
-    _, fields = measure(space.store.get(command.key), () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX])
+    _, fields = measure(
+        space.store.log_of(command.key), () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX]
+    )
     return _fitting(fields, limits.COPIED_FIELDS_MAX)
 
 

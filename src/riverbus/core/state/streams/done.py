@@ -64,7 +64,7 @@ def _look_behind(space: Keyspace, found: Found, ids: Sequence[MessageId]) -> Non
 def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
     key, channel = found
     store, cut, length = space.store, space.store.cut, channel.length
-    window = store.window_for(key.name) if channel.rule.is_retired else channel.rule
+    window = store.window_for(key.name) if channel.rule.is_retired or channel.name != key.name else channel.rule
     cut_ms = store.tears.cut_ms(space.time_ms, window.age_ms)
     behind = channel.count_below(channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:

@@ -7,9 +7,7 @@ They leave the disk, too: each node sees from `Keyspace.erased` that its log and
 from __future__ import annotations
 
 from riverbus.commands import Erase
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import visible_length
-from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.stream import Found, find
 from riverbus.core.state.streams.trimming import delete, drop
@@ -18,42 +16,32 @@ from riverbus.messages import MessageId, Reply
 
 def erase(space: Keyspace, command: Erase) -> Reply:
     space.erased = space.index
-    return sum(_erase(space, name, command.ids) for name in command.channels)
+    ids = command.ids
+    return sum(_erase_stream(space, name, ids) + _erase_channel(space, name, ids) for name in command.channels)
 
 
-def _erase(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
-    store = space.store
+def _erase_stream(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
     found = find(space, name)
-    channel = store.get(name)
-    if channel is None:
+    if not isinstance(found, Found):
         return 0
-    if isinstance(found, Found):
-        if ids:
-            return len(delete(space, found, ids))
-        count = channel.length
-        drop(space, channel, count)
-        space.changed(found.key)
-        return count
     if ids:
-        return _erase_messages(store, channel, ids)
-    count = visible_length(channel, store.cut_ms(channel, space.time_ms))
-    store.preserve(channel)
-    store.discard(channel)
+        return len(delete(space, found, ids))
+    count = found.channel.length
+    drop(space, found.channel, count)
+    space.changed(found.key)
     return count
 
 
-def _erase_messages(store: Store, channel: Channel, ids: tuple[MessageId, ...]) -> int:
-    """Erases messages of a channel that is not a stream. Its oldest chunk may then end earlier than the heap says."""
+def _erase_channel(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
+    store = space.store
+    channel = store.get(name)
+    if channel is None or channel.is_explicit:
+        return 0
     store.preserve(channel)
-    gone = store.delete(channel, ids)
-    window = channel.home
-    if window is not None and channel.key() < channel.queued:
-        heap = window.heap
-        at = next(at for at, each in enumerate(heap) if each is channel)  # some milliseconds in a large heap
-        channel.queued = channel.key()
-        while at and channel < heap[above := (at - 1) // 2]:
-            heap[at] = heap[above]
-            at = above
-        heap[at] = channel
-        store.due_ms = min(store.due_ms, store.tears.due_ms(channel.queued, window.age_ms))
-    return len(gone)
+    if ids:
+        count = len(store.delete(channel, ids))
+        store.requeue(channel)
+    else:
+        count = visible_length(channel, store.cut_ms(channel, space.time_ms))
+        store.discard(channel)
+    return count

@@ -40,7 +40,7 @@ def find_group(space: Keyspace, name: bytes, group_name: bytes) -> Place | Error
     key = space.take(name)
     if not isinstance(key, StreamKey):
         return None if key is None else replies.WRONG_TYPE
-    group, channel = key.groups.get(group_name), space.store.get(name)
+    group, channel = key.groups.get(group_name), space.store.get(key.log_name)
     assert channel is not None, "a stream has a channel"
     return None if group is None else Place(key, channel, group)
 

@@ -57,7 +57,7 @@ def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | No
     key = space.see(name, now_ms)
     if key is not None and not isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    channel = space.store.get(name)
+    channel = space.store.log_of(name) if key is None else space.store.get(key.log_name)
     if channel is None or (channel.is_explicit and key is None):
         return None
     return channel

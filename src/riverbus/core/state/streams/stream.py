@@ -1,6 +1,6 @@
 """Streams: how commands find and make one, as Redis 7.2 does; XSETID and XCFGSET.
 
-A stream consists of a key (`StreamKey`: groups, expiry and the like) and the channel of the same name (the messages).
+A stream consists of a key (`StreamKey`: groups, expiry and the like) and the channel of its `log_name` (the messages).
 What would exceed the shard's memory is refused, as only commands take messages out of a stream (trimming.py).
 """
 
@@ -16,6 +16,7 @@ from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
 from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.streams.apart import note_mixed
 from riverbus.messages import ID_MIN, OK, ErrorReply, Reply
 
 # Memory that a run may take beyond its own bytes:
@@ -36,14 +37,15 @@ def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
         return None
     if not isinstance(key, StreamKey):
         return replies.WRONG_TYPE
-    channel = space.store.get(name)
+    channel = space.store.get(key.log_name)
     assert channel is not None
     return tuple.__new__(Found, (key, channel))
 
 
-def create(space: Keyspace, name: bytes, is_for_group: bool = False) -> Found | ErrorReply:
-    """Makes a stream of a name without a key. Messages that were published to the name are its first entries."""
+def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: bool = False) -> Found | ErrorReply:
+    """Makes a stream of a name without a key. Unless it is apart, the channel's messages are its first entries."""
     store = space.store
+    name = name if is_shared else store.log_name(name)
     channel = store.get(name)
     if not space.admits(COST_MAX + len(name) + (channel.memory() if channel is not None else 0)):
         return replies.OUT_OF_MEMORY
@@ -55,6 +57,8 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False) -> Found | 
     key = space.new_stream(channel)
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
+        if not is_for_group:
+            note_mixed(space, key)
     return Found(key, channel)
 
 
