@@ -15,9 +15,11 @@ from typing import Any
 from riverbus.conformance.redis.wire import Tree, Words
 
 _AUTO_ID = re.compile(rb"^(1[6-9]\d{11})-(\d+)$")
+_NUMBER = re.compile(rb"-?\d+(\.\d+)?(e[+-]\d+)?")
 _NEWER_FIELDS = {b"inactive", b"active-time"}  # Redis 7.2's, which the server beside it (7.0) doesn't have
 _TIMES = {b"idle", b"seen-time"}
-_UNORDERED = {b"KEYS", b"PUBSUB"}
+_UNORDERED = {b"KEYS", b"PUBSUB", b"SMEMBERS", b"HKEYS", b"HVALS"}
+_RANDOM = {b"SPOP", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER"}
 
 
 class Names:
@@ -53,9 +55,33 @@ def normal(words: Words, tree: Tree, names: Names) -> Tree:
         tree = "*", [_without_idle(row) for row in tree[1]]
     if name == b"XINFO":
         tree = _without_times(tree)
-    if name in _UNORDERED and tree[0] == "*":
-        tree = "*", sorted(tree[1], key=repr)
+    if name in _UNORDERED and tree[0] in "*~":
+        tree = tree[0], sorted(tree[1], key=repr)
+    if name == b"HGETALL" and tree[0] in "*%":
+        return tree[0], sorted(zip(tree[1][::2], tree[1][1::2], strict=True))
+    if name in _RANDOM:
+        return _picks(words, tree)
     return _named(tree, names)
+
+
+def _picks(words: Words, tree: Tree) -> Tree:
+    """Random picks are compared in full if they are all there is. Otherwise their shape and their repeats are."""
+    kind, items = tree
+    if not isinstance(items, list) or not items:
+        return _shape(tree)
+    if len(words) > 3 and items[0][0] == "$":
+        items = [("pair", items[at : at + 2]) for at in range(0, len(items), 2)]
+    count = int(words[2])
+    if len(items) < count:
+        return kind, sorted(items)
+    return kind, [*map(_shape, items), ("distinct", count > 0 and len(set(map(repr, items))))]
+
+
+def _shape(tree: Tree) -> Tree:
+    kind, value = tree
+    if isinstance(value, list):
+        return kind, list(map(_shape, value))
+    return (kind, b"some") if kind in "$," and value is not None else tree
 
 
 def _without_idle(row: Tree) -> Tree:
@@ -136,6 +162,7 @@ def _form_first(words: Words, ours: Tree, theirs: Tree) -> bool:
         (b"WRONGTYPE", b"NOGROUP", b"ERR The XGROUP", b"ERR no such")
     )
     is_of_nothing = theirs in ((":", b"0"), ("$", None), ("_", b""), ("*", None))
+    is_of_nothing |= words[0] in (b"HSCAN", b"SSCAN", b"ZSCAN") and theirs == ("*", [])
     return is_about_data or is_of_nothing
 
 
@@ -186,6 +213,24 @@ def _named_in_script(words: Words, ours: Tree, theirs: Tree) -> bool:
     return ours[0] == theirs[0] == "-" and ours[1].startswith(b"ERR Unknown Redis command called from script: ")
 
 
+def _digits(words: Words, ours: Tree, theirs: Tree) -> bool:
+    """The same scores in another notation: 7.0 writes 17 digits, and 7.2 as few as it needs."""
+    return words[0].startswith((b"Z", b"BZ")) and _with_numbers(ours) == _with_numbers(theirs)
+
+
+def _with_numbers(tree: Tree) -> Tree:
+    kind, value = tree
+    if isinstance(value, list):
+        return kind, list(map(_with_numbers, value))
+    return (kind, float(value)) if kind in "$," and value and _NUMBER.fullmatch(value) else tree
+
+
+def _packed(words: Words, ours: Tree, theirs: Tree) -> bool:
+    """Small lists and sets are listpacks since 7.2."""
+    return words[0] == b"OBJECT" and ours[1] == b"listpack" and theirs[1] in (b"quicklist", b"hashtable")
+
+
+RULES_FOR_7_0: dict[str, Rule] = {"digits of 7.0": _digits, "encodings of 7.0": _packed}
 RULES: dict[str, Rule] = {
     "encoding after APPEND": _appended,
     "form first": _form_first,
@@ -197,9 +242,11 @@ RULES: dict[str, Rule] = {
 }
 
 
-def reason(words: Words, ours: Tree, theirs: Tree) -> str | None:
+def reason(words: Words, ours: Tree, theirs: Tree, is_7_2: bool) -> str | None:
+    if words[0] == b"EVAL" and b"setresp" in words[1] and _digits(_called(words), ours, theirs):
+        return "doubles that a script returns"
     words = _called(words)
-    for name, rule in RULES.items():
+    for name, rule in (RULES if is_7_2 else RULES | RULES_FOR_7_0).items():
         if rule(words, ours, theirs):
             return name
     return None

@@ -18,6 +18,8 @@ GROUPS = [b"g1", b"g2", b"nogroup"]
 CONSUMERS = [b"alice", b"bob", b"carol"]
 FOREVER_MS = b"100000000000"
 LAST_ID = b"18446744073709551615-18446744073709551615"
+SCANS = (b"SCAN", b"HSCAN", b"SSCAN", b"ZSCAN")
+TYPES = (b"stream", b"string", b"hash", b"set", b"zset", b"list")
 _WORDS_STAY = (
     frozenset(  # a channel and a stream of one name share one log; RENAME stays in one shard; no key ends soon
         [
@@ -44,13 +46,21 @@ _WORDS = [
 
 
 class Generator:
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, is_7_2: bool = False) -> None:
         self._random = random
+        self.is_7_2 = is_7_2
         self._last_ms = 1
+
+    def words(self) -> Words:
+        return self._random.choices(_MAKERS, _WEIGHTS)[0](self)
+
+    def shorten(self, words: Words) -> None:
+        """A mistake for a transaction. Another word in place of one might be a key of another slot."""
+        words.pop()
 
     def commands(self) -> list[Words]:
         """One command, and what must follow it."""
-        words = self._random.choices(_MAKERS, _WEIGHTS)[0](self)
+        words = self.words()
         if self._random.random() < 0.12:
             self._spoil(words)
         return [words, *self._with_all_consumers(words)]
@@ -69,11 +79,11 @@ class Generator:
             commands.append([b"WATCH", self.pick(*KEYS[:6])])
         commands.append([b"MULTI"])
         for _ in range(self._random.randint(0, 5)):
-            words = self._random.choices(_MAKERS, _WEIGHTS)[0](self)
+            words = self.words()
             if words[0] in _NOT_IN_MULTI or any(word in KEYS[6:] for word in words[1:]):
                 continue
             if self._random.random() < 0.05:
-                words.pop()  # nothing else: a word in its place might be a key of another slot
+                self.shorten(words)
             commands += [words, *self._with_all_consumers(words)]
         commands.append([b"DISCARD"] if self._random.random() < 0.1 else [b"EXEC"])
         return commands
@@ -310,6 +320,7 @@ def _expiry(g: Generator) -> Words:
 
 
 def _keys(g: Generator) -> Words:
+    of_type = g.maybe(0.3, b"TYPE", g.pick(*TYPES))
     return g._random.choices(
         [
             [g.pick(b"DEL", b"UNLINK"), *(g.key() for _ in range(g._random.choice((1, 1, 2, 3))))],
@@ -318,7 +329,7 @@ def _keys(g: Generator) -> Words:
             [g.pick(b"RENAME", b"RENAMENX"), g.pick(*KEYS[:6]), g.pick(*KEYS[:6])],
             [b"MOVE", g.key(), g.pick(b"1", b"0", b"16")],
             [b"KEYS", g.pick(b"*", b"{k}*", b"*[0-3]", b"none")],
-            [b"SCAN", b"0", b"COUNT", b"1000", *g.maybe(0.3, b"MATCH", b"{k}*"), *g.maybe(0.3, b"TYPE", b"stream")],
+            [b"SCAN", b"0", b"COUNT", b"1000", *g.maybe(0.3, b"MATCH", b"{k}*"), *of_type],
             [b"DBSIZE"],
             [b"RANDOMKEY"],
             [b"OBJECT", g.pick(b"ENCODING", b"REFCOUNT", b"IDLETIME", b"FREQ"), g.key()],
@@ -365,6 +376,7 @@ def _publish(g: Generator) -> Words:
     return [g.pick(b"PUBLISH", b"PUBLISH", b"SPUBLISH"), g.pick(b"c1", b"c2", b"quiet"), g.pick(b"m", b"", b"x" * 30)]
 
 
+GENERIC = (_set, _strings, _expiry, _keys)
 _MAKERS: list[_Maker]
 _WEIGHTS: list[float]
 _MAKERS, _WEIGHTS = map(
@@ -408,7 +420,7 @@ _NOT_IN_MULTI = (
             b"NOSUCHCOMMAND",
             b"PUBLISH",
             b"KEYS",
-            b"SCAN",
+            *SCANS,
             b"DBSIZE",
             b"RANDOMKEY",
         ]

@@ -1,6 +1,6 @@
 """Random commands to Riverbus and to a real redis-server at once: the same replies, byte for byte, in RESP2 and RESP3.
 
-The server beside it is Debian's 7.0; what 7.2 changed, and what Riverbus does otherwise on purpose, is listed in
+The redis-server on PATH may be 7.0 or 7.2. What 7.2 changed, and what Riverbus does otherwise on purpose, is listed in
 differences.py, which points to docs/reference/differences-from-redis.md. A failure prints the last commands, and the
 seed that makes them again: RIVERBUS_DIFFERENTIAL_SEED=<seed>. The long form sends 100,000 commands to three nodes.
 """
@@ -18,7 +18,8 @@ import pytest
 
 from riverbus.conformance.redis.wire import Tree, Wire
 from tests.clients.differences import Names, normal, reason, show
-from tests.clients.random_commands import Generator, Words
+from tests.clients.random_collections import CollectionGenerator
+from tests.clients.random_commands import SCANS, Generator, Words
 from tests.kit.cluster import running
 from tests.kit.redis_server import redis_server
 
@@ -36,6 +37,7 @@ class Pair:
         self.ours, self.theirs = Wire(ours), Wire(theirs)
         for wire in (self.ours, self.theirs):
             wire.ask(b"HELLO", b"%d" % protocol)
+        self.is_7_2 = b"redis_version:7.0." not in self.theirs.ask(b"INFO", b"server")[1]
 
     def close(self) -> None:
         self.ours.close()
@@ -67,7 +69,8 @@ class Listener:
 
 
 class Comparison:
-    def __init__(self, pair: Pair, seed: int, listener: Listener | None = None) -> None:
+    def __init__(self, pair: Pair, generator: type[Generator], seed: int, listener: Listener | None = None) -> None:
+        self._generator = generator
         self._pair = pair
         self._listener = listener
         self._random = Random(seed)
@@ -83,14 +86,14 @@ class Comparison:
             self._epoch(min(self.sent + EPOCH_COMMANDS, count))
 
     def _epoch(self, until: int) -> None:
-        generator = Generator(self._random)
+        generator = self._generator(self._random, self._pair.is_7_2)
         names = Names(), Names()
         while self.sent < until:
             batch: list[Words] = []
             while len(batch) < BATCH:
                 if self._random.random() < 0.03:
                     batch += generator.transaction()
-                elif (some := generator.commands())[0][0] == b"SCAN":
+                elif (some := generator.commands())[0][0] in SCANS:
                     self._send(batch, *names)
                     self._scan(some[0])
                     batch = []
@@ -113,23 +116,8 @@ class Comparison:
     def _scan(self, words: Words) -> None:
         """A cursor is each server's own: all steps are compared at once."""
         self._past.append(words)
-        found: list[set[Tree]] = []
-        for wire in (self._pair.ours, self._pair.theirs):
-            names: set[Tree] = set()
-            cursor = b"0" if words[1].isdigit() else words[1]
-            while True:
-                reply = wire.ask(words[0], cursor, *words[2:])
-                if reply[0] == "-":
-                    names.add(reply)
-                    break
-                cursor = reply[1][0][1]
-                names.update(reply[1][1][1])
-                if cursor == b"0":
-                    break
-            found.append(names)
         self.sent += 1
-        if found[0] != found[1]:
-            self._compare(words, ("*", sorted(found[0])), ("*", sorted(found[1])), Names(), Names())
+        self._compare(words, _scanned(self._pair.ours, words), _scanned(self._pair.theirs, words), Names(), Names())
 
     def _send(self, batch: list[Words], our_names: Names, their_names: Names) -> None:
         queued: list[Words] | None = None
@@ -160,7 +148,7 @@ class Comparison:
         left, right = normal(words, ours, our_names), normal(words, theirs, their_names)
         if left == right:
             return
-        listed = reason(words, left, right)
+        listed = reason(words, left, right, self._pair.is_7_2)
         assert listed is not None, self._report(words, left, right)
         self.listed[listed] += 1
 
@@ -170,6 +158,20 @@ class Comparison:
             f"{past}\n\nseed {self.seed}, command {self.sent}: {' '.join(map(_word, words))}\n"
             f"Riverbus: {show(ours)}\nRedis:    {show(theirs)}"
         )
+
+
+def _scanned(wire: Wire, words: Words) -> Tree:
+    """All that the steps of a scan return, or its error."""
+    at, width = 1 if words[0] == b"SCAN" else 2, 2 if words[0] in (b"HSCAN", b"ZSCAN") else 1
+    words, found = list(words), set()
+    if len(words) > at and words[at].lstrip(b"-").isdigit():
+        words[at] = b"0"
+    while (reply := wire.ask(*words))[0] != "-":
+        (_, words[at]), (_, items) = reply[1]
+        found.update(tuple(items[start : start + width]) for start in range(0, len(items), width))
+        if words[at] == b"0":
+            return "*", [item for group in sorted(found) for item in group]
+    return reply
 
 
 def _word(word: bytes) -> str:
@@ -186,15 +188,16 @@ def _word(word: bytes) -> str:
 )
 @pytest.mark.parametrize("shards", [1, 4])
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_random_commands_get_the_same_replies(tmp_path: Path, protocol: int, shards: int, is_long) -> None:
+@pytest.mark.parametrize("generator", [Generator, CollectionGenerator], ids=["streams", "collections"])
+async def test_random_commands_get_the_same_replies(tmp_path: Path, generator, protocol, shards, is_long) -> None:
     """With RESP2 the keyspace events are compared as well."""
     commands, nodes = (50_000, 3) if is_long else (3_000, 1)
     seed = int(os.environ.get("RIVERBUS_DIFFERENTIAL_SEED", protocol))
-    with redis_server(tmp_path) as port:
+    with redis_server(tmp_path, "--hz", "500") as port:  # it notices timeouts so often
         async with running(tmp_path, nodes, shards) as cluster:
             ours = cluster.node(1).resp_port
             with closing(Pair(ours, port, protocol)) as pair, closing(Listener(ours, port)) as listener:
-                comparison = Comparison(pair, seed, listener if protocol == 2 else None)
+                comparison = Comparison(pair, generator, seed, listener if protocol == 2 else None)
                 await asyncio.to_thread(comparison.run, commands)
     print(f"RESP{protocol}: {comparison.sent} commands, listed differences: {dict(comparison.listed)}")
     assert comparison.listed.total() < commands / 20
