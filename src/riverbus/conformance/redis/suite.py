@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from riverbus.client.address import Address
 from riverbus.conformance.redis.alone import alone
 from riverbus.conformance.redis.check import Check
+from riverbus.conformance.redis.collections import collections
 from riverbus.conformance.redis.connection import connection
 from riverbus.conformance.redis.durability import durability
 from riverbus.conformance.redis.errors import errors
@@ -17,7 +18,20 @@ from riverbus.conformance.redis.server import Server, facts_of
 from riverbus.conformance.redis.streams import streams
 from riverbus.conformance.verdicts import Result
 
-GROUPS = (connection, pubsub, sharded, streams, groups, keys, transactions, events, errors, alone, durability)
+GROUPS = (
+    connection,
+    pubsub,
+    sharded,
+    streams,
+    groups,
+    keys,
+    collections,
+    transactions,
+    events,
+    errors,
+    alone,
+    durability,
+)
 
 
 def check_redis(address: Address, may_configure: bool, is_wanted: Callable[[str, str], bool]) -> Iterator[Result]:
