@@ -101,11 +101,11 @@ def test_arity_keys_and_flags_are_redis_own(server: tuple[str, int]) -> None:
             their_field, our_field = their_row[place], our_row[place]
             if name.startswith(("command|getkeys", "zrank", "zrevrank")) and what == "arity":
                 their_field = -3  # as since 7.2
+            if what == "flags" and b"blocking" in their_field:
+                their_field = [flag for flag in their_field if flag != b"noscript"]  # as since 7.2
             if isinstance(their_field, list):
                 their_field, our_field = sorted(their_field), sorted(our_field)
             assert our_field == their_field, (name, what)
-        if name in ("rename", "renamenx"):
-            continue  # Redis has a specification for each of the two keys
         assert [_searches(spec) for spec in our_row[8]] == [_searches(spec) for spec in their_row[8]], name
 
 
@@ -125,6 +125,6 @@ def _parsed(data: bytes) -> list[list[Any]]:
 
 
 def _searches(spec: list[object]) -> object:
-    """Where the keys are, without how they are used."""
+    """Where the keys are, and how they are used."""
     fields = dict(zip(spec[::2], spec[1::2], strict=True))
-    return fields[b"begin_search"], fields[b"find_keys"]
+    return fields[b"begin_search"], fields[b"find_keys"], sorted(fields[b"flags"])

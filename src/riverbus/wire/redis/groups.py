@@ -314,7 +314,7 @@ GROUPS: list[CommandRow] = [
     _stream("xautoclaim", -6, "write fast", parse_xautoclaim, "6.2.0", "O(1) for a small COUNT",
             "Make entries that are pending for long another consumer's.",
             "<key> <group> <consumer> <min-idle> <start> [COUNT <count>] [JUSTID]",
-            keys=ONE, key_flags="RW access delete", tips="nondeterministic_output"),
+            keys=ONE, key_flags="RW delete", tips="nondeterministic_output"),
 ]
 
 XINFO = [

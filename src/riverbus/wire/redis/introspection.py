@@ -7,6 +7,7 @@ command is carried out (`Described`), and replies that depend on nothing but the
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from fnmatch import fnmatchcase
 
 from riverbus.commands import ACL_CATEGORIES, Answered, Command, Described
@@ -125,8 +126,8 @@ def parse_getkeys(rows: Rows, args: list[bytes]) -> Command:
 
 def parse_getkeysandflags(rows: Rows, args: list[bytes]) -> Command:
     row, keys = _keys_asked(rows, args[2:])
-    flags = _statuses(row.key_flags)
-    return Answered([[key, flags] for key in keys], "command|getkeysandflags")
+    first, others = _statuses(row.key_flags), _statuses(row.destination_flags or row.key_flags)
+    return Answered([[key, others if at else first] for at, key in enumerate(keys)], "command|getkeysandflags")
 
 
 def _keys_asked(rows: Rows, args: list[bytes]) -> tuple[CommandRow, list[bytes]]:
@@ -187,6 +188,10 @@ def _statuses(names: tuple[str, ...]) -> frozenset[Status]:
 
 def _key_specifications(row: CommandRow) -> Members:
     first, last, step = row.keys
+    if row.destination_flags:
+        source = replace(row, keys=(first, first, 1), destination_flags=())
+        destination = replace(source, keys=(last, last, 1), key_flags=row.destination_flags)
+        return Members((*_key_specifications(source).items, *_key_specifications(destination).items))
     kind = "range"
     if row.key_keyword:
         search = {"type": "keyword", "spec": {"keyword": row.key_keyword, "startfrom": row.key_keyword_from}}

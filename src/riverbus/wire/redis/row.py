@@ -45,6 +45,7 @@ class CommandRow:
     categories: tuple[str, ...] = ()  # its ACL categories, besides those that follow from the flags
     keys: tuple[int, int, int] = (0, 0, 0)
     key_flags: tuple[str, ...] = ()  # how the keys are used; "not_key": they only choose the shard, as channels do
+    destination_flags: tuple[str, ...] = ()  # the same for the second key, if the first is a source
     key_keyword: str = ""  # keys are the first half of what follows this argument (XREAD's STREAMS)
     key_keyword_from: int = 1  # where it is looked for from
     key_count_at: int = 0  # the keys follow their number, which stands here (EVAL)
