@@ -49,15 +49,16 @@ class ZRem(NamedTuple):
 
 @_write(keys=WRITE, log=172, frees_space=True)
 class ZRemRange(NamedTuple):
-    """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX (`command`)."""
+    """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX (`command`). A part of a long removal has a `limit`."""
 
     key: Name
     low: RangeEnd
     high: RangeEnd
     command: Word
+    limit: Count | None = None
 
 
-@_write(keys=READ | WRITE, log=173, frees_space=True)
+@_write(keys=READ | WRITE, log=173, frees_space=True, has_limit=True)
 class ZPop(NamedTuple):
     """ZPOPMIN and ZPOPMAX (`command`). Without a `limit`, the reply is flat in RESP3 too."""
 

@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from riverbus import commands
 from riverbus.commands import ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX, Command, RangeEnd
+from riverbus.limits import SCORE_BYTES_MAX
 from riverbus.wire.redis.collections import SCAN_USAGE, parse_picks, parse_scan_of
 from riverbus.wire.redis.makers import ONE, row, row_of
 from riverbus.wire.redis.parsing import (
@@ -25,7 +26,6 @@ from riverbus.wire.redis.row import CommandRow
 
 ParseEnd: TypeAlias = Callable[[bytes, bool], RangeEnd]  # the flag is True for the high end
 
-SCORE_BYTES_MAX = 2048
 _FLAGS = {b"NX": ZADD_NX, b"XX": ZADD_XX, b"GT": ZADD_GT, b"LT": ZADD_LT, b"CH": ZADD_CH, b"INCR": ZADD_INCR}
 _NOT_A_FLOAT = "ERR value is not a valid float"
 _DOUBLE = re.compile(  # what C's strtod reads, except NaN

@@ -125,7 +125,7 @@ def zremrange(space: Keyspace, command: ZRemRange) -> Reply:
     key = for_changing(space, command.key, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or 0
-    if ranks := _ranks(key.items, command):
+    if ranks := _ranks(key.items, command)[: command.limit]:
         key.items.remove_slice(ranks.start, ranks.stop)
         changed(space, key, command.command)
     return len(ranks)
@@ -218,11 +218,12 @@ def zrandmember(space: Keyspace, command: ZRandMember, now_ms: int) -> Reply:
 
 
 def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
-    """Its scores are strings in RESP3 too."""
+    """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
     if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
         return scores
     cursor, page = scan_page(scores, command)
-    return [cursor, [text for member, score in page for text in (member, format_double(score).encode())]]
+    write = format_double if scores.encoding == "listpack" else "{:.17g}".format
+    return [cursor, [text for member, score in page for text in (member, write(score).encode())]]
 
 
 # --- estimates --------------------------------------------------------------------------------------------------------
@@ -251,7 +252,7 @@ def _range_work(estimate: Estimate, command: ZRange) -> int:
 def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
     """Coming members were counted when they were added. If fewer stay than go, the container copies those that stay."""
     scores, _ = _expected(estimate, command.key)
-    count = len(_ranks(scores, command))
+    count = len(_ranks(scores, command)[: command.limit])
     return min(count, len(scores) - count) // SCORED_PER_WRITE
 
 

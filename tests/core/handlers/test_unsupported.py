@@ -1,0 +1,26 @@
+"""A command that only Redis has fails with the name of the missing feature."""
+
+import pytest
+
+from tests.core.fakes import ask, error_text
+from tests.core.handlers.test_admission import connect, nouns, script
+
+
+@pytest.mark.parametrize(
+    ("line", "feature"),
+    [
+        ("ZUNIONSTORE a 1 b", "set algebra"),
+        ("geoadd a 1 1 m", "geo indexes"),
+        ("SETBIT a 1 1", "bitmaps"),
+        ("PFADD a m", "HyperLogLog"),
+        ("HEXPIRE a 1 FIELDS 1 f", "TTLs of hash fields"),
+        ("SORT a", "this command"),
+    ],
+)
+def test_the_error_names_the_feature_everywhere(line, feature):
+    client = connect()
+    *_, queued, executed = client.do(*nouns("MULTI", "SET a 1", line, "EXEC"))
+    assert error_text(queued).startswith("ERR unknown command")
+    assert (error_text(executed)[:9], ask(client, "EXISTS a")) == ("EXECABORT", 0)
+    for reply in (ask(client, line), queued, script(client, line)):
+        assert f"(Riverbus does not support {feature})" in error_text(reply)
