@@ -119,15 +119,14 @@ class Client:
 
 
 @asynccontextmanager
-async def talking(way: Way, cluster: Cluster, proxy: str) -> AsyncIterator[Client]:
+async def talking(way: Way, places: str, **environment: str) -> AsyncIterator[Client]:
     client = Client(way)
-    places = proxy if way.mode == "haproxy" else cluster.url.removeprefix("redis://")
 
     async def run(role: str) -> None:
         process = await asyncio.create_subprocess_exec(
             *(*map(str, way.command), role, way.library, way.mode, places),
             stdout=PIPE,
-            env={**os.environ, "CHANNEL": client.channel},
+            env={**os.environ, "CHANNEL": client.channel, **environment},
             preexec_fn=die_with_parent,
         )
         assert process.stdout is not None
@@ -159,7 +158,9 @@ async def talking(way: Way, cluster: Cluster, proxy: str) -> AsyncIterator[Clien
 async def all_talking(path: Path, chosen: Sequence[Way], shards: int) -> AsyncIterator[tuple[Cluster, list[Client]]]:
     copy_scripts(Application("", ["node"], INSTALLED))
     async with running(path, shards=shards) as cluster, proxy(path, cluster) as balanced, AsyncExitStack() as stack:
-        yield cluster, [await stack.enter_async_context(talking(way, cluster, balanced)) for way in chosen]
+        direct = cluster.url.removeprefix("redis://")
+        programs = [talking(way, balanced if way.mode == "haproxy" else direct) for way in chosen]
+        yield cluster, [await stack.enter_async_context(each) for each in programs]
 
 
 async def go_on(clients: Sequence[Client]) -> None:

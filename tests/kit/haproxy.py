@@ -25,11 +25,11 @@ listen riverbus
 
 
 @asynccontextmanager
-async def haproxy(path, nodes, balance="leastconn"):
+async def haproxy(path, nodes, balance="leastconn", port=None):
     """Its port. With the balance `first`, all connections go to the first node that is up."""
-    [port] = free_ports(1)
+    port = port or free_ports(1)[0]
     servers = [f"    server node{node.id} 127.0.0.1:{node.resp_port}\n" for node in nodes]
-    config = path / "haproxy.cfg"
+    config = path / f"haproxy-{port}.cfg"
     config.write_text(CONFIG.format(port=port, balance=balance) + "".join(servers))
     process = await asyncio.create_subprocess_exec(HAPROXY, "-db", "-f", config, preexec_fn=die_with_parent)
     try:

@@ -45,7 +45,7 @@ def connect(**options: Any) -> Any:
     if mode == "sentinel":
         asking = {"socket_timeout": 1, "retry": retry_class(NoBackoff(), 0)}  # else a dead node is tried for seconds
         sentinel = module.sentinel.Sentinel(places, sentinel_kwargs=asking)
-        return sentinel.master_for(MASTER, socket_timeout=2, **options)
+        return sentinel.master_for(MASTER, socket_timeout=2, password=os.environ.get("PASSWORD"), **options)
     if mode == "cluster":
         nodes = [module.cluster.ClusterNode(host, port) for host, port in places]
         return module.RedisCluster(startup_nodes=nodes, socket_timeout=2, **options)

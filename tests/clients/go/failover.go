@@ -21,7 +21,7 @@ func say(words ...any) {
 }
 
 func goRedis(mode string, places []string, name string) redis.UniversalClient {
-	options := &redis.UniversalOptions{Addrs: places, ClientName: name, DialerRetries: 1}
+	options := &redis.UniversalOptions{Addrs: places, ClientName: name, Password: os.Getenv("PASSWORD"), DialerRetries: 1}
 	if mode == "sentinel" {
 		options.MasterName = master
 		return redis.NewUniversalClient(options)
@@ -32,10 +32,11 @@ func goRedis(mode string, places []string, name string) redis.UniversalClient {
 }
 
 func ruEidis(mode string, places []string, name string) rueidis.Client {
-	options := rueidis.ClientOption{InitAddress: places, ClientName: name}
+	options := rueidis.ClientOption{InitAddress: places, ClientName: name, Password: os.Getenv("PASSWORD")}
 	if mode == "sentinel" {
 		options.Sentinel = rueidis.SentinelOption{MasterSet: master}
 	}
+	options.ForceSingleClient = mode == "haproxy"
 	return must(rueidis.NewClient(options))
 }
 

@@ -9,17 +9,18 @@ const places = addresses.split(",").map((each) => {
   return { host, port: Number(port) };
 });
 const [channel, master, name] = [process.env.CHANNEL, "mymaster", `durable:${process.env.CHANNEL}`];
+const password = process.env.PASSWORD; // of the master only
 const say = (...words) => process.stdout.write(`${words.join(" ").replaceAll("\n", " ")}\n`);
 
 function ioredis(options) {
-  if (mode === "sentinel") return new Redis({ sentinels: places, name: master, ...options });
+  if (mode === "sentinel") return new Redis({ sentinels: places, name: master, password, ...options });
   if (mode === "cluster") return new Cluster(places, { redisOptions: options });
   return new Redis({ ...places[0], ...options });
 }
 
 function nodeRedis(options) {
   if (mode === "sentinel") {
-    return createSentinel({ name: master, sentinelRootNodes: places, nodeClientOptions: options });
+    return createSentinel({ name: master, sentinelRootNodes: places, nodeClientOptions: { password, ...options } });
   }
   const urls = places.map(({ host, port }) => ({ url: `redis://${host}:${port}` }));
   if (mode === "cluster") {
