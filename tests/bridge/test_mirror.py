@@ -272,3 +272,14 @@ async def test_bridges_that_end_one_after_the_other_leave_nothing_to_be_repeated
         await publish(b"third")
         await old.wait(5)
     assert [payload for _, payload in old.heard] == [b"both", b"second 1", b"second 2", b"none", b"third"]
+
+
+async def test_a_long_channel_name_is_mirrored_both_ways(there: Scene) -> None:
+    channel = b"q" * 16_384
+    old, new = await there.listen(there.old), await there.listen(there.new)
+    async with there.bridge():
+        await there.old.publish(channel, "there")
+        await new.wait(1)
+        await there.new.publish(channel, "back")
+        await old.wait(2)
+    assert old.heard == [(channel, b"there"), (channel, b"back")]

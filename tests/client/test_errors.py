@@ -127,11 +127,11 @@ async def test_what_is_too_long_is_named_and_not_sent() -> None:
             calls: list[tuple[Any, str]] = [
                 (lambda: bus.publish("c", message), "message of 8388609 bytes, the limit is 8388608"),
                 (lambda: bus.publish_many("c", ["x", message]), "message of 8388609 bytes, the limit is 8388608"),
-                (lambda: bus.publish(channel, "x"), "channel name of 1025 bytes, the limit is 1024"),
+                (lambda: bus.publish(channel, "x"), "channel name of 16385 bytes, the limit is 16384"),
                 (lambda: bus.publish("c", "x", key=key), "key of 257 bytes, the limit is 256"),
-                (lambda: bus.history(channel), "channel name of 1025 bytes, the limit is 1024"),
-                (lambda: bus.subscribe(channel).__aenter__(), "channel name of 1025 bytes, the limit is 1024"),
-                (lambda: bus.subscribe(pattern=channel).__aenter__(), "pattern of 1025 bytes, the limit is 1024"),
+                (lambda: bus.history(channel), "channel name of 16385 bytes, the limit is 16384"),
+                (lambda: bus.subscribe(channel).__aenter__(), "channel name of 16385 bytes, the limit is 16384"),
+                (lambda: bus.subscribe(pattern=channel).__aenter__(), "pattern of 16385 bytes, the limit is 16384"),
             ]
             for call, words in calls:
                 with pytest.raises(TooLarge, match=words) as caught:

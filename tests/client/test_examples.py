@@ -89,7 +89,7 @@ async def test_a_chat_server_lets_no_browser_wait_for_what_it_cannot_send(tmp_pa
         async with httpx.AsyncClient(timeout=20) as web:
             headers = {"Last-Event-ID": "yesterday"}
             assert (await web.get(f"http://{server}/rooms/lobby/events", headers=headers)).status_code == 400
-            assert (await web.post(f"http://{server}/rooms/{'x' * 2000}", json="hello")).status_code == 400
+            assert (await web.post(f"http://{server}/rooms/{'x' * 17_000}", json="hello")).status_code == 400
 
 
 @pytest.mark.timeout(120)

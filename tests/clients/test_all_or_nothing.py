@@ -29,7 +29,7 @@ def test_a_full_node_keeps_the_only_copy(client):
     with pytest.raises(redis.OutOfMemoryError):
         client.eval("redis.call('DEL', 'a'); redis.call('SET', 'b', ARGV[1])", 0, bytes(2000))
     with pytest.raises(redis.ResponseError, match="the limit is"):
-        client.eval("redis.call('DEL', 'a'); redis.pcall('SET', ARGV[1], 1)", 0, "k" * 2000)
+        client.eval("redis.call('DEL', 'a'); redis.pcall('SET', ARGV[1], 1)", 0, "k" * 20_000)
     assert client.mget("a", "b") == [b"the only copy", None]
 
 

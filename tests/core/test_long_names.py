@@ -104,7 +104,7 @@ def test_tables_hold_no_more_bytes_than_of_short_names():
 @pytest.mark.full
 async def test_client_snapshot_and_console_of_a_real_node(tmp_path):
     name = "é" * (CHANNEL_BYTES_MAX // 2)
-    async with running(tmp_path, 1, config='limits.snapshot_log = "1KiB"') as cluster:
+    async with running(tmp_path, 1, config='limits.snapshot_log = "1KiB"\nadmin.operator_token = "t"') as cluster:
         node = cluster.node(1)
         async with cluster.connect() as bus:
             await bus.publish(name, b"kept")
@@ -115,5 +115,5 @@ async def test_client_snapshot_and_console_of_a_real_node(tmp_path):
         with redis.Redis("127.0.0.1", node.resp_port) as client:
             assert client.xlen(name) == 1
         with closing(HTTPConnection("127.0.0.1", node.admin_port)) as console:
-            console.request("GET", f"/api/history?channel={quote(name)}")
+            console.request("GET", f"/api/history?channel={quote(name)}", headers={"Authorization": "Bearer t"})
             assert b"kept" in console.getresponse().read()

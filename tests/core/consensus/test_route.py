@@ -286,7 +286,7 @@ def test_a_write_is_told_of_what_publishes_are_told_of() -> None:
 
 def test_a_write_that_no_replica_could_read_is_refused_here() -> None:
     route = new_route()
-    waiter = submit_write(route, SetString(b"k" * 2000, b"1"))
+    waiter = submit_write(route, SetString(b"k", bytes(8 * 2**20 + 1)))
     assert route.next_batch(LEADER) is None
     assert str(waiter.outcomes[0]).startswith("ERR the command cannot be replicated: ")
     assert not route.is_waiting
@@ -415,7 +415,7 @@ def test_a_write_that_no_frame_between_nodes_carries_is_refused() -> None:
     assert not route.is_waiting
 
 
-@pytest.mark.parametrize("invalid", [SetString(b"k" * 2000, b"1"), Append(b"k", b"needs a higher level")])
+@pytest.mark.parametrize("invalid", [SetString(b"k" * 20_000, b"1"), Append(b"k", b"needs a higher level")])
 def test_an_invalid_command_fails_alone_and_the_others_keep_their_order(invalid: Command) -> None:
     route, waiter = new_route(), Waiter()
     route.submit(Write([SetString(b"k", b"1"), invalid, SetString(b"k", b"2", get=True)], waiter.done, waiter), 1.0)

@@ -91,7 +91,7 @@ def test_a_write_without_memory_refuses_all(run, shards, line):
     [
         ("PUBLISH small 12345", "channel's rule"),
         ("XADD small * field value", "channel's rule"),
-        ("SET {} v", "the limit is 1024"),
+        ("SET " + "{0}" * 9 + " v", "the limit is 16384"),
         ("RENAME d e", "CROSSSLOT"),
         ("MSETNX b 1 e 2", "CROSSSLOT"),
     ],

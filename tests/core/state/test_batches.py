@@ -43,7 +43,9 @@ def test_each_publish_of_a_refused_run_gets_the_error():
     assert (list(map(type, replies[1:])), counts) == ([WrongType, WrongType, bytes], [0, 0, 0, 1])
 
 
-@pytest.mark.parametrize("command", [Publish(b"c", 0, []), Publish(b"c" * 2000, 0, [b""]), Expire(b"k", 2**70, False)])
+@pytest.mark.parametrize(
+    "command", [Publish(b"c", 0, []), Publish(b"c" * 20_000, 0, [b""]), Expire(b"k", 2**70, False)]
+)
 def test_what_a_replica_could_not_read_is_not_encoded(command):
     for logged in (command, Transaction((), (command,))):
         with pytest.raises(ValueError):

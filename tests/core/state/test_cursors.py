@@ -150,7 +150,7 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
     "noun",
     [
         opening(1, DurableTarget("bus", b"c")),
-        opening(1, DurableTarget("channel", b"c" * 2000)),
+        opening(1, DurableTarget("channel", b"c" * 20_000)),
         opening(-1, C),
         save(1, C, DurablePlace(MessageId(-1, 0))),
         save(1, P, DurablePlace(MessageId(1, 0), ((b"c", MessageId(1, -1)),))),

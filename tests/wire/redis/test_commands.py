@@ -234,7 +234,7 @@ def test_what_is_too_large_is_refused_alone() -> None:
     assert (first, second, third) == (noun("PUBLISH c m"), Publish(b"c", 0, [largest[2]]), noun("PUBLISH c m"))
     assert refused == Answered(ErrorReply("ERR message of 8388609 bytes, the limit is 8388608"), "publish", True)
     assert name_refused == Answered(
-        ErrorReply("ERR a key or channel of 1025 bytes: the limit is 1024"), "publish", True
+        ErrorReply("ERR a key or channel of 16385 bytes: the limit is 16384"), "publish", True
     )
 
 

@@ -27,7 +27,7 @@ PUBLISHES = st.builds(
 )
 XADDS = st.builds(
     lambda key, options, fields: encode([b"XADD", key, *options.split(), *fields]),
-    st.sampled_from([b"a", b"a", b"b", b"__riverbus__:a", b"k" * 1025]),
+    st.sampled_from([b"a", b"a", b"b", b"__riverbus__:a", b"k" * 16_385]),
     st.shared(st.sampled_from([b"*", b"MAXLEN ~ 5 *", b"MAXLEN 5 7-*", b"IDMPAUTO * *", b"NOMKSTREAM MINID 1 *"])),
     st.lists(PAYLOADS | st.just(b"*"), max_size=4) | st.just([b"f", b"v"]) | st.just([b"f"] * 258),
 )
