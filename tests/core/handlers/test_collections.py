@@ -41,7 +41,7 @@ def test_commands_on_any_key(kind, add, remove, read):
     client = connect("PUBLISH k early", add("k", "x"), "PUBLISH k late", "SET s 1", "XADD t * f 1", "EXPIRE k 9")
     assert (ask(client, "TYPE k"), ask(client, f"SCAN 0 TYPE {kind}")) == (kind.encode(), [b"0", [b"k"]])
     assert (ask(client, "OBJECT ENCODING k"), ask(client, "MGET k")) == (b"listpack", [None])
-    assert 300 < ask(client, "MEMORY USAGE k") < 400
+    assert 300 < ask(client, "MEMORY USAGE k") < 450
     wrong = ["GET k", "INCR k", "INCRBYFLOAT k 1", "APPEND k x", "GETSET k x", "XADD k * f 1", "XADD k 9 f 1", "XLEN k"]
     wrong += ["XGROUP CREATE k g 0 MKSTREAM", *(line(key, "x") for line in (add, remove, read) for key in "st")]
     for line in wrong:

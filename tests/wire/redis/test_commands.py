@@ -190,6 +190,8 @@ def test_the_cases_above_cover_the_table() -> None:
         names = [sub.name for sub in row.subcommands.values() if not sub.name.endswith("|help")] or [row.name]
         if row.name in ("acl", "bus.rule") or row in (*STREAMS, *GROUPS, *KEYS, *STRINGS):
             continue  # tests/core/handlers/test_users.py, tests/core/handlers/test_rules.py, test_keyspace.py
+        if row.group in ("hash", "set", "sorted-set", "list"):
+            continue  # compared with redis-server in tests/clients/test_differential.py
         for name in names:
             assert row.name == "command" or any(line.startswith(name) for line in tested), name
 

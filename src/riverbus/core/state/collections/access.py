@@ -68,8 +68,8 @@ def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
     items = key.items
     key.version = space.index
     space.digest += items.digest
-    if growth := COLLECTION_COST + len(key.name) + items.memory - key.memory:
-        key.memory += growth
+    if growth := items.memory - key.charged:
+        key.charged += growth
         space.charge(growth)
     if space.wants_events:
         space.event(key.event_class, event, key.name)

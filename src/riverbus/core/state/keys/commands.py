@@ -263,8 +263,7 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
         return
     if isinstance(key, CollectionKey):
         space.leave(key)
-        memory = key.memory - len(key.name) + len(new_name)
-        space.adopt(type(key)(new_name, space.store.epoch, space.index, key.items, memory, key.expire_ms))
+        space.adopt(type(key)(new_name, space.store.epoch, space.index, key.items, key.charged, key.expire_ms))
         space.changes.append(("", CREATED, new_name))
         return
     store = space.store

@@ -19,7 +19,7 @@ from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its place in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
-COLLECTION_COST = 300  # like KEY_COST, with an empty container
+COLLECTION_COST = 340  # like KEY_COST, with an empty container
 ELEMENT_COST_MIN, ELEMENT_COST_MAX = 48, 136  # what large containers charge for an element beside its strings
 GROUP_COST = 500
 CONSUMER_COST = 250
@@ -185,7 +185,7 @@ class CollectionKey(msgspec.Struct, gc=False):
     epoch: int
     version: int
     items: Any
-    memory: int = 0
+    charged: int = 0  # `items.memory` before the present command
     expire_ms: int = NO_EXPIRY
     queued_ms: int = NO_EXPIRY
     queued_in: int = 0
@@ -197,14 +197,14 @@ class CollectionKey(msgspec.Struct, gc=False):
     def frozen(self) -> Self:
         return msgspec.structs.replace(self, items=self.items.frozen())
 
-    def counted(self) -> int:
-        """The value that `memory` must have."""
-        return COLLECTION_COST + len(self.name) + int(self.items.memory)
+    @property
+    def memory(self) -> int:
+        return COLLECTION_COST + len(self.name) + self.charged
 
     def invariants(self) -> None:
         assert (self.expire_ms == NO_EXPIRY) or (NO_EXPIRY < self.queued_ms <= self.expire_ms)
         assert self.items
-        assert self.memory == self.counted()
+        assert self.charged == self.items.memory
 
 
 class HashKey(CollectionKey):

@@ -6,7 +6,7 @@ ELEMENTS is a msgpack array of bounded size: a list's values, or else alternatin
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -55,7 +55,8 @@ class CollectionRestore:
 
     def take(self, payload: bytes) -> CollectionKey | None:
         """Returns the key once it is complete."""
-        key, elements = self._key, _decode_elements(payload)
+        key = self._key
+        elements: tuple[Any, ...] = _decode_elements(payload)
         try:
             if isinstance(key.items, Deque):
                 key.items.push(elements, False)
@@ -67,5 +68,5 @@ class CollectionRestore:
             return None
         if _head_of(key) != self._head:
             raise ValueError(f"{key.name!r} does not hold what was announced")
-        key.memory = key.counted()
+        key.charged = key.items.memory
         return key

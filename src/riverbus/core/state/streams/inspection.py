@@ -53,7 +53,7 @@ class _Room:
 
 
 def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
-    """The channel that has the messages of this name; an error if the key is a string."""
+    """The channel that has the messages of this name; an error if the key has another type."""
     key = space.see(name, now_ms)
     if key is not None and not isinstance(key, StreamKey):
         return replies.WRONG_TYPE
