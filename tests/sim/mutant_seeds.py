@@ -16,6 +16,7 @@ from riverbus.sim.campaign import run_seed
 from riverbus.sim.swarm import BACKUP, draw
 from riverbus.sim.world import Options
 from tests.sim.backup_mutants import BACKUP_MUTANTS
+from tests.sim.collection_mutants import COLLECTION_MUTANTS
 from tests.sim.durable_mutants import DURABLE_MUTANTS
 from tests.sim.edge_mutants import EDGE_MUTANTS
 from tests.sim.group_mutants import GROUP_MUTANTS
@@ -32,6 +33,7 @@ CHAOS_S = (5, 5, 10, 10, 20)  # the time of faults in the first tries; the last 
 ALL = {
     **MUTANTS,
     **BACKUP_MUTANTS,
+    **COLLECTION_MUTANTS,
     **DURABLE_MUTANTS,
     **EDGE_MUTANTS,
     **GROUP_MUTANTS,
@@ -69,7 +71,9 @@ def candidates(mutant, count):
 
     def cost(seed):
         swarm = replace(draw(Random(~seed)), **mutant.changes)
-        extras = swarm.browsers + swarm.members + 4 * (swarm.has_operator + (BACKUP in swarm.fault_kinds))
+        extras = (
+            swarm.browsers + swarm.members + swarm.producers + 4 * (swarm.has_operator + (BACKUP in swarm.fault_kinds))
+        )
         return max(swarm.nodes, 3) * (swarm.shards + 1) + extras
 
     for at, seed in enumerate(sorted(range(1, max(count, SEEDS) + 1), key=cost)[:count]):

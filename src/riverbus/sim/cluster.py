@@ -12,6 +12,7 @@ from riverbus.messages import ID_MAX, MessageId
 from riverbus.sim.checkers import Event, Violation
 from riverbus.sim.clients import SimConnection
 from riverbus.sim.clock import Clock
+from riverbus.sim.collection_checker import Access
 from riverbus.sim.group_checkers import GroupEvent
 from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
@@ -62,6 +63,7 @@ class SimCluster:
         self.trace = self.observer.trace
         self.history: list[Event] = []
         self.group_history: list[GroupEvent] = []
+        self.accesses: list[Access] = []
         self.audits: list[Audit] = []
         self.handed_out = self.group_acked = 0
         self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0

@@ -29,6 +29,7 @@ from riverbus.core.levels import ROSTER
 from riverbus.core.ports import Links, Snapshots
 from riverbus.core.results import AppliedEntry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import Violation
 from riverbus.sim.excuses import EarlyEntry
@@ -263,7 +264,7 @@ class ObservedEngine(Engine):
     def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         term = replica.raft.term_of(index)
         self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
-        if self._is_old and any(type(op) in (LevelSet, RosterSet) for batch in applied.results for op in batch.ops):
+        if self._is_old and any(_is_after_first_release(op) for batch in applied.results for op in batch.ops):
             self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
         if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
             self._groups[replica.shard] = now
@@ -299,6 +300,10 @@ class ObservedEngine(Engine):
             for shard in self.shards:
                 if shard.replica.awaits_batch == batch:
                     self._observer.on_flushed(self.settings.node, shard.number, log_state(shard.replica, batch))
+
+
+def _is_after_first_release(op: object) -> bool:
+    return type(op) in (LevelSet, RosterSet) or (type(op) in CODES and refusal_at(1, op) is not None)
 
 
 def log_state(replica: Replica, batch: int) -> LogState:

@@ -14,10 +14,11 @@ PATIENCE_S = 4.0  # without an answer a client goes elsewhere; below the 5 s of 
 class Reconnecting:
     """Keeps a connection to a running node."""
 
-    def __init__(self, world: SimCluster, name: str) -> None:
+    def __init__(self, world: SimCluster, name: str, seeds: Random | None = None) -> None:
+        """With `seeds` of its own, it takes nothing from the world's random stream."""
         self.world = world
         self.name = f"{world.era}{name}"
-        self.random = Random(world.random.getrandbits(64))
+        self.random = Random((seeds or world.random).getrandbits(64))
         self.connection: SimConnection | None = None
         self.connections = 0
         self.is_stopped = False

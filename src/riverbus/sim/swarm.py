@@ -111,6 +111,7 @@ class Swarm:
     has_upgrade: bool = False  # its nodes begin with an old release
     browsers: int = 0  # pages in a presence channel, and as many that listen to events
     transactors: int = 0  # clients of transactions and scripts
+    producers: int = 0  # clients of hashes, sets, sorted sets and lists, each with three blocked consumers
     behind_ms: int = 0  # all wall clocks are so much behind the world's
     is_memory: bool = False  # channels are of durability memory; only where it is asked for
 
@@ -184,6 +185,7 @@ def draw(random: Random) -> Swarm:
         browsers=browsers,
         has_twin=has_twin,
         transactors=2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0],
+        producers=random.choices((0, 2), (75, 25))[0],
     )
 
 

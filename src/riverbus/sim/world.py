@@ -14,12 +14,15 @@ from dataclasses import dataclass, field
 from random import Random
 
 from riverbus import limits
+from riverbus.core.engine import Engine
 from riverbus.sim.backups import Saved, inherited, restore, reused
 from riverbus.sim.browsers import Pages
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import ANSWER_S, SimCluster
 from riverbus.sim.cluster import Options as Options
+from riverbus.sim.collection_checker import as_of_backup, check_collections
+from riverbus.sim.collection_workload import are_queues_empty, collection_clients, compare_replicas
 from riverbus.sim.count_checker import wrong_counts
 from riverbus.sim.durable_workload import DurableSubscriber
 from riverbus.sim.excuses import count_unread, without_excused, without_lost
@@ -121,6 +124,7 @@ class World(SimCluster):
         history, excused = without_excused(self.history, self.memory_losses)
         history, lost = without_lost(history, self.observer.uncommitted.values(), self.memory_losses)
         self.violations += [*lost, *self.observed(), *check(history), *check_transactions(self.audits)]
+        self.violations += check_collections(self.accesses)
         self.violations += check_groups(
             self.group_history, history, is_drained=True, is_trimmed=not self.swarm.window.is_unlimited
         )
@@ -177,6 +181,7 @@ class World(SimCluster):
         world.era = "new-"
         world.has_acknowledged = self.has_acknowledged
         world.history = inherited(self.history, saved)
+        world.accesses = as_of_backup(self.accesses, saved.begun)
         world.seen = {client.channel: client.last for client in self.clients if isinstance(client, Follower)}
         old = len(world.history)
         world.nodes[0].start()
@@ -224,6 +229,7 @@ class World(SimCluster):
             self.clients.append(DurableSubscriber(self, f"d{number}", channel, number % 2 == 1, twin))
         for number in range(swarm.transactors):
             self.clients.append(Transactor(self, f"t{number}"))
+        self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         self.pages.begin()
         self.listeners.begin()
 
@@ -258,6 +264,8 @@ class World(SimCluster):
         if self.operator is not None:
             self._demand(CALM_S, self.operator.is_settled, "the groups did not follow the roster")
         self._demand(CALM_S, self._is_converged, "replicas did not converge")
+        if self.swarm.producers and self._is_converged():
+            self._finish_collections()
         if self.swarm.members:
             drainer = Drainer(self, "drainer", self.streams[0])
             self._demand(CALM_S, lambda: drainer.is_done, "a group could not be read to its end")
@@ -274,6 +282,17 @@ class World(SimCluster):
             self.violations += [Violation("R1", "", text) for text in wrong_counts(self.nodes)]
         for node in self.nodes:
             node.walk()
+
+    def _finish_collections(self) -> None:
+        """C28: consumers empty their queues. Where memory is short, a move may rightly be refused."""
+        self.violations += compare_replicas(self, self._engines())
+        if self.swarm.window.is_memory_short:
+            return
+        if not self.clock.run_until(self.clock.now + UNBLOCKED_S, lambda: are_queues_empty(self._engines())):
+            self.violations.append(Violation("C28", "", "a queue has elements while its consumers are blocked"))
+
+    def _engines(self) -> list[Engine]:
+        return [node.engine for node in self.nodes if node.engine is not None and node.lost_because is None]
 
     def _demand_service(self, fit: list[SimNode]) -> None:
         self.faults.heal(fit)

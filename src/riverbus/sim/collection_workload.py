@@ -1,0 +1,237 @@
+"""Simulated clients of hashes, sets, sorted sets and lists. collection_checker.py judges their history.
+
+Producers fill one large collection of each type, and three queues that blocked consumers keep nearly empty. They also
+make keys that expire or are renamed, which only count when the replicas are compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any, NamedTuple
+
+import hiredis
+
+from riverbus.commands import keys_of
+from riverbus.core.engine import Engine
+from riverbus.sim.checkers import Violation
+from riverbus.sim.clients import RESP2, command
+from riverbus.sim.cluster import SimCluster
+from riverbus.sim.collection_checker import Access, Action
+from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.wire.redis.table import command_of
+
+_PAUSE_S = 0.3
+_BULK = 150  # elements: too many for a packed set or sorted set, and the last ones are too long for a packed hash
+_LONG_TTL_S = 10**7  # no clock jumps so far
+
+
+class Kind(NamedTuple):
+    """Commands in which $k stands for the key, $e for an element, $s for its score, and $t for a timeout."""
+
+    add: str
+    element: str
+    reads: tuple[str, ...]
+    remove: str
+    pops: tuple[str, ...] = ()
+    is_ordered: bool = True
+
+
+_HASH = Kind("HSET $k", "$e $s", ("HGETALL $k",), "HDEL $k $e", is_ordered=False)
+_SET = Kind("SADD $k", "$e", ("SMEMBERS $k",), "SREM $k $e", ("SPOP $k",), is_ordered=False)
+_SORTED = Kind("ZADD $k", "$s $e", ("ZRANGE $k 0 -1 WITHSCORES",), "ZREM $k $e", ("ZPOPMIN $k", "BZPOPMIN $k 0.01"))
+_LIST = Kind("RPUSH $k", "$e", ("LRANGE $k 0 -1",), "LREM $k 0 $e", ("LPOP $k", "LMPOP 1 $k LEFT"))
+LARGE = {"hash": _HASH, "set": _SET, "sorted": _SORTED, "list": _LIST}
+QUEUES = {
+    "queue": _LIST._replace(pops=("BLPOP $k $t", "BLPOP absent $k $t", "BLMPOP $t 2 $k none LEFT")),
+    "ranked": _SORTED._replace(pops=("BZPOPMIN $k $t", "BZMPOP $t 2 absent $k MIN")),
+    # Both lists count as one collection, from which a move takes nothing.
+    "jobs": _LIST._replace(
+        reads=("LRANGE {$k}active 0 -1", "LRANGE $k 0 -1"),
+        remove="LREM {$k}active -1 $e",
+        pops=("BLMOVE $k {$k}active LEFT RIGHT $t",),
+    ),
+}
+_CHECKED = LARGE | QUEUES
+_BRIEF = {f"{{{key}}}brief{suffix}": kind for key, kind in LARGE.items() for suffix in ("", "-renamed")}
+
+
+def _filled(template: str, element: bytes) -> str:
+    return template.replace("$e", element.decode()).replace("$s", element.partition(b"@")[0].decode())
+
+
+def _words(line: str, key: str) -> list[bytes]:
+    return line.replace("$k", key).encode().split()
+
+
+def _flat(reply: object) -> list[Any]:
+    return [leaf for item in reply for leaf in _flat(item)] if isinstance(reply, list) else [reply]
+
+
+def elements_in(reply: object) -> tuple[bytes, ...]:
+    """An element is `score@client`. If another number follows it as its score or value, it becomes an unknown one."""
+    found: list[bytes] = []
+    for leaf in _flat(reply):
+        if isinstance(leaf, bytes) and b"@" in leaf:
+            found.append(leaf)
+        elif isinstance(leaf, bytes) and found and not found[-1].startswith(leaf + b"@"):
+            found[-1] += b"=" + leaf
+    return tuple(found)
+
+
+class _Client(Reconnecting):
+    """Has one request under way at a time."""
+
+    def __init__(self, world: SimCluster, name: str, random: Random) -> None:
+        super().__init__(world, name, random)
+        self._access: Access | None = None
+        self._awaited = 0  # replies
+
+    def on_connected(self) -> None:
+        self._awaited = 0
+
+    def _ask(self, key: str, action: Action, lines: list[str], elements: tuple[bytes, ...] = ()) -> None:
+        """Several lines are a transaction. With `EVAL` in front, they are a script."""
+        requests = [_words(line, key) for line in lines]
+        if lines[0] == "EVAL":
+            requests = [[b"EVAL", b"\n".join(map(b" ".join, requests[1:])), b"1", key.encode()]]
+        elif len(lines) > 1:
+            requests = [[b"MULTI"], *requests, [b"EXEC"]]
+        self._access, self._awaited = Access(key, action, elements, self.world.clock.now), len(requests)
+        if key in _CHECKED:
+            self._access.is_ordered = _CHECKED[key].is_ordered
+            self.world.accesses.append(self._access)
+        self.send(b"".join(command(*words) for words in requests))
+
+    def on_reply(self, reply: object) -> None:
+        self._awaited -= 1
+        if self._awaited or (access := self._access) is None:
+            return
+        leaves = _flat(reply)
+        if error := next((str(leaf) for leaf in leaves if isinstance(leaf, hiredis.ReplyError)), ""):
+            access.result = "info" if error.startswith("UNKNOWN") else "fail"
+            if error.startswith(("ERR", "WRONGTYPE", "CROSSSLOT")):
+                self.world.violations.append(Violation("C24", access.key, f"a valid {access.action} got {error}"))
+        else:
+            access.result, access.done = "ok", self.world.clock.now
+            if access.action not in ("add", "remove") or not leaves[-1]:
+                access.elements = elements_in(reply)
+        self.world.trace.add((self.name, access.result, access.elements))
+        self._on_done(access)
+
+    def _on_done(self, access: Access) -> None: ...
+
+
+class Producer(_Client):
+    def __init__(self, world: SimCluster, name: str, random: Random) -> None:
+        super().__init__(world, name, random)
+        self._own: dict[str, list[bytes]] = {key: [] for key in LARGE}  # acknowledged, and not removed by this client
+        self._act()
+
+    def _act(self) -> None:
+        if self.is_stopped:
+            return
+        self.world.clock.after(self.random.uniform(0.001, _PAUSE_S), self._act)
+        if self.connection is None:
+            return
+        if not self._awaited:
+            self.random.choices((self._add, self._take, self._read, self._add_brief), (5, 3, 1, 1))[0]()
+        elif self._access is not None and self.world.clock.now - self._access.invoked > PATIENCE_S:
+            self.leave()
+
+    def _addition(self, kind: Kind, count: int) -> tuple[str, tuple[bytes, ...]]:
+        """Scores rise with time, so a sorted set has the order of a list."""
+        first = int(self.world.clock.now * 10**7)
+        elements = tuple(f"{first + at}@{self.name}".encode().ljust(at // 2, b".") for at in range(count))
+        return " ".join([kind.add, *[_filled(kind.element, each) for each in elements]]), elements
+
+    def _in_any_form(self, line: str) -> list[str]:
+        expire = self.random.choice((f"EXPIRE $k {_LONG_TTL_S}", "PERSIST $k"))
+        return self.random.choice(([line], [line], [expire, line], ["EVAL", expire, line]))
+
+    def _add(self) -> None:
+        key = self.random.choice([*_CHECKED])
+        is_bulk = key in LARGE and len(self._own[key]) < _BULK // 2 and self.random.random() < 0.4
+        line, elements = self._addition(_CHECKED[key], _BULK if is_bulk else self.random.randint(1, 3))
+        self._ask(key, "add", self._in_any_form(line), elements)
+
+    def _add_brief(self) -> None:
+        key = self.random.choice([*_BRIEF][::2])
+        line, elements = self._addition(_BRIEF[key], self.random.choice((1, 1, 5, _BULK)))
+        then = self.random.choice((f"PEXPIRE $k {self.random.randint(1, 20_000)}", "RENAME $k $k-renamed"))
+        self._ask(key, "add", [line, then], elements)
+
+    def _take(self) -> None:
+        key, kind = self.random.choice([*LARGE.items()])
+        if kind.pops and self.random.random() < 0.5:
+            self._ask(key, "pop", self._in_any_form(self.random.choice(kind.pops)))
+        elif own := self._own[key]:
+            element = own.pop(self.random.randrange(len(own)))
+            self._ask(key, "remove", self._in_any_form(_filled(kind.remove, element)), (element,))
+
+    def _read(self) -> None:
+        """A transaction is atomic only if it writes."""
+        key, kind = self.random.choice([*_CHECKED.items()])
+        self._ask(key, "read", [*kind.reads] if len(kind.reads) == 1 else ["PERSIST $k", *kind.reads])
+
+    def _on_done(self, access: Access) -> None:
+        if access.action == "add" and access.result == "ok" and access.key in LARGE:
+            self._own[access.key] += access.elements
+
+
+class Consumer(_Client):
+    """Mostly waits without a timeout, so that a lost wake-up leaves its queue full. It works until the run ends."""
+
+    def __init__(self, world: SimCluster, name: str, random: Random, key: str) -> None:
+        super().__init__(world, name, random)
+        self._key = key
+
+    def on_connected(self) -> None:
+        super().on_connected()
+        self._wait()
+
+    def _wait(self) -> None:
+        if self.connection is None or self._awaited:
+            return
+        timeout = self.random.choice(("0", "0", "0.002", "0.5"))
+        line = self.random.choice(QUEUES[self._key].pops).replace("$t", timeout)
+        self._ask(self._key, "move" if line.startswith("BLMOVE") else "pop", [line])
+        if not self.is_stopped and self.random.random() < 0.03:
+            self.world.clock.after(self.random.uniform(0.0, 0.005), self.leave)
+
+    def _on_done(self, access: Access) -> None:
+        if access.result != "ok":
+            self.world.clock.after(1.0, self._wait)
+        elif access.action == "move" and access.elements:
+            self._ask(self._key, "remove", [_filled(QUEUES[self._key].remove, access.elements[0])], access.elements)
+        else:
+            self._wait()
+
+
+def collection_clients(world: SimCluster, random: Random) -> Iterator[Reconnecting]:
+    for number in range(world.swarm.producers):
+        yield Producer(world, f"c{number}", random)
+        for key in QUEUES:
+            yield Consumer(world, f"c{number}-{key}", random, key)
+
+
+def _look(engine: Engine, line: str, key: str) -> object:
+    """Asks a replica directly, at the time of its last entry."""
+    read, reader = command_of(_words(line, key)), hiredis.Reader()
+    reader.feed(RESP2.encode(engine.machine(keys_of(read)[0]).query(read, 0)))
+    return reader.gets()
+
+
+def are_queues_empty(engines: list[Engine]) -> bool:
+    return not any(_look(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
+
+
+def compare_replicas(world: SimCluster, engines: list[Engine]) -> Iterator[Violation]:
+    """C27: replicas that have applied the same entries have the same contents, order and TTLs. It is the last read."""
+    now = world.clock.now
+    for key, kind in (_CHECKED | _BRIEF).items():
+        first, *others = [[_look(engine, line, key) for line in ("PEXPIRETIME $k", *kind.reads)] for engine in engines]
+        if any(other != first for other in others):
+            yield Violation("C27", key, "the replicas differ")
+        if key in _CHECKED:
+            world.accesses.append(Access(key, "read", elements_in(first), now, now, "ok", kind.is_ordered))
