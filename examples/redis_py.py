@@ -1,4 +1,4 @@
-"""redis-py, unchanged: only the URL is Riverbus'. What was published stays readable as a stream."""
+"""redis-py, unchanged: only the URL is Riverbus'. What was published stays in the channel's history."""
 
 import os
 
@@ -15,7 +15,7 @@ def main() -> None:
         message = subscriber.get_message(timeout=5)
         assert message is not None
         print("got:", message["data"])
-        for _, fields in client.xrange("chat.room"):
+        for _, fields in client.execute_command("XRANGE", "chat.room", "-", "+", "CHANNEL"):
             print("kept:", fields["message"])
 
 

@@ -106,6 +106,7 @@ PLANTED = {
     "busy_channel": (minute("1", loop=0.99), "the channel a has 90% of all traffic"),
     "uneven": (with_node("1", leads_least=5), "node 1 leads 5 shards, and node 3 leads 2"),
     "releases": (with_node("3", release="1.1"), "1.0 on node 1, 2; 1.1 on node 3"),
+    "stream_and_channel": (with_node("1", warnings={"stream and channel": "one log, a: b: set it"}), "one log, a: b"),
     "upgrade_unfinished": (with_node("1", warnings={UPGRADE: "not finished: finalize"}), "not finished"),
     "configurations": (with_node("1", warnings={"configuration of node 3": ODD}), "differs from that of node 1"),
     "warning": (with_node("2", warnings=WARNED), "clients take much"),

@@ -20,7 +20,7 @@ from riverbus.client.commander import Commander
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import Dialer, SocketDialer
 from riverbus.client.group import Group
-from riverbus.client.history import Position, read_history
+from riverbus.client.history import Position, read_channel, read_history
 from riverbus.client.hub import Hub
 from riverbus.client.items import GapChoice
 from riverbus.client.lifetime import until_loop_ends
@@ -325,7 +325,8 @@ class Bus:
 
     async def length(self, channel: Name | Channel[Any]) -> int:
         """How many messages the channel retains."""
-        return cast(int, await self._commander.read(encode_command(b"XLEN", name_of(channel))))
+        name = name_of(channel)
+        return cast(int, await read_channel(self._commander, (b"BUS.LEN", name), (b"XLEN", name)))
 
     @overload
     async def history(

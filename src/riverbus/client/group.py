@@ -47,6 +47,19 @@ end
 """
 
 
+async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> None:
+    """Makes a group that gets a channel's messages, unless it is there. An older node needs no CHANNEL for that."""
+    for option in (("CHANNEL",), ()):
+        try:
+            await bus.execute("XGROUP", "CREATE", channel, group, since, "MKSTREAM", *option, is_read=True)
+        except Refused as error:
+            if option and "unknown subcommand" in str(error).lower():
+                continue
+            if error.code != "BUSYGROUP":
+                raise
+        return
+
+
 class Group(Items[Item]):
     """Made by `Bus.group`. Use `async with`. Several tasks may iterate over it: each message goes to one of them."""
 
@@ -174,11 +187,7 @@ class Group(Items[Item]):
             self._buffer.append(message._replace(tries=entry[3] + 1))
 
     async def _join(self) -> None:
-        try:
-            await self._say("XGROUP CREATE", self._since, "MKSTREAM")
-        except Refused as error:
-            if error.code != "BUSYGROUP":
-                raise
+        await create_group(self._bus, self._channel, self._group, self._since)
         with suppress(Refused):  # a node that runs no scripts, or a user that may not
             consumers = await self._say("XINFO CONSUMERS")
             if any(each[b"pending"] == 0 and each[b"idle"] > self._lost_ms for each in consumers):

@@ -17,6 +17,17 @@ PAGE_COUNT_MAX = 4096
 RESTARTS_MAX = 8
 
 
+async def read_channel(commander: Commander, words: tuple[bytes, ...], as_stream: tuple[bytes, ...]) -> Any:
+    """Reads a channel whatever its rule. An older node, or an ACL from its time, allows only `as_stream`."""
+    try:
+        return await commander.read(encode_command(*words))
+    except Refused as error:
+        is_unknown = "syntax error" in str(error) or "unknown command" in str(error)
+        if not is_unknown and (error.code != "NOPERM" or words[0] == as_stream[0]):
+            raise
+    return await commander.read(encode_command(*as_stream))
+
+
 async def read_history(
     commander: Commander, channel: bytes, ends: tuple[Position, Position], limit: int | None, reverse: bool
 ) -> list[Message]:
@@ -70,7 +81,8 @@ async def _newest_first(
 async def _page(
     commander: Commander, verb: bytes, channel: bytes, start: bytes, end: bytes, count: int
 ) -> list[Message]:
-    reply = await commander.read(encode_command(verb, channel, start, end, b"COUNT", b"%d" % count))
+    words = (verb, channel, start, end, b"COUNT", b"%d" % count)
+    reply = await read_channel(commander, (*words, b"CHANNEL"), words)
     name = name_from_bytes(channel)
     return [message_of(name, entry) for entry in reply]
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, NackMode, Name, References
-from riverbus.commands.facts import AT_HOME, READ, WRITE, Order, ShardOf, command
+from riverbus.commands.facts import AT_HOME, READ, STREAMS_APART, WRITE, Order, ShardOf, command
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS
 from riverbus.messages import MessageId
 
@@ -16,6 +16,17 @@ _REDELIVERY_WORK = 32  # the least that it takes to hand out pending entries
 @command("xgroup|create", Order.WRITE, keys=WRITE, log=8, has_limit=True)
 class XGroupCreate(NamedTuple):
     """`after` None: `$`."""
+
+    key: Name
+    group: Name
+    after: MessageId | None
+    mkstream: bool = False
+    entries_read: I64 | None = None
+
+
+@command("xgroup|create", Order.WRITE, keys=WRITE, log=206, level=STREAMS_APART, has_limit=True)
+class ChannelGroupCreate(NamedTuple):
+    """`XGroupCreate` with CHANNEL: the stream shares the channel's log, whatever the rule says."""
 
     key: Name
     group: Name

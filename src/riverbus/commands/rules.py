@@ -6,12 +6,13 @@ fields are plain, only ever added at the end, with a default, and their order ne
 
 from __future__ import annotations
 
-from typing import NamedTuple, get_args
+from typing import Annotated, NamedTuple, get_args
 
 from riverbus.commands.bounds import Count, Durability, Pattern
-from riverbus.commands.facts import Order, command
+from riverbus.commands.facts import STREAMS_APART, Order, command
 
 DURABILITIES = get_args(Durability)
+STREAM_MODES = ("shared", "apart")
 
 
 @command("bus.rule|get", Order.READ)
@@ -39,6 +40,14 @@ class RuleSet(NamedTuple):
     durability: Durability = "quorum"
     window_ms: Count | None = None
     payload: Count | None = None
+
+
+@command("bus.rule|set", Order.WRITE, log=205, level=STREAMS_APART, frees_space=True)
+class RuleSetStreams(NamedTuple):
+    """BUS.RULE SET with STREAMS. Another field in `RuleSet` would change the bytes of every rule."""
+
+    rule: RuleSet
+    streams: Annotated[str, STREAM_MODES]
 
 
 @command("bus.rule|del", Order.WRITE, log=91, frees_space=True)

@@ -117,6 +117,24 @@ class XLen(NamedTuple):
     channel: Name
 
 
+@command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, keys=READ)
+class ChannelRange(NamedTuple):
+    """`XRange` with CHANNEL: it reads the channel's history, whatever key has that name."""
+
+    channel: Name
+    first: MessageId
+    last: MessageId
+    limit: Count | None
+    reverse: bool
+
+
+@command("bus.len", Order.READ, keys=EXISTS)
+class BusLen(NamedTuple):
+    """XLEN of a channel's history, whatever key has that name."""
+
+    channel: Name
+
+
 NEWEST: Final = "+"  # XREAD from the newest entry; in the log from level 8 on
 
 

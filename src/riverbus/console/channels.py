@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from riverbus.commands import OTHERS, XInfoGroups
+from riverbus.commands import APART_PREFIX, OTHERS, XInfoGroups
 from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
 from riverbus.core.glob import Glob
 from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.rules import SHARED
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.steps import Task, slices
@@ -76,14 +77,15 @@ def find(registry: Registry, given: Given) -> Task[object]:
     best: list[tuple[int, bytes]] = []  # lower is better
     count = least = 0
     has_others = any(machine.keyspace.sizes(database)[0] for machine in machines_of(registry) for database in _OTHERS)
+    has_others = has_others or any(machine.keyspace.store.may_have_apart for machine in machines_of(registry))
     for channels in _parts(registry):  # a hot path: there may be millions
         found = [each for each in channels if each.length]
-        if is_wanted is not None:
-            found = [each for each in found if is_wanted(each.name)]
         if has_others:
-            found = [each for each in found if not each.name.startswith(OTHERS)]
+            found = [each for each in found if not each.name.startswith(OTHERS) or _is_shown(registry, each.name)]
+        if is_wanted is not None:
+            found = [each for each in found if is_wanted(each.name.removeprefix(APART_PREFIX))]
         count += len(found)
-        ranked = [(-rank(each), each.name) for each in found if rank(each) >= least]
+        ranked = [(-rank(each), each.name.removeprefix(APART_PREFIX)) for each in found if rank(each) >= least]
         if len(best) == limit > 0:
             worst = best[-1]
             ranked = [each for each in ranked if each < worst]
@@ -98,6 +100,10 @@ def find(registry: Registry, given: Given) -> Task[object]:
         best = sorted(best + silent)[:limit]
         yield len(part)
     return {"count": count, "channels": [_found(registry, name) for _, name in sorted(best)]}
+
+
+def _is_shown(registry: Registry, log_name: bytes) -> bool:
+    return machine_of(registry, log_name).shown_name(log_name) is not None
 
 
 def _parts(registry: Registry) -> Iterator[list[Channel]]:
@@ -122,14 +128,15 @@ def _order_of(given: Given) -> str:
 
 
 def _length(registry: Registry, name: bytes) -> int:
-    channel = machine_of(registry, name).channel(name)
+    machine = machine_of(registry, name)
+    channel = machine.channel(machine.shown_log(name))
     return 0 if channel is None else channel.length
 
 
 def _found(registry: Registry, name: bytes) -> FoundChannel:
     backend = registry.backend
     machine, subscribers = machine_of(registry, name), registry.fanout.subscriber_count(name, shard=False)
-    channel = machine.channel(name)
+    channel = machine.channel(machine.shown_log(name))
     if channel is None or not channel.length:
         return FoundChannel(text_of(name), 0, 0, 0, 0.0, subscribers)
     count, size, rate = machine.figures(channel, backend.time_ms(backend.shard_of(name)))
@@ -157,7 +164,7 @@ def describe(registry: Registry, given: Given) -> object:
     """`channel`: its name. What this node has of it, and who listens to it here."""
     backend, name = registry.backend, name_of_text(given.get("channel", ""))
     machine, rule = machine_of(registry, name), backend.view.rule_of(name)
-    channel, now_ms = machine.channel(name), backend.time_ms(backend.shard_of(name))
+    channel, now_ms = machine.channel(machine.shown_log(name)), backend.time_ms(backend.shard_of(name))
     groups = machine.query(XInfoGroups(name), now_ms)
     subscribers: list[object] = []
     count = 0
@@ -170,8 +177,8 @@ def describe(registry: Registry, given: Given) -> object:
         "shard": backend.shard_of(name),
         "is_stream": channel is not None and channel.is_explicit,
         "added": 0 if channel is None else channel.added,
-        "last_id": str(machine.last_id(name)),
-        "rule": msgspec.structs.asdict(rule),
+        "last_id": str(machine.last_id(machine.shown_log(name))),
+        "rule": msgspec.structs.asdict(rule) | {"streams": rule.streams or SHARED},
         "groups": [worded(group) for group in groups] if isinstance(groups, list) else [],
         "listeners": count,
         "subscribers": subscribers,

@@ -298,6 +298,13 @@ TROUBLES = (
         "{cure}",
     ),
     Trouble(
+        "stream_and_channel",
+        signs.mixed_logs,
+        "{what}",
+        "readers of the stream get the published messages too, and MAXLEN counts them",
+        "{cure}",
+    ),
+    Trouble(
         "configurations",
         signs.configurations,
         "{text}",

@@ -43,6 +43,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
     XADD, and the value that it must have. Without `=` any value will do.
     """
     name, text = name_of_text(given.get("channel", "")), given.get("text", "")
+    log = machine_of(registry, name).shown_log(name)
     is_wanted = _matcher(text)
     limit = number_of(given, "limit", 50, HISTORY_SHOWN_MAX)
     last = id_of(given["before"]).previous() if "before" in given else ID_MAX
@@ -50,7 +51,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
     found: list[Message] = []
     looked, has_more = 0, True
     while len(found) <= limit and looked < HISTORY_LOOKED_MAX:  # one too many: so there are more
-        view = machine_of(registry, name).view(name)  # entries may be applied between two steps
+        view = machine_of(registry, name).view(log)  # entries may be applied between two steps
         count = 1 if view is None else entries_per_quantum(view.body_bytes)
         count = min(count, HISTORY_LOOKED_MAX - looked if text else limit + 1 - len(found))
         page = [] if view is None or first > last else view.range(first, last, count, reverse=True)
@@ -66,7 +67,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
     else:
         following = last.next() if has_more else None
     machine = machine_of(registry, name)
-    channel, view = machine.channel(name), machine.view(name)
+    channel, view = machine.channel(log), machine.view(log)
     slots = number_of(given, "slots", 0, _SLOTS_MAX)
     return {
         "channel": text_of(name),

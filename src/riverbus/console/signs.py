@@ -14,6 +14,7 @@ from riverbus.console.facts import Facts, Machine
 from riverbus.core.delivery.topics import name_of_text
 from riverbus.core.glob import literal
 from riverbus.core.local.groups import GroupTold
+from riverbus.core.state.streams.apart import MIXED
 from riverbus.quoting import redis_word
 
 FLUSH_STALLED_S, FLUSH_SLOW_MS, FLUSHES_MIN = 3.0, 50.0, 0.1
@@ -213,9 +214,15 @@ def warned(subject: str) -> Callable[[Facts], Iterator[Fields]]:
     return look
 
 
+def mixed_logs(facts: Facts) -> Iterator[Fields]:
+    if (found := _warnings(facts).get(MIXED)) is not None:
+        what, _, cure = found[0].rpartition(": ")  # the name may have a colon
+        yield {"what": what, "cure": cure}
+
+
 def other_warnings(facts: Facts) -> Iterator[Fields]:
     for subject, (text, nodes) in _warnings(facts).items():
-        if not subject.startswith((_CLOCK, _CONFIGURATION, *_FILES, REPLICAS, CHANGE, UPGRADE)):
+        if not subject.startswith((_CLOCK, _CONFIGURATION, *_FILES, REPLICAS, CHANGE, UPGRADE, MIXED)):
             yield {"text": text, "nodes": ", ".join(nodes)}
 
 

@@ -12,7 +12,8 @@ from typing import cast
 
 from channels.exceptions import ChannelFull
 
-from riverbus import Bus, Gap, Message, MessageId, OutcomeUnknown, Refused
+from riverbus import Bus, Gap, Message, MessageId, OutcomeUnknown
+from riverbus.client.group import create_group
 from riverbus.client.subscription import Subscription
 from riverbus.contrib.channels_nouns import Loss, Settings
 from riverbus.messages import ID_MIN
@@ -99,10 +100,7 @@ class NamedChannels:
     async def _make_stream(self, name: str) -> None:
         """Make the channel a stream, which keeps its messages until they are deleted. Its group has no other use."""
         try:
-            await self._bus.execute("XGROUP", "CREATE", name, "layer", "0", "MKSTREAM")
-        except Refused as error:
-            if error.code != "BUSYGROUP":
-                raise
+            await create_group(self._bus, name, "layer", b"0")
         except OutcomeUnknown:
             await self._make_stream(name)
 

@@ -51,6 +51,7 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.core.slots import ShardMap
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.streams.apart import mixed_warnings
 from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
@@ -540,6 +541,7 @@ class Engine:
             **self.leaving.warnings(),
             **self.disk.warnings(),
             **snapshot_warnings(self.shards),
+            **mixed_warnings((each.replica.machine.keyspace, self.time_ms(each.number)) for each in self.shards),
             **self.noticed,
         }
 

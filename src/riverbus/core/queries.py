@@ -58,6 +58,10 @@ class KeyBytes(Query[int | None]):
     key: bytes
 
 
+class StreamLastId(Query[MessageId]):
+    key: bytes
+
+
 class NodeEntries(Query[int]):
     """How many entries are one node of a stream, for a trim with `~`."""
 

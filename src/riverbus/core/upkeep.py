@@ -141,6 +141,8 @@ class Upkeep:
     def _maybe_propose_rules(self, shard: Shard) -> None:
         replica, rules = shard.replica, self.retention.rules_for(shard)
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
+            if rules.at_level(replica.machine.level) != rules:
+                self._maybe_raise_level(shard)
             self._write(shard, rules)
 
     def _follow_budget(self) -> None:

@@ -291,10 +291,11 @@ class Reader(Reconnecting):
     def read(self, channel: str, is_whole: bool, on_done: Callable[[bool], None] | None) -> None:
         self._on_done = on_done
         self._reading = (channel, self.world.clock.now, is_whole)
+        option = (b"CHANNEL",) if self.world.swarm.is_apart and channel not in self.world.streams else ()
         if is_whole:
-            self.send(command(b"XRANGE", channel.encode(), b"-", b"+"))
+            self.send(command(b"XRANGE", channel.encode(), b"-", b"+", *option))
         else:
-            self.send(command(b"XREVRANGE", channel.encode(), b"+", b"-", b"COUNT", b"%d" % _TAIL_COUNT))
+            self.send(command(b"XREVRANGE", channel.encode(), b"+", b"-", b"COUNT", b"%d" % _TAIL_COUNT, *option))
 
     def on_reply(self, reply: object) -> None:
         assert self._reading is not None

@@ -19,7 +19,7 @@ import msgspec
 
 from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.levels import FITTED_BUDGET
+from riverbus.core.levels import FITTED_BUDGET, UPGRADE_IS_UNDER_WAY
 from riverbus.core.roster import OLDER, NodeFacts, name_of
 from riverbus.core.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
 
@@ -67,6 +67,11 @@ class Agreement:
         self._state(settings)
 
     @property
+    def own_rules(self) -> Rules:
+        """The rules that this node asks for."""
+        return self._settings.rules.at_level(self._settings.members.roster.level)
+
+    @property
     def is_complete(self) -> bool:
         """Every other node has stated its configuration: none is of an older version."""
         return all(self._heard.get(peer) is not None for peer in self._settings.members.peers)
@@ -75,13 +80,13 @@ class Agreement:
     def expected_rules(self) -> Rules | None:
         """The rules that a shard should have for this node to be ready; None if any will do."""
         is_majority_heard = 2 * len(self._voters_statements) > len(self._settings.members.voters)
-        return self.rules or (None if is_majority_heard else self._settings.rules)
+        return self.rules or (None if is_majority_heard else self.own_rules)
 
     @property
     def is_budget_fitted(self) -> bool:
         """Do the agreed configurations leave the budget to budget.py? Then the one in `rules` does not count."""
         own = self._capacity
-        if own is not None and own.is_followed and self.rules == self._settings.rules:
+        if own is not None and own.is_followed and self.rules == self.own_rules:
             return True
         agreeing = (each for each in self._voters_statements if each is not None and each.rules == self._most_stated)
         return self.rules is not None and any(each.capacity and each.capacity.is_followed for each in agreeing)
@@ -158,6 +163,8 @@ class Agreement:
                 found[f"configuration of node {name_of(peer)}"] = (
                     f"the configuration of node {name_of(peer)} differs from this node's: {shown}"
                 )
+        if self.own_rules != self._settings.rules:
+            found["rule streams"] = f"the setting `streams` has no effect yet, because {UPGRADE_IS_UNDER_WAY}"
         if self._is_omission and self.is_complete:
             found["channel rules"] = (
                 "most nodes of this restored cluster have no [history] or [[channel]] in their configuration: the "
@@ -169,7 +176,7 @@ class Agreement:
                     "no majority of the nodes has the same [history], [[channel]] and limits.retained in its "
                     "configuration: the channel rules stay as they were"
                 )
-        elif not self.rules.is_configured_as(self._settings.rules):
+        elif not self.rules.is_configured_as(self.own_rules):
             found["channel rules"] = (
                 "most nodes have another [history], [[channel]] or limits.retained in their configuration than this "
                 "node: theirs holds"
@@ -188,7 +195,7 @@ class Agreement:
 
     def _statement(self) -> Statement:
         settings = self._settings
-        rules = rules_to_bytes(settings.rules)
+        rules = rules_to_bytes(self.own_rules)
         capacity = self._capacity if settings.members.roster.level >= FITTED_BUDGET else None
         return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, capacity or msgspec.UNSET)
 

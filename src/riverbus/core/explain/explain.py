@@ -90,15 +90,18 @@ class Explain:
     def _trip(self, channel: bytes, id_: MessageId) -> Task[Trip]:
         shard, journal = self._backend.shard_of(channel), self._journal
         machine = self._shards[shard].replica.machine
-        is_kept = bool(machine.range(channel, id_, id_))
+        kept_in = [each for each in (channel, machine.log_name(channel)) if machine.range(each, id_, id_)]
+        log, is_kept = kept_in[0] if kept_in else machine.shown_log(channel), bool(kept_in)
         begins, leaver = self._wall_ms(journal.begun), self._wall_ms(journal.noted_since)
-        trip = Trip(begins, leaver, is_kept, str(machine.last_id(channel)))
+        trip = Trip(begins, leaver, is_kept, str(machine.last_id(log)))
         page, run = yield from self._find(shard, channel, id_)
+        if page is None and log != channel:
+            page, run = yield from self._find(shard, log, id_)
         if page is not None and run is not None:
             trip.entry = self._entry(shard, page, run)
             trip.sent = self._sent(page, run, id_)
             yield from self._deliveries(trip, channel, Standing(id_, run, page.entry_of(run.at).moment))
-        elif run is None and id_ <= machine.last_id(channel) and (found := in_log(self._log, shard, channel, id_)):
+        elif run is None and id_ <= machine.last_id(log) and (found := in_log(self._log, shard, channel, id_)):
             trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
         return trip
 
@@ -172,7 +175,7 @@ class Explain:
     # --- a channel, and one subscriber --------------------------------------------------------------------------------
 
     def _newest(self, channel: bytes) -> Task[Newest]:
-        shard, name = self._backend.shard_of(channel), hash(channel)
+        shard, name = self._backend.shard_of(channel), hash(machine_of(self._registry, channel).shown_log(channel))
         newest: list[Brief] = []
         for page in reversed(list(self._journal.pages.get(shard, ()))):
             yield 40

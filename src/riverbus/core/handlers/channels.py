@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from heapq import nsmallest
 from typing import TYPE_CHECKING, NamedTuple
 
-from riverbus.commands import OTHERS, BusChannels, BusErased, Erase, Order, stored_name
+from riverbus.commands import BusChannels, BusErased, Erase, Order, stored_name
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
@@ -91,13 +91,14 @@ def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -
         now_ms = backend.time_ms(shard)
         for number in range(PARTITIONS):
             for channel in list(machine.partition(number)):
-                name = channel.name
-                if matches(name) and not name.startswith(OTHERS) and (figures := machine.figures(channel, now_ms))[0]:
+                name = machine.shown_name(channel.name)
+                if name is not None and matches(name) and (figures := machine.figures(channel, now_ms))[0]:
                     yield _row(command.order, name, *figures, subscribers.get(name, 0))
                 else:
                     yield None
     for name, count in subscribers.items():
-        has_messages = machine_of(session.registry, name).length(name)
+        machine = machine_of(session.registry, name)
+        has_messages = machine.length(machine.shown_log(name))
         yield None if has_messages else _row(command.order, name, 0, 0, 0.0, count)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet
+from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet, RuleSetStreams
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.queries import LatestRules
 from riverbus.core.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-def change(session: Session, command: RuleSet | RuleDel) -> Reply:
+def change(session: Session, command: RuleSet | RuleSetStreams | RuleDel) -> Reply:
     def plan() -> Plan:
         results = yield {RULES_SHARD: command}
         others = [shard for shard in session.backend.view.shards if shard != RULES_SHARD]
@@ -38,7 +38,7 @@ def get(session: Session, command: BusRuleGet) -> Reply:
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
         found = [rule for rule in rules.commanded if rule.match.encode() == command.pattern]
-        return _shown(found[0], "command") if found else None
+        return _shown(rules.completed(found[0]), "command") if found else None
 
     return read_shards(session, (RULES_SHARD,), produce)
 
@@ -48,8 +48,8 @@ def list_(session: Session, _: BusRuleList) -> Reply:
 
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
-        shown = [_shown(rule, "command") for rule in rules.commanded]
-        shown += [_shown(rule, "configuration") for rule in rules.channels]
+        shown = [_shown(rules.completed(rule), "command") for rule in rules.commanded]
+        shown += [_shown(rules.completed(rule), "configuration") for rule in rules.channels]
         return [*shown, _shown(rules.default, "default")]
 
     return read_shards(session, (RULES_SHARD,), produce)
@@ -65,4 +65,5 @@ def _shown(rule: ChannelRule, source: str) -> Reply:
         b"window": rule.window_ms,
         b"payload": rule.payload,
         b"source": source.encode(),
+        **({b"streams": rule.streams.encode()} if rule.streams else {}),
     }

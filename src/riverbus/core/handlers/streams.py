@@ -15,13 +15,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from riverbus._native import Channel, Excerpt
-from riverbus.commands import NEWEST, Order, Pairs, Type, XLen, XRange, XRead
+from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, XLen, XRange, XRead
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
-from riverbus.core.state.channels.history import View
+from riverbus.core.state.channels.history import View, visible_length
 from riverbus.core.state.replies import WRONG_TYPE
 from riverbus.core.steps import NOTHING, LazyArray, Steps, entries_per_quantum, streamed
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
@@ -76,6 +76,31 @@ def _has_expired(session: Session, channel: Channel) -> bool:
     """A stream expires by this node's clock, before an entry frees it."""
     backend, stream = session.backend, channel.stream
     return stream is not None and 0 <= stream.expire_ms <= backend.time_ms(backend.shard_of(channel.name))
+
+
+def _channel_history(session: Session, name: bytes) -> View | None:
+    view = machine_of(session.registry, name).view(name)
+    is_gone = view is None or (view.channel.is_explicit and view.cut_ms >= 0) or _has_expired(session, view.channel)
+    return None if is_gone else view
+
+
+def channel_range(session: Session, command: ChannelRange) -> Reply:
+    name, first, last, limit, reverse = command
+
+    def produce() -> Reply:
+        if limit == 0 or (view := _channel_history(session, name)) is None:
+            return []
+        return streamed(LazyArray(_chunks(view, first, last, limit or SEQ_MAX, reverse)))
+
+    return read_keys(session, (name,), produce)
+
+
+def channel_length(session: Session, command: BusLen) -> Reply:
+    def produce() -> Reply:
+        view = _channel_history(session, command.channel)
+        return 0 if view is None else visible_length(view.channel, view.cut_ms)
+
+    return read_keys(session, (command.channel,), produce)
 
 
 def xrange(session: Session, command: XRange) -> Reply:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from riverbus._native import node_entries
+from riverbus.commands import OTHERS
 from riverbus.core import queries
 from riverbus.core.state.channels.history import dropped_until, pieces_from
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
@@ -40,6 +41,7 @@ def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: 
     channels = machine.partition(query.partition)
     last_ids = [(channel.name, channel.last_id) for channel in channels if channel.last_ms > query.after.ms]
     last_ids += machine.forgotten_after(query.after, query.partition)
+    last_ids = [each for each in last_ids if not each[0].startswith(OTHERS)]  # the logs of streams are no channels
     return queries.Changes(last_ids, len(channels), machine.forgotten_until)
 
 
@@ -57,6 +59,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyVersion: lambda machine, query, now_ms: machine.version(query.key, now_ms),
     queries.KeySummary: _key_summary,
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
+    queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.log_name(query.key)),
     queries.NodeEntries: lambda machine, it, _: node_entries(machine.channel(it.key), it.most, it.first_bytes),
     queries.KeyCount: lambda machine, query, _: machine.keyspace.sizes(query.database)[0],
     queries.LatestRules: lambda machine, *_: machine.rules,

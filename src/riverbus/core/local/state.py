@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from riverbus.commands import OTHERS
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.history import ReadResult
 from riverbus.core.local.answers import ANSWERS
@@ -84,5 +85,6 @@ def report_replacement(registry: Registry, shard: int, old: StateMachine, new: S
     names = [*new.names(), *(name for name, _ in new.forgotten_after(known))]
     if new.forgotten_until > known:
         names += registry.on_channels_forgotten(shard, known, new.forgotten_until)
+    names = [name for name in names if not name.startswith(OTHERS)]  # the logs of streams are no channels
     missed = {name: after for name in names if new.last_id(name) > (after := old.last_id(name))}
     registry.on_state_replaced(shard, missed)

@@ -216,7 +216,9 @@ def _is_near_a_limit(space: Keyspace, transaction: Transaction, growth: int) -> 
     joined = {command.group for command in transaction.commands if isinstance(command, _MAKE_CONSUMERS)}
     longest = max((key.size for key in keys if isinstance(key, StringKey)), default=0)
     consumers = max((len(groups[name].consumers) for groups in streams for name in groups.keys() & joined), default=0)
-    new_groups = sum(isinstance(command, commands.XGroupCreate) for command in transaction.commands)
+    new_groups = sum(
+        isinstance(command, commands.XGroupCreate | commands.ChannelGroupCreate) for command in transaction.commands
+    )
     return (
         longest + growth > limits.MESSAGE_BYTES_MAX
         or max(map(len, streams), default=0) + new_groups > limits.GROUPS_PER_STREAM_MAX

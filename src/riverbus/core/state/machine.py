@@ -17,7 +17,7 @@ from typing import Any
 from xxhash import xxh3_128_digest
 
 from riverbus._native import Cut, apply_batch
-from riverbus.commands import Transaction
+from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.history import ReadResult
 from riverbus.core.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.results import AppliedEntry, BatchResult
@@ -170,6 +170,13 @@ class StateMachine:
         """Which log tools show under a name: the channel's, unless only a stream that is apart has messages."""
         log_name = self._store.log_name(name)
         return log_name if log_name != name and self.length(log_name) and not self.length(name) else name
+
+    def shown_name(self, log_name: bytes) -> bytes | None:
+        """The reverse of `shown_log`. None for a log that tools don't list."""
+        if not log_name.startswith(OTHERS):
+            return log_name
+        name = plain_name(log_name)
+        return name if self.shown_log(name) == log_name else None
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
         """The memory that a key takes; None if there is none."""

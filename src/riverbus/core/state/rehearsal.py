@@ -88,6 +88,11 @@ class Rehearsal:
             self.stamps[name] = stamp if with_groups else stamp[WITHOUT_GROUPS]
         return real
 
+    def is_apart(self, name: bytes) -> bool:
+        """True if no publish can change the stream of this name, as long as its stamp is current."""
+        store = self._keyspace_of(name).store
+        return store.keeps_apart(name) and store.log_name(name) != name
+
     def is_current(self, name: bytes) -> bool:
         """Is the name unchanged, as far as this node knows?"""
         return stamp_of(self._keyspace_of(name), name, self.time_ms).startswith(self.stamps[name])

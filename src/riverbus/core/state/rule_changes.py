@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from riverbus.commands import MemoryShare, RuleDel, RulesCopy, RuleSet
+from riverbus.commands import MemoryShare, RuleDel, RulesCopy, RuleSet, RuleSetStreams
 from riverbus.core.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import RULES_MAX
@@ -16,9 +16,12 @@ from riverbus.messages import OK, ErrorReply, Reply
 _FULL = ErrorReply(f"ERR there are {RULES_MAX} rules already: delete some with BUS.RULE DEL")
 
 
-def rule_set(space: Keyspace, command: RuleSet) -> Reply:
+def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams) -> Reply:
     """Replaces the rule with the same pattern in its place. A new rule comes after the other commanded ones."""
     rules = space.store.latest_rules
+    streams: str | msgspec.UnsetType = msgspec.UNSET
+    if isinstance(command, RuleSetStreams):
+        command, streams = command
     given = {
         "count": command.messages,
         "age_ms": command.age_ms,
@@ -30,7 +33,7 @@ def rule_set(space: Keyspace, command: RuleSet) -> Reply:
     try:
         match = command.pattern.decode()
         kept = {"count": rules.default.count, "age_ms": rules.default.age_ms, "bytes": rules.default.bytes}
-        rule = ChannelRule(match=match, durability=command.durability, **{**kept, **changes})
+        rule = ChannelRule(match=match, durability=command.durability, streams=streams, **{**kept, **changes})
     except ValueError as error:
         return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
     known = [each.match for each in rules.commanded]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hmac
 
+from msgspec import UNSET
+
 from riverbus.core.glob import literal
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.rules import APART, ChannelRule, Rules
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
@@ -29,6 +31,7 @@ def rules_of(config: Config, shards: int) -> Rules:
             durability=channel.durability,
             window_ms=channel.window,
             payload=channel.payload,
+            streams=channel.streams or UNSET,
         )
         for channel in config.channel
     )
@@ -43,7 +46,12 @@ def rules_of(config: Config, shards: int) -> Rules:
     )
     return Rules(
         channels=channels + cached,
-        default=ChannelRule(count=default.count, age_ms=default.age, bytes=default.bytes),
+        default=ChannelRule(
+            count=default.count,
+            age_ms=default.age,
+            bytes=default.bytes,
+            streams=APART if default.streams == APART else UNSET,
+        ),
         shard_bytes_max=max(1, _budget_of(config) // shards),
     )
 
@@ -52,6 +60,8 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     """Settings that should be equal on all nodes, by name. `secret` is the cluster's."""
     secret = forms_of(secret)[0]
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
+    if config.history.streams != APART:
+        del stated["history.streams"]  # an older release, which does not state it, has the same configuration
     stated["limits.retained"] = format_bytes(_budget_of(config))
     for number, channel in enumerate(config.channel, 1):
         rest = channel.model_dump_json(exclude={"match"}, exclude_defaults=True)

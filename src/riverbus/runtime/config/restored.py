@@ -82,7 +82,9 @@ def _limits_of(rule: ChannelRule) -> dict[str, int]:
 def _with_history(config: Config, legacy: Legacy) -> Config:
     history = config.history
     omitted = {key: old for key, old in _limits_of(legacy.history).items() if key not in history.model_fields_set}
-    more = {key: old for key, old in omitted.items() if old > getattr(history, key)}
+    more: dict[str, int | str] = {key: old for key, old in omitted.items() if old > getattr(history, key)}
+    if legacy.history.streams and "streams" not in history.model_fields_set:
+        more["streams"] = legacy.history.streams
     return config.model_copy(update={"history": history.model_copy(update=more)})
 
 
@@ -99,7 +101,9 @@ def _with_channels(config: Config, legacy: Legacy) -> Config:
             index = matches.index(rule.match)
             history = channels[index].history
             history = history.model_copy(update=more | history.model_dump(exclude_none=True))
-            channels[index], at = channels[index].model_copy(update={"history": history}), min(at, index)
-        elif rule.match not in of_apps and (more or at < len(channels)):
-            channels.insert(at, Channel(match=rule.match, history=ChannelHistory().model_copy(update=more)))
+            kept = {"history": history, "streams": channels[index].streams or rule.streams or None}
+            channels[index], at = channels[index].model_copy(update=kept), min(at, index)
+        elif rule.match not in of_apps and (more or rule.streams or at < len(channels)):
+            history = ChannelHistory().model_copy(update=more)
+            channels.insert(at, Channel(match=rule.match, history=history, streams=rule.streams or None))
     return config.model_copy(update={"channel": tuple(channels)})

@@ -13,7 +13,7 @@ from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_val
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
-from riverbus.core.rules import DURABILITIES, QUORUM
+from riverbus.core.rules import APART, DURABILITIES, QUORUM, SHARED
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.units import (
     Address,
@@ -170,10 +170,23 @@ class Peer(Section):
     tls: Tls = Tls()
 
 
+def _streams(value: Any) -> Any:
+    value = parse_choice(value)
+    if value not in (SHARED, APART):
+        raise ValueError(f"choose {SHARED} or {APART}")
+    return value
+
+
+Streams = Annotated[str, BeforeValidator(_streams)]
+
+
 class History(Section):
     count: Count = Field(default=limits.HISTORY_COUNT_DEFAULT, description="how many messages a channel keeps")
     age: Milliseconds = Field(default=limits.HISTORY_AGE_MS_DEFAULT, description="how long a channel keeps a message")
     bytes: Bytes = Field(default=limits.HISTORY_BYTES_DEFAULT, description="memory for the messages of a channel")
+    streams: Streams = Field(
+        default=SHARED, description="a stream and a channel of one name: shared (one log), or apart as in Redis"
+    )
 
 
 class ChannelHistory(Section):
@@ -197,6 +210,7 @@ class Channel(Section):
     match: str = Field(min_length=1)
     history: ChannelHistory = ChannelHistory()
     durability: Annotated[str, BeforeValidator(_durability)] = QUORUM
+    streams: Streams | None = None
     window: Annotated[
         int,
         BeforeValidator(parse_duration),

@@ -123,6 +123,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
         "http": {"tls": tls},
         "admin": {"token": credentials["admin-token"], "operator_token": credentials["operator-token"], "tls": tls},
         "peer": {"tls": tls | {"ca": "ca.pem"}},
+        "history": {"streams": "apart"},
         "user": [{"name": "default", "password": f"sha256:{digest}", "rules": "~* &* +@all"}],
         "app": [{"id": "1", "key": credentials["app-key"], "secret": credentials["app-secret"], "origins": []}],
     }

@@ -7,7 +7,7 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands import CHANNEL_ORDERS, Command
 from riverbus.limits import CHANNELS_LISTED_MAX, WRITE_ITEMS_MAX
-from riverbus.wire.redis.makers import ONE, always, row
+from riverbus.wire.redis.makers import ONE, always, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -55,6 +55,8 @@ CHANNELS: list[CommandRow] = [
     _bus("bus.channels", -1, "readonly", parse_channels, "0.1.0", "O(N) over all channels",
          "Channels with their messages, bytes, messages a second and subscribers.",
          "[MATCH <pattern>] [SORT name|messages|bytes|rate|subscribers] [LIMIT <count>]", categories="dangerous"),
+    row_of(partial(_bus, categories="stream"), commands.BusLen, "fast", "0.2.0", "O(1)",
+           "How many messages a channel keeps, also if a stream of its name is apart.", key_flags="RO"),
     _bus("bus.erase", -2, "write", parse_erase, "0.1.0", "O(N) over the ids",
          "Erase messages of a channel, or all of them: nobody gets them any more, and all disks are cleaned.",
          "<channel> [<id> ...]", categories="dangerous", keys=ONE, key_flags="RW delete"),

@@ -40,12 +40,14 @@ _DOLLAR = (
 
 
 def parse_xgroup_create(args: list[bytes]) -> Command:
-    """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]"""
+    """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read] [CHANNEL]"""
+    is_of_channel = len(args) > 5 and args[-1].upper() == b"CHANNEL"
+    kind, args = (commands.ChannelGroupCreate, args[:-1]) if is_of_channel else (commands.XGroupCreate, args)
     mkstream, entries_read = _group_options(args, is_create=True)
     if len(args) > 8:
         raise wrong_subcommand_use("xgroup", args[1])
     after = None if args[4] == b"$" else stream_id(args[4])
-    return commands.XGroupCreate(writable_key(args[2]), checked_channel(args[3]), after, mkstream, entries_read)
+    return kind(writable_key(args[2]), checked_channel(args[3]), after, mkstream, entries_read)
 
 
 def parse_xgroup_setid(args: list[bytes]) -> Command:
@@ -271,7 +273,8 @@ _stream = partial(row, group="stream", categories="stream")
 GROUPS: list[CommandRow] = [
     container(_stream("xgroup", -2, "", NO_CONTAINER, "5.0.0", "", "Groups of consumers.", categories=""), "stream", [
         _stream("xgroup|create", -5, "write denyoom", parse_xgroup_create, "5.0.0", "O(1)",
-                "Make a group, which reads on from an id.", "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
+                "Make a group, which reads on from an id.",
+                "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>] [CHANNEL]",
                 keys=SECOND, key_flags="RW insert"),
         _stream("xgroup|createconsumer", 5, "write denyoom", parse_xgroup_createconsumer, "6.2.0", "O(1)",
                 "Make a consumer.", "<key> <group> <consumer>", keys=SECOND, key_flags="RW insert"),

@@ -8,7 +8,16 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from riverbus.commands import DURABILITIES, BusRuleGet, BusRuleList, Command, RuleDel, RuleSet
+from riverbus.commands import (
+    DURABILITIES,
+    STREAM_MODES,
+    BusRuleGet,
+    BusRuleList,
+    Command,
+    RuleDel,
+    RuleSet,
+    RuleSetStreams,
+)
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
 from riverbus.units import parse_bytes, parse_duration
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
@@ -35,22 +44,23 @@ _SIZES = _Units("b kib mib gib kb mb gb", lambda text: parse_bytes(text.upper())
 
 
 def parse_set(args: list[bytes]) -> Command:
-    """BUS.RULE SET pattern [COUNT n] [AGE t] [BYTES n] [DURABILITY quorum|memory|none] [WINDOW t] [PAYLOAD n]"""
+    """BUS.RULE SET pattern [COUNT n] [AGE t] [BYTES n] [DURABILITY d] [WINDOW t] [PAYLOAD n] [STREAMS s]"""
     given = dict(options_of(args[3:], _OPTIONS))
     if len(args) != 3 + 2 * len(given):  # an option is repeated
         raise CommandError(SYNTAX_ERROR)
-    return RuleSet(
+    rule = RuleSet(
         pattern=_pattern(args[2]),
         messages=_amount(given, b"COUNT", None, 0, _LIMIT_MAX),
         age_ms=_amount(given, b"AGE", _TIMES, 0, _LIMIT_MAX),
         size=_amount(given, b"BYTES", _SIZES, 0, _LIMIT_MAX),
-        durability=_durability(given.get(b"DURABILITY", b"quorum")),
+        durability=_choice("durability", given.get(b"DURABILITY", b"quorum"), DURABILITIES),
         window_ms=_amount(given, b"WINDOW", _TIMES, PUBLISH_WINDOW_MS_MIN, PUBLISH_WINDOW_MS_MAX),
         payload=_amount(given, b"PAYLOAD", _SIZES, 0, MESSAGE_BYTES_MAX),
     )
+    return RuleSetStreams(rule, _choice("streams", given[b"STREAMS"], STREAM_MODES)) if b"STREAMS" in given else rule
 
 
-_OPTIONS = (b"COUNT", b"AGE", b"BYTES", b"DURABILITY", b"WINDOW", b"PAYLOAD")
+_OPTIONS = (b"COUNT", b"AGE", b"BYTES", b"DURABILITY", b"WINDOW", b"PAYLOAD", b"STREAMS")
 
 
 def parse_del(args: list[bytes]) -> Command:
@@ -72,11 +82,11 @@ def _pattern(argument: bytes) -> bytes:
     return argument
 
 
-def _durability(argument: bytes) -> str:
+def _choice(option: str, argument: bytes, words: tuple[str, ...]) -> str:
     word = text_of(argument).lower()
-    if word not in DURABILITIES:
-        known = f"{', '.join(DURABILITIES[:-1])} or {DURABILITIES[-1]}"
-        raise CommandError(f"ERR durability is {known}, not '{text_of(argument)}'")
+    if word not in words:
+        known = f"{', '.join(words[:-1])} or {words[-1]}"
+        raise CommandError(f"ERR {option} is {known}, not '{text_of(argument)}'")
     return word
 
 
@@ -106,7 +116,7 @@ RULES = container(_bus("bus.rule", -2, "", NO_CONTAINER, "0.1.0", "", "What hold
     _bus("bus.rule|set", -3, "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
          "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
          "<pattern> [COUNT <n>] [AGE <time>] [BYTES <size>] [DURABILITY quorum|memory|none] [WINDOW <time>] "
-         "[PAYLOAD <size>]"),
+         "[PAYLOAD <size>] [STREAMS shared|apart]"),
     _bus("bus.rule|del", 3, "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
          "Delete the rule that was set for exactly this pattern.", "<pattern>"),
     _bus("bus.rule|get", 3, "admin noscript", parse_get, "0.1.0", "O(N) over the rules",

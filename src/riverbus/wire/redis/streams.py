@@ -218,21 +218,25 @@ def parse_xcfgset(args: list[bytes]) -> Command:
 
 
 def parse_xrange(args: list[bytes]) -> Command:
-    """XRANGE key start end [COUNT count]"""
+    """XRANGE key start end [COUNT count] [CHANNEL]"""
     return _xrange(args, args[2], args[3], reverse=False)
 
 
 def parse_xrevrange(args: list[bytes]) -> Command:
-    """XREVRANGE key end start [COUNT count]"""
+    """XREVRANGE key end start [COUNT count] [CHANNEL]"""
     return _xrange(args, args[3], args[2], reverse=True)
 
 
 def _xrange(args: list[bytes], start: bytes, stop: bytes, *, reverse: bool) -> Command:
     first, last = range_start(start), range_stop(stop)
-    limit = None
-    for _, value in options_of(args[4:], (b"COUNT",)):
-        limit = max(0, integer(value))
-    return commands.XRange(checked_channel(args[1]), first, last, limit, reverse)
+    limit, is_of_channel = None, False
+    for option, value in options_of(args[4:], (b"COUNT",), (b"CHANNEL",)):
+        if option == b"COUNT":
+            limit = max(0, integer(value))
+        else:
+            is_of_channel = True
+    kind = commands.ChannelRange if is_of_channel else commands.XRange
+    return kind(checked_channel(args[1]), first, last, limit, reverse)
 
 
 def parse_xread(args: list[bytes]) -> Command:
@@ -307,10 +311,11 @@ STREAMS: list[CommandRow] = [
             keys=ONE, key_flags="RW update", tips="nondeterministic_output", layout="key ..* fields"),
     row_of(_stream, commands.XLen, "fast", "5.0.0", "O(1)", "How many messages of a channel are kept.", key_flags="RO"),
     _stream("xrange", -4, "readonly", parse_xrange, "5.0.0", RETURNED,
-            "Messages of a channel between two ids.", "<key> <start> <end> [COUNT <count>]",
+            "Messages of a channel between two ids.", "<key> <start> <end> [COUNT <count>] [CHANNEL]",
             keys=ONE, key_flags="RO access"),
     _stream("xrevrange", -4, "readonly", parse_xrevrange, "5.0.0", RETURNED,
-            "Messages of a channel between two ids, the newest first.", "<key> <end> <start> [COUNT <count>]",
+            "Messages of a channel between two ids, the newest first.",
+            "<key> <end> <start> [COUNT <count>] [CHANNEL]",
             keys=ONE, key_flags="RO access"),
     _stream("xread", -4, "readonly blocking movablekeys", parse_xread, "5.0.0",
             RETURNED, "Messages of channels after ids, waiting for the first if asked to.",

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from riverbus.core.handlers.scripting.batches import ScriptBatch
 
 _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
+_REHEARSED -= {commands.ChannelGroupCreate}  # no stamp covers the channel of a name that is apart
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
 _COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
 _WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
@@ -215,7 +216,11 @@ class Attempt:
         if isinstance(reply, ErrorReply):
             return self._refuse(reply) if reply in LIMIT_ERRORS else reply
         effect = Effect(command, command, names, is_plain, outcome, is_on_stream)
-        if type(command) is XAdd and type(outcome) is bytes and command.key not in self.published:
+        if (
+            type(command) is XAdd
+            and type(outcome) is bytes
+            and (command.key not in self.published or self._batch.rehearsal.is_apart(command.key))
+        ):
             if command.id is None or command.is_seq_auto:
                 id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
                 effect.command = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))

@@ -10,6 +10,7 @@ import msgspec
 
 from riverbus._native import Excerpt
 from riverbus.commands import (
+    ChannelGroupCreate,
     XGroupCreate,
     XGroupCreateConsumer,
     XGroupDelConsumer,
@@ -19,6 +20,7 @@ from riverbus.commands import (
 from riverbus.core.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import CONSUMER_COST, GROUP_COST, UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -26,6 +28,8 @@ from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, new_pending
 from riverbus.core.state.streams.stream import Found, create, find
 from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply
+
+_STREAM_IS_APART = ErrorReply('ERR this channel can have no group: a stream has its name, with streams = "apart"')
 
 
 class Place(msgspec.Struct, gc=False):
@@ -53,7 +57,7 @@ def touched(space: Keyspace, place: Place) -> Place:
 # --- XGROUP -----------------------------------------------------------------------------------------------------------
 
 
-def xgroup_create(space: Keyspace, command: XGroupCreate) -> Reply:
+def xgroup_create(space: Keyspace, command: XGroupCreate | ChannelGroupCreate) -> Reply:
     found = find(space, command.key)
     if isinstance(found, ErrorReply):
         return found
@@ -61,17 +65,21 @@ def xgroup_create(space: Keyspace, command: XGroupCreate) -> Reply:
         return replies.NO_KEY_FOR_GROUP
     if found is not None and command.group in found.key.groups:
         return replies.BUSY_GROUP
+    if found is not None and type(command) is ChannelGroupCreate and _misses_messages(space, found.key):
+        return _STREAM_IS_APART
     if found is not None and len(found.key.groups) >= GROUPS_PER_STREAM_MAX:
         return replies.TOO_MANY_GROUPS
     if not space.admits(GROUP_COST + len(command.group)):
         return replies.OUT_OF_MEMORY
     if found is None:
-        created = create(space, command.key, is_for_group=True)
+        created = create(space, command.key, is_for_group=True, is_shared=type(command) is ChannelGroupCreate)
         if isinstance(created, ErrorReply):
             return created
         found = created
         space.changed(found.key)
     space.touch(found.key)
+    if type(command) is ChannelGroupCreate and space.store.keeps_apart(command.key):
+        found.key.is_channel = True  # so that no publish separates it from its channel
     last_id = found.channel.last_id if command.after is None else command.after
     read = _stated_read(space, found.channel, command.entries_read)
     group = Group(command.group, last_id, read, {}, {}, 0, new_pending())
@@ -79,6 +87,12 @@ def xgroup_create(space: Keyspace, command: XGroupCreate) -> Reply:
     space.charge_stream(found.key, group.memory)
     space.event("t", "xgroup-create", command.key)
     return OK
+
+
+def _misses_messages(space: Keyspace, key: StreamKey) -> bool:
+    """Has the channel of the stream's name messages that the stream's groups can't get?"""
+    channel = None if key.log_name == key.name else space.store.get(key.name)
+    return channel is not None and visible_length(channel, space.store.cut_ms(channel, space.time_ms)) > 0
 
 
 def _place_for_xgroup(space: Keyspace, name: bytes, group_name: bytes) -> Place | ErrorReply:
@@ -103,7 +117,7 @@ def xgroup_setid(space: Keyspace, command: XGroupSetId) -> Reply:
 
 
 @GROWTH.register
-def _group_growth(estimate: Estimate, command: XGroupCreate | XGroupSetId) -> None:
+def _group_growth(estimate: Estimate, command: XGroupCreate | ChannelGroupCreate | XGroupSetId) -> None:
     estimate.forecasts[command.key].groups += 1
 
 
