@@ -147,7 +147,7 @@ def test_only_the_files_paths_follow_a_moved_folder():
     file = (CLUSTER / "node-1").rename("moved").absolute() / "riverbus.toml"
     config = load(file, environ={"RIVERBUS_NODE_DATA": "here"})
     assert (config.node.secret_file, config.peer.tls.ca) == (file.with_name("secret"), file.with_name("ca.pem"))
-    assert config.node.data == Path("here")
+    assert (config.node.data, config.history.streams) == (Path("here"), "apart")
     file.write_text(file.read_text().replace('relative_to = "config"', ""))
     assert load(file, environ={}).node.secret_file == Path("secret")
 

@@ -223,6 +223,8 @@ class Session(asyncio.Protocol):
             return
         self.send(b":%d\r\n" % len(self.cluster.channel(rest[0]).log))
 
+    on_bus_len = on_xlen
+
     def on_xadd(self, rest: list[bytes]) -> None:
         channel = self.cluster.channel(rest[0])
         channel.last_id = MessageId(1000, channel.last_id.seq + 1)

@@ -171,7 +171,7 @@ async def test_a_node_that_is_about_to_stop_is_left_and_its_last_calls_are_answe
 async def test_a_read_is_tried_again_whatever_happened() -> None:
     async with asyncio.timeout(20), fake_cluster(2) as nodes:
         for node in nodes:
-            node.weather[b"XLEN"] = ["drop", "CLUSTERDOWN no leader"]
+            node.weather[b"BUS.LEN"] = ["drop", "CLUSTERDOWN no leader"]
         async with riverbus.connect(url_of(nodes)) as bus:
             assert await bus.length("c") == 0
 

@@ -106,7 +106,7 @@ async def test_a_bus_that_is_closed_while_it_publishes_leaves_no_error_to_the_lo
 async def test_an_error_has_one_code_however_many_tries_it_tells_of() -> None:
     async with asyncio.timeout(20), fake_cluster(2) as nodes:
         for node in nodes:
-            node.weather |= {each: ["CLUSTERDOWN no leader"] * 1000 for each in (b"XLEN", b"BUS.SUBSCRIBE", b"XADD")}
+            node.weather |= {each: ["CLUSTERDOWN no leader"] * 1000 for each in (b"BUS.LEN", b"BUS.SUBSCRIBE", b"XADD")}
         async with riverbus.connect(url_of(nodes), deadline=0.2) as bus:
             calls = (bus.length("c"), bus.execute("XADD", "c", "*", "a", "b"), bus.subscribe("c").__aenter__())
             for error in await asyncio.gather(*calls, return_exceptions=True):

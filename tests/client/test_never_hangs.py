@@ -19,7 +19,7 @@ from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, HUB_READS_MAX
 from tests.client.fake_server import Node, fake_cluster, served, until, url_of
 
 DEADLINE_S = 3.0
-COMMANDS = (b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.SUBSCRIBE", b"PSUBSCRIBE", b"XLEN", b"XRANGE", b"PING")
+COMMANDS = (b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.SUBSCRIBE", b"PSUBSCRIBE", b"XLEN", b"BUS.LEN", b"XRANGE", b"PING")
 
 
 async def enter(subscription: riverbus.Subscription[riverbus.Message]) -> None:

@@ -114,3 +114,15 @@ def test_an_operator_ends_a_clients_connection(node: FakeNode) -> None:
     assert client.output.is_aborted
     assert told(node, "disconnect", **found) is False
     assert told(node, "disconnect", node="1", id="1.2") is False
+
+
+def test_a_name_whose_stream_is_apart_shows_its_channel_or_else_the_stream(node: FakeNode) -> None:
+    client = node.connect()
+    for line in ("BUS.RULE SET two.* STREAMS apart", "XADD two.a * f 1", "XADD two.b * f 1", "PUBLISH two.a x"):
+        ask(client, line)
+    assert sorted(names(node, match="two.*")) == ["two.a", "two.b"]
+    for name, kind in (("two.a", "publish"), ("two.b", "xadd")):
+        [message] = told(node, "history", channel=name)["messages"]
+        assert message["kind"] == kind
+        assert [each["id"] for each in told(node, "explain", channel=name)["messages"]] == [message["id"]]
+        assert told(node, "explain", channel=name, id=message["id"])["is_kept"]

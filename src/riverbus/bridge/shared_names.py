@@ -6,13 +6,14 @@ It samples the channels that the bridge hears. Without the right to TYPE, it kno
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Container
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from typing import Any
 
 from riverbus.client.bus import Bus
 from riverbus.client.connection import Connection, encode_command
-from riverbus.core.glob import Glob
 from riverbus.messages import BusError
 
 SAMPLED_MAX = 256  # channels between two looks
@@ -46,8 +47,14 @@ class SharedNames:
         """Those whose rule does not say `streams`."""
         found: set[bytes] = set()
         for rule in self._rules:
-            matching = set(filter(Glob(rule[b"pattern"]).matches, names))
+            pattern = re.sub(rb"\\([*?[\\])|\\", _escaped, rule[b"pattern"].replace(b"[^", b"[!"))
+            matching = {name for name in names if fnmatchcase(name, pattern)}
             names = names - matching
             if b"streams" not in rule:
                 found |= matching
         return found | names
+
+
+def _escaped(escape: re.Match[bytes]) -> bytes:
+    """fnmatch has brackets where Redis' patterns have a backslash."""
+    return b"[%b]" % escape[1] if escape[1] else b""

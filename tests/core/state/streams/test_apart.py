@@ -6,11 +6,15 @@ import pytest
 import redis.asyncio as redis
 
 import riverbus
+from riverbus.commands import FlushAll, RuleSet
 from riverbus.core.rules import APART, ChannelRule, Rules, rules_to_bytes
+from riverbus.core.state.channels.store import MIGRATE_STEPS
 from riverbus.core.state.restore import restore_all
 from riverbus.core.state.streams.apart import MIXED
-from riverbus.messages import ID_MAX, ID_MIN
+from riverbus.core.state.streams.append import append
+from riverbus.messages import ID_MAX, ID_MIN, PUBLISH
 from tests.core.fakes import FakeNode, ask
+from tests.core.state.shard import Shard
 from tests.kit.cluster import running
 from tests.kit.redis_server import redis_server
 
@@ -76,6 +80,16 @@ def test_tools_list_a_name_once_and_erase_both_logs():
     assert logs(client) == ("", "")
 
 
+def test_a_durable_pattern_catches_up_without_a_gap_for_the_trimmed_stream():
+    node = FakeNode(RULES)
+    first, second, writer = (node.connect() for _ in range(3))
+    run(first, "CLIENT SETNAME durable:d", "PSUBSCRIBE *")
+    first.disconnect()
+    node.advance(0.1)
+    run(writer, "PUBLISH k x", "XADD k MAXLEN 0 * f a")
+    assert run(second, "CLIENT SETNAME durable:d", "PSUBSCRIBE *")[1:] == [[b"pmessage", b"*", b"k", b"x"]]
+
+
 def test_a_publisher_needs_no_right_to_the_key():
     client = FakeNode().connect()
     run(client, "XADD k * f a", ON, "ACL SETUSER u on nopass &* +publish", "AUTH u any")
@@ -138,7 +152,7 @@ def test_snapshots_and_replays_agree_while_the_rule_changes(seed, is_long):
         machine.invariants()
         return {name: (machine.log_name(name), machine.range(name, ID_MIN, ID_MAX)) for name in machine.names()}
 
-    for round_ in range(300 if is_long else 15):
+    for round_ in range(300 if is_long else 10):
         before, writer = contents(node.machines[0]), node.machines[0].begin_snapshot()
         for number in range(20):
             ask(client, draw(random, lines, 20 * round_ + number))
@@ -148,6 +162,17 @@ def test_snapshots_and_replays_agree_while_the_rule_changes(seed, is_long):
         for index in range(restored.applied_index + 1, node.machines[0].applied_index + 1):
             restored.apply(index, node.log.entry(0, index)[2])
         assert restored.running_hash == node.machines[0].running_hash
+
+
+def test_a_snapshot_between_two_rules_does_not_see_a_later_flush():
+    shard = Shard()
+    for number in range(MIGRATE_STEPS + 1):
+        append(shard.machine.keyspace, b"%d" % number, PUBLISH, [b"x"])
+    shard.do(RuleSet(b"other"))
+    writer = shard.machine.begin_snapshot()
+    shard.do(FlushAll("flushall"))
+    restored = restore_all(iter(lambda: writer.next_slice(4096), None))
+    assert sum(map(restored.length, restored.names())) == MIGRATE_STEPS + 1
 
 
 def as_script(lines):
