@@ -10,8 +10,10 @@ import math
 from dataclasses import dataclass, fields, replace
 from random import Random
 
+from msgspec import UNSET
+
 from riverbus import limits
-from riverbus.core.rules import QUORUM, UNLIMITED, ChannelRule, Rules
+from riverbus.core.rules import APART, QUORUM, UNLIMITED, ChannelRule, Rules
 
 FAULT_KINDS = (
     "crash",
@@ -48,9 +50,10 @@ class Window:
     age_ms: int | None = None
     is_memory_short: bool = False
 
-    def rules(self, durability: str = QUORUM) -> Rules:
+    def rules(self, durability: str = QUORUM, is_apart: bool = False) -> Rules:
         rule = ChannelRule(
             durability=durability,
+            streams=APART if is_apart else UNSET,
             count=self.count or 10**6,
             age_ms=UNLIMITED if self.age_ms is None else self.age_ms,
             bytes=limits.GIB,
@@ -107,6 +110,7 @@ class Swarm:
     strays: int = 0  # nodes, a minority, whose configuration says that a channel keeps one message
     durable_subscribers: int = 0  # Redis clients with a durable name
     has_twin: bool = False  # another client has the name of the last one
+    is_apart: bool = False  # streams have logs of their own; in an upgrade, only those made after it
     has_operator: bool = False  # an operator changes the cluster's members
     has_upgrade: bool = False  # its nodes begin with an old release
     browsers: int = 0  # pages in a presence channel, and as many that listen to events
@@ -186,6 +190,7 @@ def draw(random: Random) -> Swarm:
         has_twin=has_twin,
         transactors=2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0],
         producers=random.choices((0, 2), (75, 25))[0],
+        is_apart=random.random() < 0.3,
     )
 
 

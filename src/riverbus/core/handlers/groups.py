@@ -13,10 +13,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import XInfoGroups, XReadGroup
+from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XReadGroup
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
+from riverbus.core.levels import STREAMS_APART
+from riverbus.core.queries import StreamLastId
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.steps import NOTHING
 from riverbus.core.writes import Write, first_error
@@ -25,6 +27,12 @@ from riverbus.messages import NULL_ARRAY, BusError, MessageId, OutcomeUnknown, R
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
+
+
+def create_on_channel(session: Session, command: ChannelGroupCreate) -> Reply:
+    """At lower levels every stream shares its channel's log."""
+    level = session.backend.view.levels[session.backend.shard_of(command.key)]
+    return write_to(session, None, command if level >= STREAMS_APART else XGroupCreate(*command))
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:
@@ -67,7 +75,8 @@ class GroupRead(BlockingWrite):
             self._submit(self._parts)
 
     def _read_last_ids(self) -> list[MessageId]:
-        return [self._session.backend.history.last_id(key) for key in self.channels]
+        backend = self._session.backend
+        return [backend.query(backend.shard_of(key), StreamLastId(key)) for key in self.channels]
 
     def _without_group(self) -> XReadGroup | None:
         """The command, reduced to the first key that has no such group."""
