@@ -18,7 +18,7 @@ class ListPush(NamedTuple):
     command: Word = "rpush"
 
 
-@command(order=Order.WRITE, keys=READ | WRITE, log=191, level=COLLECTIONS, frees_space=True)
+@command(order=Order.WRITE, keys=READ | WRITE, log=191, level=COLLECTIONS, frees_space=True, has_limit=True)
 class ListPop(NamedTuple):
     """LPOP and RPOP (`command`). Reply: an element, or with a `limit` an array."""
 

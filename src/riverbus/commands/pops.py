@@ -21,7 +21,7 @@ def _order(pop: PopFirst | ListMove, shard_of: ShardOf) -> Order:
 _pop = partial(command, order=Order.WRITE, order_of=_order, level=COLLECTIONS, one_shard=True, frees_space=True)
 
 
-@_pop(keys=READ | WRITE, log=200)
+@_pop(keys=READ | WRITE, log=200, has_limit=True)
 class PopFirst(NamedTuple):
     """Pops from the first of the keys that exists: BLPOP, BRPOP, (B)LMPOP, BZPOPMIN, BZPOPMAX, (B)ZMPOP (`command`).
 

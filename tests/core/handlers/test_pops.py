@@ -128,6 +128,15 @@ def test_a_waiter_is_served_before_the_next_command_of_the_pusher(node, client, 
     assert client.do() == reply
 
 
+def test_a_read_waits_for_a_chain_of_moves(node, client):
+    blocked(node, "BRPOPLPUSH q r 0")
+    blocked(node, "BRPOPLPUSH r q 0")
+    commit_only(client, "RPUSH q a", "LLEN q")
+    commit_only(client)
+    node.release_reads()
+    assert client.do() == 1
+
+
 def test_a_read_does_not_wait_long_for_a_pop(node, client):
     blocked(node, "BLPOP q 0")
     commit_only(client, "RPUSH q a", "LLEN q")

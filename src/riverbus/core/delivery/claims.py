@@ -7,9 +7,13 @@ Redis serves blocked clients before the pusher's next command, which therefore f
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
+
+from riverbus.commands import Command
+from riverbus.core.ports import Clock
+from riverbus.limits import POP_PRECEDENCE_S
 
 
 class Claim(msgspec.Struct, eq=False):
@@ -39,3 +43,34 @@ class Claims:
                 del self.newest[key]
         while claim.on_end:
             claim.on_end.pop()()
+
+
+class DeferredRead:
+    """Waits a moment for the pops that were under way when it came, and for those that they feed by a move."""
+
+    def __init__(
+        self,
+        read: Command,
+        keys: Iterable[bytes],
+        newest: Mapping[bytes, Claim],
+        clock: Clock,
+        resume: Callable[[], None],
+    ) -> None:
+        self.read = read
+        self._newest = newest
+        self._clock = clock
+        self._resume = resume
+        self._until = clock.time() + POP_PRECEDENCE_S
+        clock.schedule(self._until, resume)
+        self._await([newest[key] for key in keys if key in newest])
+
+    def _await(self, claims: list[Claim]) -> None:
+        self._claims = claims
+        for claim in claims:
+            claim.on_end.append(self._resume)
+
+    def must_wait(self) -> bool:
+        if all(claim.has_ended for claim in self._claims):
+            fed = [key for claim in self._claims for key in claim.keys[1:] if key in self._newest]
+            self._await([self._newest[key] for key in fed if self._newest[key].keys[0] == key])
+        return bool(self._claims) and self._clock.time() < self._until

@@ -33,7 +33,7 @@ from riverbus.commands import (
     name_of,
     touched_by,
 )
-from riverbus.core.delivery.claims import Claim
+from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
@@ -93,7 +93,7 @@ class Pipeline:
         self._handlers = session.registry.handlers
         self._commands = session.counters.commands
         self._claims = session.registry.blocked.claims.newest
-        self._deferred: tuple[Command, list[Claim], float] | None = None  # a read, what it waits for, and until when
+        self._deferred: DeferredRead | None = None
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
@@ -211,17 +211,11 @@ class Pipeline:
         return 1
 
     def _defers_to_pops(self, read: Command, names: tuple[bytes, ...]) -> bool:
-        """A read waits a moment for the pops that blocked clients had under way when it came, and for no later ones."""
-        now = self._backend.time()
-        if self._deferred is None or self._deferred[0] is not read:
-            if not (claims := [self._claims[name] for name in names if name in self._claims]):
+        if self._deferred is None or self._deferred.read is not read:
+            if self._claims.keys().isdisjoint(names):
                 return False
-            self._deferred = read, claims, now + limits.POP_PRECEDENCE_S
-            self._backend.schedule(self._deferred[2], self._session.want_turn)
-            for claim in claims:
-                claim.on_end.append(self._session.want_turn)
-        _, claims, until = self._deferred
-        return now < until and not all(claim.has_ended for claim in claims)
+            self._deferred = DeferredRead(read, names, self._claims, self._backend, self._session.want_turn)
+        return self._deferred.must_wait()
 
     def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
         """A write that its shard has no room for yet."""
@@ -408,7 +402,7 @@ class Pipeline:
 
     def release(self) -> None:
         """Breaks its reference cycles: an unanswered command refers to its owner."""
-        del self.owner, self.inflight, self._exclusive
+        del self.owner, self.inflight, self._exclusive, self._deferred
 
     # --- replies ----------------------------------------------------------------------------------------------------
 
