@@ -173,6 +173,12 @@ def draw(random: Random) -> Swarm:
         claim_ms=random.choice((100, 1000, 4000)),
         strays=random.randint(0, (nodes - 1) // 2),
     )
+    return _with_features(swarm, random)
+
+
+def _with_features(swarm: Swarm, random: Random) -> Swarm:
+    """A new draw goes last, so that a seed's other draws stay what they were."""
+    kinds, window = swarm.fault_kinds, swarm.window
     orderly = tuple(kind for kind in ORDERLY_KINDS if random.random() < 0.45)
     durable_subscribers = random.choice((0, 1, 2))
     has_operator = random.random() < 0.3
