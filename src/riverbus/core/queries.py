@@ -42,13 +42,13 @@ class KeyVersion(Query[int]):
     key: bytes
 
 
-class Summary(NamedTuple):
+class StoredKey(NamedTuple):
     type: str
     length: int  # 0 unless it is a collection
     expire_ms: int | None
 
 
-class KeySummary(Query[Summary | None]):
+class KeySummary(Query[StoredKey | None]):
     """A key at the time of the last entry. The node's clock may be ahead, and hide a key that a write still finds."""
 
     key: bytes

@@ -17,7 +17,7 @@ from riverbus.core.counters import POP_UNDELIVERED
 from riverbus.core.delivery.claims import Claim
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
-from riverbus.core.queries import KeySummary, Summary
+from riverbus.core.queries import KeySummary, StoredKey
 from riverbus.core.refusals import CROSS_SHARD
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.operations import refusal_at
@@ -62,7 +62,7 @@ class BlockingPop(BlockingWrite):
 
     # --- what the replicas have ---------------------------------------------------------------------------------------
 
-    def _summary(self, key: bytes) -> Summary | None:
+    def _summary(self, key: bytes) -> StoredKey | None:
         backend = self._session.backend
         return backend.query(backend.shard_of(key), KeySummary(key))
 

@@ -45,11 +45,11 @@ def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: 
     return queries.Changes(last_ids, len(channels), machine.forgotten_until)
 
 
-def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.Summary | None:
+def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.StoredKey | None:
     if (key := machine.keyspace.see(query.key, machine.time_ms)) is None:
         return None
     length = len(key.items) if isinstance(key, CollectionKey) else 0
-    return queries.Summary(key.type_name, length, None if key.expire_ms == NO_EXPIRY else key.expire_ms)
+    return queries.StoredKey(key.type_name, length, None if key.expire_ms == NO_EXPIRY else key.expire_ms)
 
 
 ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
