@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import itertools
 import shlex
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from benchmarks import pages, streams_group
-from benchmarks.harness import FULL, Budget
+from benchmarks import pages, peers, streams_group
+from benchmarks.harness import FULL, BenchmarkError, Budget
 from benchmarks.load import Option, consume, interactive
 from benchmarks.peers import CHANNEL, DELIVERED, Cluster
 from riverbus.client.connection import encode_command
 
 NAMES = 5_000
-# native/traffic.c overwrites the markers in these three with numbers.
+SMALL, LARGE = 100, 1_000_000  # members of a collection
+_BATCH = 500  # members in one command, or commands in one pipeline, while a server is filled
+# native/traffic.c overwrites the markers in these four with numbers.
+_MEMBER = "%%%%%%%"
 NAME = f"{CHANNEL}.@@@@"
 PAYLOAD = "#########".ljust(200, "x")
 _INBOX = "_INBOX.^^^^"
@@ -46,6 +50,7 @@ class Traffic:
     writers: int = 51
     pipeline: int = 1
     patience_seconds: float = 30
+    members: int = SMALL
 
     @contextmanager
     def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
@@ -64,6 +69,7 @@ class Traffic:
             replies=len(self.commands),
             payload=PAYLOAD,
             names=budget.scaled(NAMES),
+            members=self.members,
             writers=self.writers,
             pipeline=self.pipeline,
             patience=self.patience_seconds,
@@ -78,6 +84,62 @@ ROOMS = Traffic((f"PUBLISH {NAME} {PAYLOAD}",), "subscribe")
 SET = Traffic((f"SET {NAME} {PAYLOAD} EX 60",), writers=50)
 SET_PIPELINED = Traffic(SET.commands, writers=50, pipeline=64)
 MINID = Traffic((f"XADD {NAME} MINID ~ 1 * data {PAYLOAD}",), writers=50, pipeline=64)
+PLAIN_SET = Traffic((f"SET {NAME} {PAYLOAD}",), writers=50)
+HSET = Traffic((f"HSET {NAME} {_MEMBER} {PAYLOAD}",), writers=50)
+ZADD = Traffic((f"ZADD {NAME} {_MEMBER} {PAYLOAD}",), writers=50)
+RPUSH = Traffic((f"RPUSH {NAME} {PAYLOAD}",), writers=50)
+
+
+@dataclass(frozen=True, slots=True)
+class InCollection:
+    """Pipelines to a collection that keeps its size: HSET and ZADD change a member, and one LPOP undoes the pushes."""
+
+    command: str
+    members: int
+    pipeline: int = 64
+
+    @contextmanager
+    def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
+        members, start = budget.scaled(self.members), f"{self.command} {CHANNEL}"
+        words, undo = (1, [f"LPOP {CHANNEL} {self.pipeline}"]) if self.command == "RPUSH" else (2, [])
+        batches = (range(members)[first : first + _BATCH] for first in range(0, members, _BATCH))
+        _fill(servers[0], (start + "".join(f" {number:07}" * words for number in batch) for batch in batches), 4)
+        writes = [start + f" {_MEMBER}" * words] * self.pipeline
+        with Traffic((*writes, *undo), writers=50, members=members)(servers, budget) as run:
+
+            def count_writes(seconds: float) -> Result:
+                pipelines, rate = run(seconds)
+                return Result(pipelines * self.pipeline, rate * self.pipeline)
+
+            yield count_writes
+
+
+def bytes_per_hash(server: Cluster, budget: Budget) -> float:
+    """The growth of resident memory for each of many hashes like a presence record."""
+    count, before = budget.scaled(200_000), pages.resident_bytes(server.pid)
+    record = "HSET user:{0:07} name user-{0:07} room room-{0:07} status online seen 1700000000"
+    _fill(server, map(record.format, range(count)), _BATCH)
+    return max(1, pages.resident_bytes(server.pid) - before) / count
+
+
+def _fill(server: Cluster, commands: Iterator[str], pipelined: int) -> None:
+    with socket.create_connection(("127.0.0.1", server.leader), 30) as link, link.makefile("rb") as replies:
+        while some := list(itertools.islice(commands, pipelined)):
+            link.sendall(b"".join(encode_command(*command.encode().split()) for command in some))
+            for _ in some:
+                if not (reply := replies.readline()).startswith(b":"):
+                    raise BenchmarkError(f"refused: {reply!r}")
+
+
+@contextmanager
+def centrifugo(servers: list[Cluster], budget: Budget) -> Iterator[Run]:
+    """Publishes by the HTTP API of a Centrifugo whose engine is the server. It runs a script for each."""
+    history = {"without_namespace": {"history_size": 100, "history_ttl": "600s"}}
+    with (
+        peers.centrifugo(f"redis://127.0.0.1:{servers[0].leader}", history) as server,
+        pages.centrifugo_backends(server, budget.scaled(pages.CHANNELS), connections=50) as backends,
+    ):
+        yield lambda seconds: _result(backends.do("publish", 0, 0, seconds))
 
 
 @contextmanager

@@ -38,6 +38,8 @@ _RATE = "rate"
 _DURABLE_REDIS = f"{REDIS}, fsync always"
 _VOLATILE_REDIS = f"{REDIS}, no disk"
 _ONE_SHARD = "1 shard"
+_OWN_SET = "Riverbus' SET"
+_SMALL = f"{loads.SMALL} members"
 
 Start = Callable[[Checkout], AbstractContextManager[list[Cluster]]]
 
@@ -67,6 +69,8 @@ _PEERS: dict[str, Start] = {
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
     CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
     _ONE_SHARD: _three_nodes,
+    _OWN_SET: _one_node,
+    _SMALL: _one_node,
 }
 
 
@@ -78,9 +82,30 @@ class Case:
     aim: float
     peer: str = _DURABLE_REDIS
     start: Start = _one_node
+    peer_load: loads.Load | None = None  # if it differs
+    time_share: float = 1  # of the budget's seconds
 
 
-CASES = {
+@dataclass(frozen=True, slots=True)
+class MemoryCase:
+    text: str
+    bytes_of: Callable[[Cluster, Budget], float]
+    floor: float
+    aim: float
+    peer: str = _VOLATILE_REDIS
+
+
+def _against_set(command: str, load: loads.Load) -> Case:
+    return Case(f"{command}, 50 clients, one by one", load, 0.8, 1, _OWN_SET, peer_load=loads.PLAIN_SET, time_share=0.6)
+
+
+def _against_small(command: str) -> Case:
+    large, small = loads.InCollection(command, loads.LARGE), loads.InCollection(command, loads.SMALL)
+    text = f"{command} in a collection of {loads.LARGE:,}, pipelines of 64"
+    return Case(text, large, 0.5, 0.8, _SMALL, peer_load=small, time_share=0.6)
+
+
+CASES: dict[str, Case | MemoryCase] = {
     "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.6, 1),
     "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.2, 0.5),
     "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.55, 0.8, _VOLATILE_REDIS),
@@ -91,6 +116,14 @@ CASES = {
     "minid": Case("XADD MINID to 5,000 streams, 50 clients, pipelines of 64", loads.MINID, 0.4, 1),
     "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.5, 1, start=_three_nodes),
     "events": Case("3 nodes, POST /events", loads.events, 0.3, 0.6, CENTRIFUGO, _three_nodes),
+    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.2, 0.6),
+    "hset": _against_set("HSET", loads.HSET),
+    "zadd": _against_set("ZADD", loads.ZADD),
+    "rpush": _against_set("RPUSH", loads.RPUSH),
+    "hset-large": _against_small("HSET"),
+    "zadd-large": _against_small("ZADD"),
+    "rpush-large": _against_small("RPUSH"),
+    "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.25, 0.5),
 }
 
 
@@ -99,9 +132,36 @@ def measure(budget: Budget) -> list[Row]:
 
 
 def compare(
-    case: Case, budget: Budget, checkout: Checkout = THIS, *, has_peer: bool = True, shows_profile: bool = False
+    case: Case | MemoryCase,
+    budget: Budget,
+    checkout: Checkout = THIS,
+    *,
+    has_peer: bool = True,
+    shows_profile: bool = False,
 ) -> Row:
-    """The row of one case. Its details are the costs per message. Without its peer, it is not judged."""
+    """The row of one case. Without its peer, it is not judged."""
+    peer_names = [case.peer] if has_peer else []
+    if isinstance(case, MemoryCase):
+        row = _memory_row(case, budget, checkout, peer_names)
+    else:
+        budget = replace(budget, seconds=budget.seconds * case.time_share)
+        row = _rate_row(case, budget, checkout, peer_names, shows_profile)
+    return replace(row, floor=case.floor, aim=case.aim) if has_peer else replace(row, peer_name="")
+
+
+def _memory_row(case: MemoryCase, budget: Budget, checkout: Checkout, peer_names: list[str]) -> Row:
+    def sample(start: Start) -> dict[str, float]:
+        with start(checkout) as [server]:
+            return {"bytes": case.bytes_of(server, budget)}
+
+    once = replace(budget, pairs=1, steal_max=100)  # noise does not change it
+    pairs = interleave(partial(sample, _one_node), lambda name: sample(_PEERS[name]), peer_names, once)
+    pairs.peers.setdefault(case.peer, Samples())
+    return pairs.fill(Row("applications", case.text, "B", case.peer, is_more_better=False), "bytes")
+
+
+def _rate_row(case: Case, budget: Budget, checkout: Checkout, peer_names: list[str], shows_profile: bool) -> Row:
+    """Its details are the costs per message."""
     costs: dict[str, object] = {}
 
     def ours() -> dict[str, float]:
@@ -118,14 +178,13 @@ def compare(
         return figures
 
     def peer(name: str) -> dict[str, float]:
-        with _PEERS[name](checkout) as servers, case.load(servers, budget) as run:
+        with _PEERS[name](checkout) as servers, (case.peer_load or case.load)(servers, budget) as run:
             return _timed(run, budget)
 
-    pairs = interleave(ours, peer, [case.peer] if has_peer else [], budget)
+    pairs = interleave(ours, peer, peer_names, budget)
     for prefix, samples in (("", pairs.ours), ("peer's ", pairs.peers.setdefault(case.peer, Samples()))):
         costs |= {prefix + name: statistics.median(samples[name]) for name in _CPU if name in samples}
-    row = pairs.fill(Row("applications", case.text, "messages/s", case.peer, details=costs), _RATE)
-    return replace(row, floor=case.floor, aim=case.aim) if has_peer else replace(row, peer_name="")
+    return pairs.fill(Row("applications", case.text, "messages/s", case.peer, details=costs), _RATE)
 
 
 def _timed(run: loads.Run, budget: Budget) -> dict[str, float]:
@@ -142,7 +201,10 @@ def _costs_table(rows: dict[str, Row]) -> Table:
     for column in columns:
         table.add_column(column, justify="right")
     for name, row in rows.items():
-        table.add_row(name, *(f"{row.details[column]:,.1f}" if column in row.details else "-" for column in columns))
+        if row.details:
+            table.add_row(
+                name, *(f"{row.details[column]:,.1f}" if column in row.details else "-" for column in columns)
+            )
     return table
 
 

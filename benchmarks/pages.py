@@ -90,10 +90,10 @@ def _measured_on_one(
     result: dict[str, float] = {}
     events = int(SINGLE_RATE * seconds) + 1
     with server() as node:
-        before = _resident_bytes(node.pid)
+        before = resident_bytes(node.pid)
         with _pages_of(node, request, events, pages=many, ports=[node.pages]) as crowd:
             crowd.do("open")
-            result["memory"] = (_resident_bytes(node.pid) - before) / many / 1024
+            result["memory"] = (resident_bytes(node.pid) - before) / many / 1024
             told = crowd.do("publish", events, SINGLE_RATE, 0)
             result["last"] = _times(told, "last_us").p50
             if "ping_us" in told:
@@ -104,7 +104,7 @@ def _measured_on_one(
     return result
 
 
-def _resident_bytes(process: int) -> int:
+def resident_bytes(process: int) -> int:
     return int(Path(f"/proc/{process}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -142,6 +142,11 @@ def backends_of(node: Cluster, ports: list[int]) -> AbstractContextManager[Inter
     """Connections that post events to these ports, by the HTTP API of the node's kind."""
     request = _centrifugo_request if node.protocol == "centrifugo" else _pusher_request
     return _pages_of(node, request, SOME, posters=BACKENDS, post_ports=ports)
+
+
+def centrifugo_backends(server: Cluster, channels: int, connections: int) -> AbstractContextManager[Interactive]:
+    """Connections that publish to so many channels in turn."""
+    return _pages_of(server, lambda at: _centrifugo_request(at, f"bench{at:04}"), channels, posters=connections)
 
 
 def _posted(nodes: list[Cluster], seconds: float) -> dict[str, float]:
@@ -208,8 +213,8 @@ def _pusher_request(number: int) -> bytes:
     return _request(f"{path}?{query}&auth_signature={signature}", body)
 
 
-def _centrifugo_request(number: int) -> bytes:
-    return _request("/api/publish", json.dumps({"channel": "bench0", "data": _data(number)}).encode())
+def _centrifugo_request(number: int, channel: str = "bench0") -> bytes:
+    return _request("/api/publish", json.dumps({"channel": channel, "data": _data(number)}).encode())
 
 
 def _request(target: str, body: bytes) -> bytes:

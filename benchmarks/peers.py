@@ -4,7 +4,7 @@ Riverbus is started as its users start it (`riverbus dev`, `riverbus serve`). re
 without persistence, as Pub/Sub needs none, or for Streams with an fsync before each answer. NATS JetStream is three
 servers with a stream of three replicas on file and limits like Riverbus' own window: once with an fsync before each
 acknowledgement, as Riverbus does it, and once as it comes, without. Where clients connect is part of what is measured:
-`leader` and `others`. Centrifugo serves pages, by a protocol of its own, and keeps nothing.
+`leader` and `others`. Centrifugo serves pages, by a protocol of its own.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import socket
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -320,8 +320,8 @@ def _is_publishing(port: int) -> bool:
 
 
 @contextlib.contextmanager
-def centrifugo() -> Iterator[Cluster]:
-    """One server with its engine in memory. Everybody may connect, subscribe and publish."""
+def centrifugo(redis_url: str = "", channels: Mapping[str, object] | None = None) -> Iterator[Cluster]:
+    """One server, with its engine in memory or at this Redis. Everybody may connect, subscribe and publish."""
     program = find_program("centrifugo", "make peers")
     with scratch_directory() as directory:
         port, log, config = free_ports(1), directory / "log", directory / "config.json"
@@ -330,6 +330,8 @@ def centrifugo() -> Iterator[Cluster]:
             "client": {"insecure": True, "allowed_origins": ["*"]},
             "http_api": {"insecure": True},
             "health": {"enabled": True},
+            "engine": {"type": "redis", "redis": {"address": redis_url}} if redis_url else {"type": "memory"},
+            "channel": channels or {},
             "usage_stats": {"disabled": True},
         }
         config.write_text(json.dumps(settings))

@@ -2,6 +2,7 @@
  *
  * Arguments are key=value, see `options`. `request` is the bytes of one message's commands. Markers in it are overwritten
  * by as many digits: the name's number, the writer's number, and a serial number with which the payload begins.
+ * Each member marker gets a random number of its own, below `members`.
  * A writer sends `pipeline` requests and reads all their replies before it sends again.
  *
  * Each line on stdin is a number of seconds. The writers work for that long, then everything outstanding is awaited, and
@@ -22,6 +23,7 @@
 
 #define NAME_MARKER "@@@@"
 #define WRITER_MARKER "^^^^"
+#define MEMBER_MARKER "%%%%%%%"
 #define SERIAL_MARKER "#########"
 #define SERIAL_DIGITS (sizeof SERIAL_MARKER - 1)
 #define NUMBERS_MAX 10000       /* of names and of writers: what their markers can hold */
@@ -33,10 +35,11 @@ static struct {
     bool nats, xread;   /* xread: readers block in XREAD; otherwise they subscribe */
     struct ports ports; /* connections are dealt over them in turn */
     long writers, names, pipeline, replies; /* replies: to one request */
+    long members;                           /* of a collection */
     double patience;                        /* seconds, for connecting and for the last messages */
     const char *request, *payload;
     const char *source; /* what readers read, followed by the name's number; NULL: there are no readers */
-} options = {.writers = 1, .names = 1, .pipeline = 1, .replies = 1, .patience = 30};
+} options = {.writers = 1, .names = 1, .members = 1, .pipeline = 1, .replies = 1, .patience = 30};
 
 struct connection {
     int fd;
@@ -69,12 +72,12 @@ __attribute__((format(printf, 2, 3))) static void transmit_text(struct connectio
 
 /* --- writers ---------------------------------------------------------------------------------------------------------- */
 
+static void write_digits(char *at, size_t digits, uint64_t number) {
+    for (; digits > 0; digits--, number /= 10) at[digits - 1] = (char)('0' + number % 10);
+}
+
 static void fill_in(char *request, const char *marker, uint64_t number) {
-    size_t digits = strlen(marker);
-    for (char *at = request; (at = strstr(at, marker)) != NULL; at += digits) {
-        uint64_t rest = number;
-        for (size_t digit = digits; digit > 0; digit--, rest /= 10) at[digit - 1] = (char)('0' + rest % 10);
-    }
+    for (char *at = request; (at = strstr(at, marker)) != NULL;) write_digits(at, strlen(marker), number);
 }
 
 static void write_pipeline(struct connection *writer) {
@@ -86,6 +89,8 @@ static void write_pipeline(struct connection *writer) {
         fill_in(request, NAME_MARKER, name);
         fill_in(request, WRITER_MARKER, (uint64_t)writer->number);
         fill_in(request, SERIAL_MARKER, sent);
+        for (char *at = request; (at = strstr(at, MEMBER_MARKER)) != NULL;)
+            write_digits(at, strlen(MEMBER_MARKER), (uint64_t)(random() % options.members));
         if (options.source != NULL) recipients[sent] = (uint16_t)(name + 1), undelivered++;
     }
     writer->awaited = options.pipeline * options.replies;
@@ -248,6 +253,7 @@ static void parse(const char *argument) {
     else if (KEY("ports")) options.ports = parse_ports(value);
     else if (KEY("writers")) options.writers = atol(value);
     else if (KEY("names")) options.names = atol(value);
+    else if (KEY("members")) options.members = atol(value);
     else if (KEY("pipeline")) options.pipeline = atol(value);
     else if (KEY("replies")) options.replies = atol(value);
     else if (KEY("patience")) options.patience = atof(value);
@@ -264,7 +270,7 @@ int main(int count, char **arguments) {
     if (options.ports.count == 0 || request_size == 0 || payload_size < SERIAL_DIGITS) die("ports, request and payload are needed");
     if (options.names < 1 || options.names > NUMBERS_MAX || options.writers < 1 || options.writers > NUMBERS_MAX)
         die("names and writers: 1 to %d", NUMBERS_MAX);
-    if (options.pipeline < 1 || options.replies < 1) die("pipeline and replies: at least 1");
+    if (options.pipeline < 1 || options.replies < 1 || options.members < 1) die("pipeline, replies and members: at least 1");
     raise_file_limit();
     poller = epoll_create1(0);
     outgoing = malloc(request_size * (size_t)options.pipeline + 1);

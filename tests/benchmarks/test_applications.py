@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from benchmarks import applications
-from benchmarks.application_loads import MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS
+from benchmarks.application_loads import MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS, InCollection
 from benchmarks.harness import QUICK, BenchmarkError
 from benchmarks.peers import CHANNEL, resp_call, riverbus_node
 from tests.benchmarks.test_quick import missing
@@ -35,7 +35,14 @@ def test_a_row_is_printed_with_its_peer_costs_and_profile(capsys):
 def test_every_row_is_measured(name):
     row = applications.compare(applications.CASES[name], QUICK)
     assert row.ratio or row.error.startswith(tuple(missing("redis-server", "nats-server", "centrifugo"))), row.error
-    assert row.details[applications.CALLS] > 0
+    assert (row.ours if row.unit == "B" else row.details[applications.CALLS]) > 0
+
+
+@pytest.mark.parametrize(("command", "length"), [("HSET", "HLEN"), ("ZADD", "ZCARD"), ("RPUSH", "LLEN")])
+def test_a_collection_keeps_its_size_under_its_load(node, command, length):
+    with InCollection(command, 60_000)([node], QUICK) as run:
+        assert run(0.05).messages > 0
+    assert resp_call(node.leader, length, CHANNEL) == f":{QUICK.scaled(60_000)}"
 
 
 @pytest.mark.parametrize("load", [TOKENS, MINID], ids=["tokens", "minid"])
