@@ -218,6 +218,22 @@ SUITES = (
         (Place("tests/test_pubsub.py", "redis://localhost:6379", "redis://127.0.0.1:{port}"),),
     ),
     Suite(
+        "channels_redis standard layer",
+        "channels_redis",
+        "channels_redis-4.3.0",
+        ("tests/test_core.py",),
+        "test",
+        # Its authors mark it as an expected failure. It fills its channel unless a receive takes less than 3 ms.
+        ("--deselect=tests/test_core.py::test_receive_cancel",),
+        (
+            Place("tests/test_core.py", "redis://localhost:6379", "redis://127.0.0.1:{port}"),
+            *(  # these rely on the default address
+                Place("tests/test_core.py", f"RedisChannelLayer({rest}", f"RedisChannelLayer(TEST_HOSTS, {rest}")
+                for rest in (")", "capacity=", "expiry=", "prefix=")
+            ),
+        ),
+    ),
+    Suite(
         "walrus streams",
         "walrus",
         "walrus-0.9.8",

@@ -56,6 +56,19 @@ return redis.pcall('get', KEYS[2])
 return redis.pcall('get', KEYS[2]).err
 return select(2, pcall(redis.call, 'get', KEYS[2])).err
 return redis.call('del', KEYS[2])
+return redis.call('zadd', KEYS[2], 1.5, 'a', 1700000000000 * 0x1000 + 7, 'b', 1 / 0, 'c', -1 / 0, 1024)
+return redis.call('zrangebyscore', KEYS[2], 0, 1 / 0, 'withscores')
+redis.setresp(3) return redis.call('zrange', KEYS[2], 0, -1, 'withscores')
+redis.setresp(3) return {redis.call('zscore', KEYS[2], 'a').double * 2, redis.call('zscore', KEYS[2], 'c')}
+return {redis.call('zpopmin', KEYS[2]), redis.call('zpopmax', KEYS[2], 2), redis.call('del', KEYS[2])}
+return {redis.call('hset', KEYS[2], 'f', 1), redis.call('hmget', KEYS[2], 'g', 'f'), redis.call('hgetall', KEYS[2])}
+return {redis.call('hincrby', KEYS[2], 'f', -2 ^ 53), redis.call('hincrby', KEYS[2], 'f', '4611686018427387905')}
+redis.setresp(3) return {redis.call('hgetall', KEYS[2]), redis.call('del', KEYS[2])}
+redis.setresp(3) return {redis.call('sadd', KEYS[2], 'a'), redis.call('smembers', KEYS[2]), redis.call('spop', KEYS[2])}
+return {redis.call('lpop', KEYS[2]), redis.call('lpop', KEYS[2], 2), redis.call('rpoplpush', KEYS[2], KEYS[2])}
+local ids = {} for id = 1, 7000 do ids[id] = id end return redis.call('rpush', KEYS[2], unpack(ids))
+return {#redis.call('lrange', KEYS[2], 0, -1), redis.call('del', KEYS[2])}
+for _ = 1, 9000 do redis.call('incr', KEYS[2]) end return redis.call('getdel', KEYS[2])
 return redis.call()
 return redis.pcall()
 return redis.call({})
