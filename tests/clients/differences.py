@@ -230,9 +230,17 @@ def _packed(words: Words, ours: Tree, theirs: Tree) -> bool:
     return words[0] == b"OBJECT" and ours[1] == b"listpack" and theirs[1] in (b"quicklist", b"hashtable")
 
 
+def _unpacked_early(words: Words, ours: Tree, theirs: Tree) -> bool:
+    """7.2 unpacks a key for a write with many arguments, even if few are new. ZSCAN's digits follow the encoding."""
+    if words[0] == b"OBJECT":
+        return ours[1] == b"listpack" and theirs[1] in (b"skiplist", b"hashtable")
+    return words[0] == b"ZSCAN" and _digits(words, ours, theirs)
+
+
 RULES_FOR_7_0: dict[str, Rule] = {"digits of 7.0": _digits, "encodings of 7.0": _packed}
 RULES: dict[str, Rule] = {
     "encoding after APPEND": _appended,
+    "unpacked early": _unpacked_early,
     "form first": _form_first,
     "newer than 7.0": _newer,
     "words of 7.2": _words_of_7_2,

@@ -29,7 +29,8 @@ def members_of_a_set(server: Server) -> None:
 def order_of_a_sorted_set(server: Server) -> None:
     """A sorted set is ordered by score, then by member. ZREMRANGEBYSCORE spares a bound that begins with `(`."""
     client, key = server.connect(), server.name("presence")
-    same([client("ZADD", key, 2.5, "b", 2.5, "a", 1, "c"), client("ZREMRANGEBYSCORE", key, "-inf", "(2.5")], [3, 1])
+    same(client("ZADD", key, "2.5", "b", "2.5", "a", 1, "c"), 3)
+    same(client("ZREMRANGEBYSCORE", key, "-inf", "(2.5"), 1)
     same(client("ZRANGE", key, 0, -1, "WITHSCORES"), ["a", "2.5", "b", "2.5"])
 
 
