@@ -1,7 +1,8 @@
 """One of everything that a log or a link can hold: the commands whose stored bytes `test_golden.py` reads for ever.
 
 Add what is new at the end of ENTRIES and FRAMES, and never change what stands before: stored sets were made of it. Then
-`python -m tests.golden.record NAME` stores a new set beside the old ones.
+`python -m tests.golden.record NAME` stores a new set beside the old ones. Give each key a partition of its own: a
+snapshot reverses the keys of a partition, and the tests compare its bytes.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from riverbus.commands import (
     Attend,
     Attendee,
     BusAck,
+    ChannelGroupCreate,
     CountSubscribers,
     DbSize,
     Del,
@@ -67,6 +69,7 @@ from riverbus.commands import (
     RuleDel,
     RulesCopy,
     RuleSet,
+    RuleSetStreams,
     Scan,
     SetString,
     SettingsChange,
@@ -144,6 +147,7 @@ from riverbus.wire.peers.frame_nouns import (
     Refused,
     Waits,
 )
+from tests.golden.level_8 import COLLECTION_ENTRIES
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later
 STEP_MS = 7
@@ -322,6 +326,22 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     Transaction((), (Increase(b"stamped", 1),), stamps=((b"stamped", bytes(32)),)),
     Transaction((), (Increase(b"stamped", 1),), stamps=((b"stamped", bytes(32)),)),  # a conflict
     Transaction((), (XAutoClaim(b"wide", b"g", b"bob", 1, _id(0), 9),), stamps=((b"wide", _STAMP),), time_ms=START_MS),
+    LevelSet(8),
+    MemoryShare(5_000_000),
+    *COLLECTION_ENTRIES,
+    XAdd(b"apart:older", _X),
+    RuleSetStreams(RuleSet(b"apart:*", 10), "apart"),
+    XAdd(b"apart:newer", _X),
+    ChannelGroupCreate(b"apart:group", b"g", _id(0), mkstream=True),
+    *(Messages(b"apart:" + name, int(Kind.PUBLISH), [b"a", b"b"]) for name in (b"older", b"newer", b"group")),
+    Messages(b"channel:" * 140, int(Kind.PUBLISH), [b"to a long name"]),
+    *(XAdd(b"acked", _X, _id(ms)) for ms in range(1, 5)),
+    XGroupCreate(b"acked", b"g", _id(0), entries_read=99),
+    XReadGroup(b"g", b"ann", (b"acked",), (None,), 3),
+    XAck(b"acked", b"g", (_id(2),)),
+    XTrim(b"acked", Trim(1, references="acked")),
+    *(XNack(b"acked", b"g", "fail", (_id(ms),)) for ms in (1, 3, 1)),
+    Transaction((), (XRead((b"acked",), ("+",), None, None),)),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

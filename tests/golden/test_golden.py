@@ -15,7 +15,8 @@ import pytest
 
 import riverbus
 from riverbus._native import Run
-from riverbus.commands import Transaction
+from riverbus.commands import HGetAll, LRange, SMembers, Transaction, XLen, ZMScore, ZRange
+from riverbus.commands.sorted_sets import RangeEnd
 from riverbus.core.levels import KNOWN_GUARDS
 from riverbus.core.rules import Rules
 from riverbus.core.state.backup import BackupReader, states
@@ -28,6 +29,7 @@ from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
+from tests.golden import level_8
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
@@ -38,6 +40,13 @@ each_set = pytest.mark.parametrize("stored", SETS, ids=lambda path: path.name)
 def entries_of(stored: Path) -> list[tuple[str, bytes]]:
     lines = [line.split() for line in (stored / "entries.txt").read_text().splitlines()]
     return [(running_hash, bytes.fromhex(data)) for running_hash, data in lines]
+
+
+def snapshot_of(stored: Path) -> StateMachine:
+    restore = Restore(Rules())
+    for line in (stored / "snapshot.txt").read_text().split():
+        restore.feed(bytes.fromhex(line))
+    return restore.finish()
 
 
 def meaning_of(data: bytes) -> NamedTuple | Rules:
@@ -79,10 +88,7 @@ def test_transactions_that_level_5_left_half_done_replay_so_and_level_6_refuses_
 
 @each_set
 def test_a_stored_snapshot_restores_the_state_of_its_log(stored: Path) -> None:
-    restore = Restore(Rules())
-    for line in (stored / "snapshot.txt").read_text().split():
-        restore.feed(bytes.fromhex(line))
-    restored = restore.finish()
+    restored = snapshot_of(stored)
     replayed = StateMachine(Rules())
     for index, (_, data) in enumerate(entries_of(stored)[:-1], 1):
         replayed.apply(index, data)
@@ -104,6 +110,33 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup
     left = torn(replayed)
     left.keyspace.level = found[1][0]  # who leaves its cluster is at the newest level that this release knew
     assert [slices for _, slices in found] == [list(slices_of(machine)) for machine in (replayed, left)]
+
+
+def test_stored_collections_and_streams_apart_hold_what_was_written() -> None:
+    stored = Path(__file__).with_name("zzz-level-8")
+    check_contents(snapshot_of(stored), is_torn=False)
+    with (stored / "data.backup").open("rb") as file:
+        for (_, machine), is_torn in zip(states(BackupReader(file)), (False, True), strict=True):
+            check_contents(machine, is_torn)
+
+
+def check_contents(machine: StateMachine, is_torn: bool) -> None:
+    def ask(command):
+        return plain(machine.query(command, START_MS))
+
+    for key, fields in level_8.HASHES.items():
+        expired = key == b"hash" and is_torn  # the tear comes after its time to live
+        found = dict(zip(ask(HGetAll(key, "hkeys")), ask(HGetAll(key, "hvals")), strict=True))
+        assert found == ({} if expired else fields)
+    for key, members in level_8.MEMBERS.items():
+        [found] = ask(SMembers(key))
+        assert sorted(found) == members
+    for key, scores in level_8.SCORES.items():
+        assert ask(ZRange(key, RangeEnd(0, False), RangeEnd(-1, True))) == list(scores)
+        assert ask(ZMScore(key, tuple(scores))) == list(scores.values())
+    for key, values in level_8.LISTS.items():
+        assert ask(LRange(key, 0, -1)) == values
+    assert [ask(XLen(b"apart:" + name)) for name in (b"older", b"newer", b"group")] == [1, 1, 2]
 
 
 @each_set
