@@ -40,7 +40,9 @@ def test_a_table_and_its_copies_follow_a_dict(kind, size):
         for _ in range(size):
             name = (b"%d" % dice.randrange(size)).lstrip(b"0")
             if dice.random() < share:
-                value = dice.choice([-inf, inf, 0.0, -0.0, dice.uniform(-9, 9)]) if kind == "zset" else dice.randbytes(3)
+                value = (
+                    dice.choice([-inf, inf, 0.0, -0.0, dice.uniform(-9, 9)]) if kind == "zset" else dice.randbytes(3)
+                )
                 assert table.set(name, value) == model.get(name)
                 model[name] = value
             else:
