@@ -262,6 +262,10 @@ SAMPLES = {
     "script|flush": "SCRIPT FLUSH",
     "object|freq": "OBJECT FREQ a",
     "copy": "COPY a b",
+    **{name: f"{name} a 0" for name in ("hscan", "sscan", "zscan", "lindex")},
+    **{name: f"{name} a 0 1" for name in ("lrange", "zrange", "zrevrange")},
+    **{name: f"{name} a 0 1" for name in ("zcount", "zrangebyscore", "zrevrangebyscore")},
+    **{name: f"{name} a - +" for name in ("zlexcount", "zrangebylex", "zrevrangebylex")},
 }
 
 

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus.commands import MEMBERS, OCCUPANCY, Attend, Attendee, Hook, HooksSent, QueueHooks
+from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.core.presence import MemberChange
 from riverbus.core.rules import Rules
 from riverbus.core.state import attendance, hook_queue
@@ -92,7 +93,8 @@ def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
-    for noun in (come(-1, ANN), come(1, ANN._replace(member=bytes(2000))), Attend(1, gone=((bytes(2000), b""),))):
+    too_long = bytes(STORED_NAME_BYTES_MAX + 1)
+    for noun in (come(-1, ANN), come(1, ANN._replace(member=too_long)), Attend(1, gone=((too_long, b""),))):
         with pytest.raises(DamagedEntry):
             decode_command(*encode_command(noun))
 
