@@ -97,7 +97,7 @@ def test_a_secure_cluster_starts_from_the_docs_and_is_renewed_and_grows(tmp_path
         follow_the_docs(terminal, base)
         url = terminal.run("printenv RIVERBUS_URL").strip().replace("client/ca.pem", ca)
         with redis.from_url(url) as client:
-            assert client.xlen("chat") == 1
+            assert client.execute_command("BUS.LEN", "chat") == 1
         key = Path("riverbus-cluster/client/app-key").read_text().strip()
         with connect(f"wss://localhost:{base + 1}/app/{key}?protocol=7", ssl=strict_client(ca), proxy=None) as browser:
             assert "pusher:connection_established" in browser.recv(DEADLINE_S)
