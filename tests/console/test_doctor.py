@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from riverbus.cli.doctor import exit_code
 from riverbus.console.doctor import TROUBLES, examine
 from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
@@ -128,7 +129,7 @@ def test_a_planted_trouble_is_named_with_its_cure_and_nothing_else(name: str) ->
     found = examine(facts)
     assert [finding.trouble for finding in found] == [name]
     assert said in found[0].what
-    assert found[0].severity == ("broken" if TROUBLES[list(PLANTED).index(name)].is_broken else "warning")
+    assert found[0].severity == TROUBLES[list(PLANTED).index(name)].severity
     assert found[0].effect
     assert found[0].cure
     assert not re.search(r"[{}]", f"{found[0].what}{found[0].effect}{found[0].cure}")
@@ -266,3 +267,8 @@ def test_why_a_node_is_refused_is_named_before_a_lost_disk(field: str, text: str
     [finding] = examine(change(HEALTHY, silent=["3"], machines=machines))
     assert finding.trouble == "node_down"
     assert finding.cure.startswith(f"{cure} ({text}); otherwise start it again")
+
+
+@pytest.mark.parametrize(("name", "code"), [("stream_and_channel", 0), ("uneven", 1), ("node_down", 2)])
+def test_the_exit_code_follows_the_worst_finding(name: str, code: int) -> None:
+    assert exit_code(examine(PLANTED["stream_and_channel"][0]) + examine(PLANTED[name][0])) == code

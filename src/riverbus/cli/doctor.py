@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 HEALTHY, WARNINGS, BROKEN = 0, 1, 2
 _INDENT = (0, 0, 0, 2)
+_MARKS = {"broken": ("✗", "bold red"), "warning": ("!", "bold yellow"), "note": ("·", "bold")}
 
 
 @asks_cluster
@@ -39,8 +40,12 @@ def doctor(
         output.print_json(found)
     else:
         _show(found)
-    severities = {finding.severity for finding in found.findings}
-    raise typer.Exit(BROKEN if "broken" in severities else WARNINGS if severities else HEALTHY)
+    raise typer.Exit(exit_code(found.findings))
+
+
+def exit_code(findings: list[Finding]) -> int:
+    severities = {finding.severity for finding in findings}
+    return BROKEN if "broken" in severities else WARNINGS if "warning" in severities else HEALTHY
 
 
 def _printable(finding: Finding) -> Finding:
@@ -60,7 +65,7 @@ def _show(found: Examined) -> None:
         count = len(found.nodes)
         console.print(f"all is well with {'the node' if count == 1 else f'all {count} nodes'}", style="green")
     for finding in findings:
-        is_broken = finding.severity == "broken"
-        console.print(Text(("✗ " if is_broken else "! ") + finding.what, "bold red" if is_broken else "bold yellow"))
+        mark, style = _MARKS[finding.severity]
+        console.print(Text(f"{mark} {finding.what}", style))
         console.print(Padding(Text(finding.effect), _INDENT))
         console.print(Text(f"  → {finding.cure}", "cyan"), soft_wrap=True)  # a command stays one line

@@ -8,7 +8,7 @@ what mends it. The function yields the fields of the texts, once for each case. 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, get_args
 
 import msgspec
 
@@ -18,11 +18,16 @@ from riverbus.console.signs import Fields
 
 _SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")
 
+Severity = Literal["broken", "warning", "note"]  # the worst first
+
 
 class Finding(msgspec.Struct, frozen=True):
-    """`broken`: something does not work now. `warning`: it works, and won't if nobody does something."""
+    """`broken`: something does not work now. `warning`: it works, and won't if nobody does something.
 
-    severity: Literal["broken", "warning"]
+    `note`: it is valid use, which may not be intended.
+    """
+
+    severity: Severity
     trouble: str
     what: str
     effect: str
@@ -35,7 +40,7 @@ class Trouble(NamedTuple):
     what: str
     effect: str
     cure: str
-    is_broken: bool = False
+    severity: Severity = "warning"
 
 
 def examine(facts: Facts) -> list[Finding]:
@@ -48,9 +53,8 @@ def examine(facts: Facts) -> list[Finding]:
                 continue
             number = str(fields.get("node")).partition(".")[0]  # commands take the 3 of node 3.1
             texts = [text.format(number=number, **fields) for text in (row.what, row.effect, row.cure)]
-            severity: Literal["broken", "warning"] = "broken" if row.is_broken else "warning"
-            found.append(Finding(severity, row.name, *texts))
-    return sorted(found, key=lambda finding: finding.severity != "broken")
+            found.append(Finding(row.severity, row.name, *texts))
+    return sorted(found, key=lambda finding: get_args(Severity).index(finding.severity))
 
 
 TROUBLES = (
@@ -60,7 +64,7 @@ TROUBLES = (
         "{what}",
         "clients may get different messages and keys, depending on the node",
         "{cure}",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "node_down",
@@ -69,7 +73,7 @@ TROUBLES = (
         "the others go on; with {more} more down there is no majority, and nothing is accepted",
         "{admit}start it again; if it runs, mend its network; if its disk is lost for ever: "
         "riverbus member replace {number}",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "no_majority",
@@ -78,7 +82,7 @@ TROUBLES = (
         "writes fail on node {asked}; if the others reach each other, they go on",
         "{admit}look at their machines, because dead nodes and a cut network look the same from here: start what is "
         "down, and let all nodes reach each other's peer ports{last}",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "node_cut_off",
@@ -87,7 +91,7 @@ TROUBLES = (
         "the others go on; node {node} takes no writes",
         "{admit}let it and the others reach each other's peer ports in both directions: look at the network, at "
         "firewalls, and at the address that it gives the others (peer.advertise)",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "link_falls_silent",
@@ -96,7 +100,7 @@ TROUBLES = (
         "while one of them leads, writes are slow or fail for clients of the other",
         "perhaps large packets are lost (MTU): try `ping -M do -s 1472` from one machine to the other, and lower the "
         "MTU of their interfaces to what arrives",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "node_mute",
@@ -104,7 +108,7 @@ TROUBLES = (
         "node {node} has links to the others, but does not answer",
         "it starts, is stopped (SIGSTOP), or hangs: its clients wait",
         "see its log and GET /readyz on its admin port; if that does not answer either, restart it",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "link_cut",
@@ -112,7 +116,7 @@ TROUBLES = (
         "there is no link between node {one} and node {other}, though both run",
         "while one of them leads, clients of the other can't write",
         "{admit}let each reach the other's peer port in both directions (peer.listen, firewalls, routes)",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "disk_full",
@@ -121,7 +125,7 @@ TROUBLES = (
         "nodes with room take over; if there are none, only writes that remove data are accepted",
         "enlarge the disk or delete other files (df, df -i, quotas), or remove data with BUS.ERASE, XTRIM, DEL or "
         "BUS.RULE SET: `riverbus channels --sort bytes` shows the largest. Writes then resume by themselves",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "unready",
@@ -129,7 +133,7 @@ TROUBLES = (
         "node {node} takes no writes: {reasons}",
         "it refuses what its clients write; clients that know other nodes go there",
         "mend what it names; GET /readyz on its admin port says when all is well",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "flush_stalled",
@@ -137,7 +141,7 @@ TROUBLES = (
         "the disk of node {node} has not finished a flush for {time}",
         "publishes wait for the disks of the other nodes; if those are no majority, publishes fail",
         "look at the disk (dmesg, iostat -x 1); until it is well: riverbus drain {number}",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "certificate_over",
@@ -145,7 +149,7 @@ TROUBLES = (
         "the certificate {setting} of node {node} expired {time} ago",
         "whoever checks certificates can't connect",
         "replace the file: the node reads it within 10 s",
-        is_broken=True,
+        severity="broken",
     ),
     Trouble(
         "disk_soon_full",
@@ -303,6 +307,7 @@ TROUBLES = (
         "{what}",
         "readers of the stream get the published messages too, and MAXLEN counts them",
         "{cure}",
+        severity="note",
     ),
     Trouble(
         "configurations",

@@ -18,6 +18,7 @@ from riverbus.core.roster import name_of
 from riverbus.core.rules import Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.streams.apart import MIXED
 from riverbus.core.status import DataStatus, SessionsStatus, ShardStatus, Status
 from riverbus.core.upkeep import Upkeep
 
@@ -70,9 +71,14 @@ def node_status(engine: Reporting) -> Status:
         time_ahead_ms=engine.clocks.time_ahead_ms(),
         erased_on_disk=bool(engine.upkeep.cleaning.waiting),
         history_cut=dict(engine.upkeep.retention.cut),
-        warnings=list(warnings.values()),
+        warnings=alarming(warnings),
         warnings_by_subject=warnings,
     )
+
+
+def alarming(warnings: dict[str, str]) -> list[str]:
+    """The texts that monitoring sees. Valid use is only for the log and the doctor."""
+    return [text for subject, text in warnings.items() if subject != MIXED]
 
 
 def sessions_status(registry: Registry) -> SessionsStatus:

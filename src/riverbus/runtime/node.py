@@ -35,6 +35,7 @@ from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
 from riverbus.core.levels import KNOWN_GUARDS
 from riverbus.core.roster import NodeFacts, Roster
+from riverbus.core.health import alarming
 from riverbus.core.status import BasicStatus, Status
 from riverbus.core.writes import submit_one
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
@@ -513,7 +514,7 @@ class Node(Driver):
         await self.turn.told(self.take, self._ready_engine().change_members, edit)
 
     def warnings(self) -> list[str]:
-        return [] if self.engine is None else list(self.engine.warnings().values())
+        return [] if self.engine is None else alarming(self.engine.warnings())
 
 
 def _secret_text(secret: SecretStr | None) -> str | None:

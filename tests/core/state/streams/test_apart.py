@@ -108,6 +108,13 @@ def test_a_node_names_the_rule_until_one_is_chosen(order, cure):
     assert MIXED not in client.node.warnings()
 
 
+def test_both_commands_on_one_name_raise_no_alert():
+    client = FakeNode().connect()
+    run(client, "XADD k * f a", "PUBLISH k x")
+    status = client.node.status()
+    assert (list(status.warnings_by_subject), status.warning_count) == ([MIXED], 0)
+
+
 def test_the_rule_waits_for_level_8():
     node = FakeNode(RULES, level=7)
     client = node.connect()
