@@ -151,3 +151,11 @@ def test_variables_of_others_are_not_settings():
 def test_an_attempt_at_a_setting_is_refused(name):
     with pytest.raises(ConfigError, match=f"RIVERBUS_{name}"):
         load(environ={f"RIVERBUS_{name}": "1", "RIVERBUS_NODE_ID": "1"})
+
+
+@pytest.mark.parametrize("name", ["SENTINELS", "SENTINEL", "SENTINEL_HOSTS", "FILE", "ACL", "STREAMS", "PUBLISH_COUNT"])
+def test_a_new_setting_takes_only_its_own_variable(name):
+    environ = {f"RIVERBUS_{name}": "1", "RIVERBUS_SENTINEL_LISTEN": "127.0.0.1:26380"}
+    config = load(environ=environ)
+    assert str(config.sentinel.listen) == "127.0.0.1:26380"
+    assert doubts(config, environ) == [f"RIVERBUS_{name}: is not a setting, and is ignored"]

@@ -1,13 +1,14 @@
 """Decides which environment variables are meant as a node's settings.
 
 Clients, Kubernetes and users' own scripts use the prefix too. Their variables must not stop a node, but a misspelt
-setting must.
+setting must. So names are reserved that begin like one of `_RESERVED`, or are a key without its section. These two
+lists never grow: a new setting takes only its exact name, or an upgrade could stop a node that ran before.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 
 from pydantic import BaseModel
@@ -18,6 +19,13 @@ _OF_COMMANDS = frozenset({"CONFIG", "URL", "USER", "PASSWORD"})
 _SERVICE_LINK = re.compile(
     r"(\w+_)?(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*|PORT=(tcp|udp|sctp)://.*)(=.*)?"
 )
+_RESERVED = "admin app channel durable history http journal limits log node peer resp tls user".split()
+_RESERVED_KEYS = """
+admit advertise age bytes bytes_per_second ca cert client_certificates client_memory cluster commands_per_second
+connections_per_address count data disk_reserve drain failed_logins format gap_marker id join keep key leave level
+listen operator_token proxies relative_to retained save secret_file sessions shards shared size snapshot_age
+snapshot_log tls token user_bytes_per_second user_commands_per_second
+""".split()
 _LIKENESS = 0.8  # of a misspelt section and its name
 
 
@@ -43,8 +51,14 @@ def _candidates(environ: Mapping[str, str]) -> list[str]:
 
 
 def _is_like_setting(variable: str, model: type[BaseModel]) -> bool:
-    """It begins with something like a section, or is a key without its section."""
     name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-    sections = model.model_fields
-    is_key = any(name in getattr(section.annotation, "model_fields", ()) for section in sections.values())
-    return is_key or bool(get_close_matches(name.partition("_")[0], sections, cutoff=_LIKENESS))
+    is_reserved = name in _RESERVED_KEYS or get_close_matches(name.partition("_")[0], _RESERVED, cutoff=_LIKENESS)
+    return bool(is_reserved) or name in _names_in(model)
+
+
+def _names_in(model: type[BaseModel], prefix: str = "") -> Iterator[str]:
+    for name, field in model.model_fields.items():
+        if isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel):
+            yield from _names_in(field.annotation, f"{prefix}{name}_")
+        else:
+            yield prefix + name
