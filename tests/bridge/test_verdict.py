@@ -206,3 +206,20 @@ async def test_a_name_with_xadd_and_publish_is_reported_until_it_has_the_rule(th
         await until(lambda: bridge.report()["stream_and_channel"] == ["both"], "it is named")
         await there.new.execute_command("BUS.RULE SET b* STREAMS apart")
         await until(lambda: not bridge.report()["stream_and_channel"], "the rule is seen")
+
+
+@needs_redis
+async def test_without_the_right_to_info_the_last_commands_decide(there):
+    rules = "&* ~riverbus:* +ping +hello +quit +psubscribe +publish +get +client|setname +client|list"
+    await there.old.execute_command(f"ACL SETUSER bridge on >pw {rules}")
+    async with there.bridge(redis=parse_url(f"redis://bridge:pw@127.0.0.1:{there.redis_port}"), quiet_s=0.1) as bridge:
+        for line in ("HSET h f 1", "EVAL return 0"):
+
+            async def is_named(line=line):
+                await there.old.execute_command(line)
+                report = bridge.report()
+                return line.split()[0] in report["at_redis"]["collection_commands"] and not report["redis_can_go"]
+
+            await until(is_named, f"{line} is named")
+        await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
+        assert not bridge.report()["at_redis"]["has_call_counts"]

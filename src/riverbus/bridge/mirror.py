@@ -15,8 +15,8 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from riverbus.bridge.lock import RENEW_S, STALE_S, Lock
-from riverbus.bridge.redis_clients import BRIDGES, RedisClients, bridges, count_listened
-from riverbus.bridge.redis_servers import RedisServers
+from riverbus.bridge.redis_clients import RedisClients, bridges, count_listened
+from riverbus.bridge.redis_servers import BRIDGES, RedisServers
 from riverbus.bridge.shared_names import SharedNames
 from riverbus.bridge.sides import RedisSide, RiverbusSide
 from riverbus.bridge.streams import REDIS, Streams
@@ -313,7 +313,8 @@ class Mirror:
                 if not survey.clients:
                     found = found._replace(listened=await count_listened(connection, self._plan.channels))
                 self.results.still_at_redis = found
-                if self._streams is not None or any("xadd" in calls for calls in survey.calls.values()):
+                may_have_streams = not found.has_call_counts or any("xadd" in calls for calls in survey.calls.values())
+                if self._streams is not None or may_have_streams:
                     await self._shared.look(connection, self._streams or ())
             await asyncio.sleep(max(period_s, min(3600.0, cost_s * CLIENTS_COST)))
 

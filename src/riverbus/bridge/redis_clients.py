@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.bridge.collections import CollectionUse
-from riverbus.bridge.redis_servers import Fields, NotKnown, Survey, client_list
+from riverbus.bridge.redis_servers import BRIDGES, NotKnown, Survey, client_list, is_of_servers
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.nouns import ConnectionLost
 from riverbus.messages import BusError
@@ -17,7 +17,6 @@ from riverbus.messages import BusError
 PUBLISHING = frozenset({"publish", "spublish", "xadd"})
 LISTENING = frozenset({"xread", "xreadgroup"})
 PROBLEMS_SHOWN_MAX = 3
-BRIDGES = "riverbus-bridge:"  # the names of all bridges' connections begin with this
 
 
 class Client(NamedTuple):
@@ -35,6 +34,7 @@ class StillAtRedis(NamedTuple):
     problem: str = ""  # why not all clients are known
     listened: int = 0  # if the clients are not known: at least so many channels and patterns have subscribers
     collection_commands: tuple[str, ...] = ()  # in use on hashes, sets, sorted sets or lists
+    has_call_counts: bool = True  # False: a server refuses INFO, so some use may be missed
 
     @property
     def is_nobody(self) -> bool:
@@ -52,7 +52,7 @@ class RedisClients:
         others = 0
         published_at = {id_: at for id_, at in self._published_at.items() if id_[0] not in survey.clients}
         for server, fields in ((server, each) for server, clients in survey.clients.items() for each in clients):
-            if _is_of_servers(fields):
+            if is_of_servers(fields):
                 continue
             id_, command = (server, fields["id"]), fields.get("cmd", "").partition("|")[0]
             client = Client(fields["addr"], fields.get("name", ""), server)
@@ -68,7 +68,8 @@ class RedisClients:
         self._published_at = published_at
         problem = "; ".join(sorted(survey.problems)[:PROBLEMS_SHOWN_MAX])
         in_use = tuple(self._collections.take(survey, now))
-        return StillAtRedis(subscribers, publishers, others, problem, collection_commands=in_use)
+        found = StillAtRedis(subscribers, publishers, others, problem, collection_commands=in_use)
+        return found._replace(has_call_counts=survey.calls.keys() >= survey.clients.keys())
 
 
 async def bridges(connection: Connection) -> set[str]:
@@ -78,12 +79,6 @@ async def bridges(connection: Connection) -> set[str]:
     except NotKnown:
         return set()
     return {name.removeprefix(BRIDGES) for name in names if name.startswith(BRIDGES)}
-
-
-def _is_of_servers(fields: Fields) -> bool:
-    """A bridge, a replica (flag S), a master (M), or a Sentinel."""
-    name = fields.get("name", "")
-    return name.startswith((BRIDGES, "sentinel-")) or not {"S", "M"}.isdisjoint(fields.get("flags", ""))
 
 
 async def count_listened(connection: Connection, patterns: tuple[bytes, ...]) -> int:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from time import monotonic
 
@@ -17,6 +18,7 @@ from riverbus.client.nouns import ConnectionLost, Refused
 from riverbus.messages import BusError
 
 ASKED_AT_ONCE = 16
+BRIDGES = "riverbus-bridge:"  # the names of all bridges' connections begin with this
 _REPLICA = re.compile(r"^slave\d+:ip=([^,]*),port=(\d+)", re.MULTILINE)
 _CALLS = re.compile(r"^cmdstat_([^:]+):calls=(\d+)", re.MULTILINE)
 _WRONG_ADDRESS = "a replica is not at the address that it announces: set replica-announce-ip and replica-announce-port"
@@ -37,7 +39,7 @@ class Survey:
     """It is complete if there are no `problems`."""
 
     clients: dict[str, list[Fields]] = field(default_factory=dict)  # by server
-    calls: dict[str, dict[str, int]] = field(default_factory=dict)  # by server and command, since its start
+    calls: dict[str, dict[str, int]] = field(default_factory=dict)  # by server that allows INFO, and command
     problems: list[str] = field(default_factory=list)
     cost_s: float = 0.0  # of the slowest CLIENT LIST
 
@@ -94,11 +96,9 @@ class RedisServers:
         begun_at = monotonic()
         clients = found.clients[connection.node] = await client_list(connection)
         found.cost_s = max(found.cost_s, monotonic() - begun_at)
-        try:
+        with suppress(NotKnown):
             counts = _CALLS.findall(await _text(connection, "INFO commandstats"))
             found.calls[connection.node] = {name: int(count) for name, count in counts}
-        except NotKnown as error:  # the clients of the other servers are still worth listing
-            found.on_failure(connection.node, error)
         links = sum("S" in client.get("flags", "") for client in clients)
         if self._is_cluster or not links:
             return set()
@@ -112,6 +112,12 @@ async def client_list(connection: Connection) -> list[Fields]:
     """Raises NotKnown if the user may not ask."""
     lines = (await _text(connection, "CLIENT LIST")).splitlines()
     return [dict(word.partition("=")[::2] for word in line.split(" ")) for line in lines]
+
+
+def is_of_servers(fields: Fields) -> bool:
+    """A bridge, a replica (flag S), a master (M), or a Sentinel."""
+    name = fields.get("name", "")
+    return name.startswith((BRIDGES, "sentinel-")) or not {"S", "M"}.isdisjoint(fields.get("flags", ""))
 
 
 def cluster_nodes(text: str) -> list[Host]:

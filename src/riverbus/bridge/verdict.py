@@ -118,6 +118,7 @@ class Results:
                 "publisher_count": len(found.publishers),
                 "other_count": found.others,
                 "collection_commands": list(found.collection_commands),
+                "has_call_counts": found.has_call_counts,
                 "listened_to": found.listened,
                 "problem": found.problem,
                 "quiet_s": round(quiet_s, 1),

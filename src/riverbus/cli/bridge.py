@@ -220,6 +220,8 @@ def _remaining(report: dict[str, Any]) -> list[str]:
             found.append(f"{count:,} {kind}{'s' * (count > 1)} still at Redis: {', '.join(clients)}{more}")
     if commands := there["collection_commands"]:
         found.append(f"hashes, sets, sorted sets or lists may still be in use at Redis: {', '.join(commands)}")
+    if not there["has_call_counts"]:
+        found.append("Redis refuses INFO, so use of hashes, sets, sorted sets or lists may be missed: allow +info")
     if report["redis_can_go"]:
         quiet = format_duration(round(there["quiet_wanted_s"] * 1000))
         others = there["other_count"]
