@@ -17,6 +17,7 @@ from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XRe
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
+from riverbus.core.handlers.streams import expects_one_log
 from riverbus.core.levels import STREAMS_APART
 from riverbus.core.queries import StreamLastId
 from riverbus.core.sessions.writing import write_to
@@ -29,10 +30,12 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-def create_on_channel(session: Session, command: ChannelGroupCreate) -> Reply:
+def create(session: Session, command: XGroupCreate | ChannelGroupCreate) -> Reply:
     """At lower levels every stream shares its channel's log."""
     level = session.backend.view.levels[session.backend.shard_of(command.key)]
-    return write_to(session, None, command if level >= STREAMS_APART else XGroupCreate(*command))
+    is_on_channel = type(command) is ChannelGroupCreate or expects_one_log(session, command.key)
+    kind = ChannelGroupCreate if is_on_channel and level >= STREAMS_APART else XGroupCreate
+    return write_to(session, None, kind(*command))
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:

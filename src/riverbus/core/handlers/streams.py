@@ -20,6 +20,7 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
+from riverbus.core.rules import APART
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.state.channels.history import View, visible_length
 from riverbus.core.state.replies import WRONG_TYPE
@@ -62,6 +63,17 @@ def _chunks(view: View, first: MessageId, last: MessageId, limit: int, reverse: 
         first, last = (first, end.previous()) if reverse else (end.next(), last)
 
 
+def expects_one_log(session: Session, name: bytes) -> bool:
+    """The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule."""
+    library = session.library
+    is_old = library.get("lib-name") == b"riverbus" and library.get("lib-ver", b"").startswith(b"0.1.")
+    return is_old and session.backend.view.rule_of(name).streams == APART
+
+
+def _reads_channel(session: Session, name: bytes) -> bool:
+    return expects_one_log(session, name) and query(session, name, Type(name)) == NO_KEY
+
+
 def _history(session: Session, name: bytes) -> View | ErrorReply | None:
     """The messages of a name; None if it has none, and an error if its key has another type."""
     view = machine_of(session.registry, name).stream_view(name)
@@ -96,18 +108,19 @@ def channel_range(session: Session, command: ChannelRange) -> Reply:
 
 
 def channel_length(session: Session, command: BusLen) -> Reply:
-    def produce() -> Reply:
-        view = _channel_history(session, command.channel)
-        return 0 if view is None else visible_length(view.channel, view.cut_ms)
+    return read_keys(session, (command.channel,), partial(_channel_length, session, command.channel))
 
-    return read_keys(session, (command.channel,), produce)
+
+def _channel_length(session: Session, name: bytes) -> int:
+    view = _channel_history(session, name)
+    return 0 if view is None else visible_length(view.channel, view.cut_ms)
 
 
 def xrange(session: Session, command: XRange) -> Reply:
     name, first, last, limit, reverse = command
 
     def produce() -> Reply:
-        view = _history(session, name)
+        view = _channel_history(session, name) if _reads_channel(session, name) else _history(session, name)
         if not isinstance(view, View):
             return view or []
         if _has_expired(session, view.channel):
@@ -120,8 +133,12 @@ def xrange(session: Session, command: XRange) -> Reply:
 
 
 def xlen(session: Session, command: XLen) -> Reply:
-    channel = command.channel
-    return read_keys(session, (channel,), lambda: query(session, channel, command))
+    name = command.channel
+
+    def produce() -> Reply:
+        return _channel_length(session, name) if _reads_channel(session, name) else query(session, name, command)
+
+    return read_keys(session, (name,), produce)
 
 
 def xread(session: Session, command: XRead) -> Reply:
