@@ -46,6 +46,8 @@ class DataStatus(Struct):
 class SessionsStatus(Struct):
     connected: int = 0
     browsers: int = 0
+    sentinel_connected: int = 0
+    sentinel_rejected: int = 0
     opened: int = 0
     rejected: int = 0
     blocked_reads: int = 0

@@ -79,3 +79,6 @@ async def test_its_own_login_and_limit_over_tls(tmp_path):
             with pytest.raises(redis.ConnectionError):
                 extra.ping()
             assert stack.enter_context(client(node.resp_port, "pw")).ping()
+            _, metrics = await node.get("/metrics")
+            assert b"riverbus_clients_sentinel_connected 3.0" in metrics
+            assert b"riverbus_clients_sentinel_rejected_total 1.0" in metrics

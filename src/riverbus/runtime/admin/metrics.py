@@ -79,6 +79,8 @@ SESSIONS = (
     Row("connected", "riverbus_clients_connected", "client connections"),
     Row("opened", "riverbus_clients_opened_total", "client connections since the start"),
     Row("rejected", "riverbus_clients_rejected_total", "client connections refused: too many"),
+    Row("sentinel_connected", "riverbus_clients_sentinel_connected", "connections to the Sentinel port"),
+    Row("sentinel_rejected", "riverbus_clients_sentinel_rejected_total", "connections that the Sentinel port refused"),
     Row("memory_bytes", "riverbus_clients_memory_bytes", "unfinished commands and unread output of clients"),
     Row("memory_bytes_max", "riverbus_clients_memory_limit_bytes", "limit of riverbus_clients_memory_bytes"),
     Row("held_back", "riverbus_clients_held_back", "clients that have to wait because this memory is short"),
