@@ -13,13 +13,16 @@ costs up to the product of both lengths, so long names are searched with bit mas
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import NamedTuple
 
-from riverbus.limits import SHORT_NAME_BYTES_MAX
+from riverbus.core.steps import Task, slices
+from riverbus.limits import QUANTUM_US, SHORT_NAME_BYTES_MAX
 
 _SPECIAL = re.compile(rb"[*?\[\\]")
+_PARTS_PER_US = 8
+_SEARCHED_PER_US = 256  # bytes of a name, for one part of a pattern
 
 
 def literal(text: bytes) -> bytes:
@@ -41,7 +44,7 @@ _ANY_BYTE = OneOf(bytes(range(256)))
 class Glob:
     """One pattern.
 
-    `matches(name)` is the only question; `segments` are for an index of many patterns (glob_index.py).
+    `select` matches many names, in steps. `segments` are for an index of many patterns (glob_index.py).
     """
 
     def __init__(self, pattern: bytes) -> None:
@@ -64,6 +67,28 @@ class Glob:
             if at < len(text):
                 return False
         return at <= len(name) - len(texts[-1])
+
+    def cost_us(self, size: int) -> int:
+        """About the longest that `matches` takes for a name of this size."""
+        parts, passes = self._effort
+        return 1 if size < self.least_bytes else 1 + parts // _PARTS_PER_US + size * passes // _SEARCHED_PER_US
+
+    @cached_property
+    def _effort(self) -> tuple[int, int]:
+        """Its number of parts, and how often it may read a name."""
+        searched = sum(map(_size, self.segments[1:-1]))
+        return sum(map(len, self.segments)), searched if self._texts is None else min(1, searched)
+
+    def select(self, names: Iterable[bytes]) -> Task[list[bytes]]:
+        """The names that match. A step takes about a quantum, or one name."""
+        found: list[bytes] = []
+        for some in slices(names):
+            count = max(1, QUANTUM_US // self.cost_us(max(map(len, some))))
+            for at in range(0, len(some), count):
+                part = some[at : at + count]
+                found += filter(self.matches, part)
+                yield len(part) * self.cost_us(max(map(len, part)))
+        return found
 
     def _matches_parts(self, name: bytes) -> bool:
         first, last = self.segments[0], self.segments[-1]

@@ -154,13 +154,7 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
 
 
 def _matching(names: list[bytes], pattern: bytes | None) -> Task[list[bytes]]:
-    if pattern is None:
-        return names
-    glob, found = Glob(pattern), list[bytes]()
-    for some in slices(names):
-        found += filter(glob.matches, some)
-        yield len(some)
-    return found
+    return names if pattern is None else (yield from Glob(pattern).select(names))
 
 
 def subscribed(registry: Delivery, pattern: bytes | None) -> Task[NameCounts]:

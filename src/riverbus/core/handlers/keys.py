@@ -27,6 +27,7 @@ from riverbus.commands import (
     XClaim,
     XTrim,
 )
+from riverbus.core.glob import Glob
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal, is_across_shards
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
@@ -264,12 +265,12 @@ def scan(session: Session, command: Scan) -> Reply:
     first_inner, first = divmod(command.cursor, shards)
     limit = min(command.limit, SCAN_KEYS_MAX)
 
-    def produce() -> Reply:
+    def page() -> list[Any]:
         found: list[Reply] = []
         inner, room = first_inner, limit
         for shard in range(first, shards):
             size = session.backend.query(shard, KeyCount(command.database))
-            reply = session.backend.query(shard, command._replace(cursor=inner, limit=room))
+            reply = session.backend.query(shard, command._replace(cursor=inner, limit=room, pattern=None))
             assert isinstance(reply, list)
             next_inner, some = reply
             found += some
@@ -281,4 +282,9 @@ def scan(session: Session, command: Scan) -> Reply:
             inner = 0
         return [b"0", found]
 
-    return read_shards(session, range(first, shards), produce)
+    def matching() -> Steps:
+        assert command.pattern is not None
+        cursor, names = page()
+        return [cursor, (yield from Glob(command.pattern).select(names))]
+
+    return read_shards(session, range(first, shards), page if command.pattern is None else matching)

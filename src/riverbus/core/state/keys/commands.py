@@ -67,7 +67,7 @@ def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
 
 
 def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
-    matches = Glob(command.pattern).matches
+    glob = Glob(command.pattern)
     held: list[Key] = []
     for partition in space.partitions:
         held += partition.values()
@@ -77,7 +77,7 @@ def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
         names = [key.name for key in page if not NO_EXPIRY < key.expire_ms <= now_ms]
         if command.database:
             names = list(map(plain_name, names))
-        found += [name for name in names if matches(name)]
+        found += yield from glob.select(names)
         yield len(some) // 3
     return found
 
