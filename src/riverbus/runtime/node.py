@@ -33,9 +33,9 @@ from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.delivery.topics import Told, joined
 from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
+from riverbus.core.health import alarming
 from riverbus.core.levels import KNOWN_GUARDS
 from riverbus.core.roster import NodeFacts, Roster
-from riverbus.core.health import alarming
 from riverbus.core.status import BasicStatus, Status
 from riverbus.core.writes import submit_one
 from riverbus.messages import ErrorReply, MessageId, NotAccepted

@@ -19,13 +19,13 @@ _OF_COMMANDS = frozenset({"CONFIG", "URL", "USER", "PASSWORD"})
 _SERVICE_LINK = re.compile(
     r"(\w+_)?(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*|PORT=(tcp|udp|sctp)://.*)(=.*)?"
 )
-_RESERVED = "admin app channel durable history http journal limits log node peer resp tls user".split()
+_RESERVED = "admin app channel durable history http journal limits log node peer resp tls user"
 _RESERVED_KEYS = """
 admit advertise age bytes bytes_per_second ca cert client_certificates client_memory cluster commands_per_second
 connections_per_address count data disk_reserve drain failed_logins format gap_marker id join keep key leave level
 listen operator_token proxies relative_to retained save secret_file sessions shards shared size snapshot_age
 snapshot_log tls token user_bytes_per_second user_commands_per_second
-""".split()
+"""
 _LIKENESS = 0.8  # of a misspelt section and its name
 
 
@@ -52,8 +52,9 @@ def _candidates(environ: Mapping[str, str]) -> list[str]:
 
 def _is_like_setting(variable: str, model: type[BaseModel]) -> bool:
     name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-    is_reserved = name in _RESERVED_KEYS or get_close_matches(name.partition("_")[0], _RESERVED, cutoff=_LIKENESS)
-    return bool(is_reserved) or name in _names_in(model)
+    is_key = name in _RESERVED_KEYS.split()
+    sections = get_close_matches(name.partition("_")[0], _RESERVED.split(), cutoff=_LIKENESS)
+    return is_key or bool(sections) or name in _names_in(model)
 
 
 def _names_in(model: type[BaseModel], prefix: str = "") -> Iterator[str]:
