@@ -119,13 +119,15 @@ async def test_client_snapshot_and_console_of_a_real_node(tmp_path):
             assert b"kept" in console.getresponse().read()
 
 
-@pytest.mark.parametrize("line", ["KEYS {}", "SCAN 0 COUNT 100 MATCH {}", "PUBSUB CHANNELS {}"])
+@pytest.mark.parametrize(
+    "line", ["KEYS {}", "SCAN 0 COUNT 100 MATCH {}", "PUBSUB CHANNELS {}", "BUS.CHANNELS MATCH {}"]
+)
 def test_a_costly_pattern_meets_one_long_name_in_a_turn(line, monkeypatch):
     node, turns, matches = FakeNode(), [], Glob.matches
     client, subscriber = node.connect(), node.connect()
     for at in range(5):
-        ask(client, f"SET {at}{NAME[1:]} v")
+        ask(client, f"XADD {at}{NAME[1:]} * f v")
         ask(subscriber, f"SUBSCRIBE {at}{NAME[1:]}")
     monkeypatch.setattr(Glob, "matches", lambda *args: turns.append(node.registry.turn) or matches(*args))
     assert str(ask(client, line.format(f"[12]*{'q?' * 500}*"))).count(NAME[1:]) == 2
-    assert len(set(turns)) == 5
+    assert len(set(turns)) == len(turns) >= 5

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from heapq import nsmallest
+from itertools import repeat
 from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus.commands import BusChannels, BusErased, Erase, Order, stored_name
@@ -17,7 +18,7 @@ from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.steps import NOTHING, Steps, slices
-from riverbus.limits import CHANNELS_LISTED_MAX
+from riverbus.limits import CHANNELS_LISTED_MAX, TURN_BUDGET_US
 from riverbus.messages import BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
@@ -84,18 +85,21 @@ def _listed(session: Session, command: BusChannels, others: list[census.NameCoun
 
 
 def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -> Iterator[ChannelRow | None]:
-    """The rows of all channels with messages or subscribers. It yields None for a channel that it passes over."""
-    matches = (lambda _: True) if command.pattern is None else Glob(command.pattern).matches
+    """The rows of all channels with messages or subscribers. It yields None for each microsecond without a row."""
+    glob = None if command.pattern is None else Glob(command.pattern)
     backend = session.backend
     for shard, machine in enumerate(machines_of(session.registry)):
         now_ms = backend.time_ms(shard)
         for number in range(PARTITIONS):
             for channel in list(machine.partition(number)):
-                name = machine.shown_name(channel.name)
-                if name is not None and matches(name) and (figures := machine.figures(channel, now_ms))[0]:
+                if (name := machine.shown_name(channel.name)) is None:
+                    yield None
+                elif (glob is None or glob.matches(name)) and (figures := machine.figures(channel, now_ms))[0]:
                     yield _row(command.order, name, *figures, subscribers.get(name, 0))
                 else:
                     yield None
+                if glob is not None and name is not None:
+                    yield from repeat(None, min(glob.cost_us(len(name)) - 1, TURN_BUDGET_US))
     for name, count in subscribers.items():
         machine = machine_of(session.registry, name)
         has_messages = machine.length(machine.shown_log(name))
