@@ -93,6 +93,30 @@ def test_a_push_to_a_list_whose_elements_are_all_claimed_is_not_missed(node, cli
     assert [each.read() for each in waiters] == [[[b"q", b"a"]], [[b"q", b"b"]]]
 
 
+def test_a_claim_on_a_key_that_changes_its_type_holds_up_nobody(node, client):
+    blocked(node, "BLPOP q 0")
+    waiter = blocked(node, "BZPOPMIN q 0")
+    send(client, "RPUSH q a", "LPOP q", "ZADD q 1 m")
+    for _ in range(3):
+        node.commit(most=1)
+        node.end_turn()
+    assert waiter.do() == [b"q", b"m", b"1"]
+
+
+@two_shards
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_pop_that_does_not_block_wakes_those_who_waited_for_its_claim(node, client, fails):
+    ask(client, "RPUSH b 1")
+    waiter = node.connect()
+    for sender, line in ((node.connect(), "RPUSH b 2"), (client, "LMPOP 2 a b LEFT"), (waiter, "BRPOP b 0")):
+        send(sender, line)
+        node.release_reads()
+        node.end_turn()
+    if fails:
+        node.queues[node.shard_of(b"b")].pop().fail(NotAccepted("no leader"))
+    assert waiter.do() == [b"b", b"2"]
+
+
 @pytest.mark.parametrize(
     "lines",
     [

@@ -170,12 +170,21 @@ class BlockingPop(BlockingWrite):
         super().give_up()
         self._pass_on()
 
+    def _end(self, reply: Reply) -> None:
+        if self._command.timeout_ms is None:  # it was never in line, but others may have waited for its claim
+            self._pass_on()
+        super()._end(reply)
+
     def _pass_on(self) -> None:
-        """Only the creation of a key wakes its waiters. So whoever leaves elements behind wakes the next in line."""
+        """Only the creation of a key wakes its waiters. So whoever leaves elements behind wakes the next in line.
+
+        That one may wait for another type, if the key was replaced while it was claimed.
+        """
         registry = self._session.registry
         registry.queue.spend(2 * len(self.channels))
         for key in self.channels:
-            if key in registry.blocked.waiting and self.supply(key) > 0:
+            summary = self._summary(key) if key in registry.blocked.waiting else None
+            if summary is not None and summary.length > registry.blocked.claims.elements[key]:
                 registry.blocked.serve(key)
         if registry.blocked.woken:
             registry.ask_for_turn()
