@@ -140,6 +140,7 @@ POP_GRACE_S = 5.0  # a blocking pop waits so long for a leader, or for its outco
 POP_PRECEDENCE_S = 0.1  # a read waits so long for the pops of blocked clients, and still has its answer within a second
 REPEATED_PICKS_MAX = 1024 * 1024  # a negative count of SRANDMEMBER and its like, which no stored size bounds
 SCORE_BYTES_MAX = 2 * KIB  # the text of a score; any double can be written out exactly in 1,077 bytes
+SCAN_MATCH_US_MAX = 128_000  # the estimated time of MATCH for one element of a collection, which may have 8 MiB
 ELEMENTS_PER_WRITE = 8  # to add or remove so many strings takes as long as a small write
 READ_ELEMENTS_PER_WRITE = 32  # the same for reading consecutive elements
 CHUNK_ELEMENTS = 512  # one step of a long read, or one record of a snapshot

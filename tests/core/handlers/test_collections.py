@@ -7,6 +7,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import HSet, SAdd
 from riverbus.core.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.refusals import TRANSACTION_TOO_LONG
 from riverbus.core.state.restore import Restore
 from riverbus.sim.interpreter import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
@@ -52,6 +53,21 @@ def test_commands_on_any_key(kind, add, remove, read):
     client.node.advance(10)
     assert client.do(*nouns(read("t"), add("t", "y"), "TTL t", "SET t 1")) == [[], 1, -1, b"OK"]
     client.node.machine(b"k").invariants()
+
+
+@each_type
+def test_info_counts_a_collection(kind, add, remove, read):
+    client = connect(memory=ROOMY)
+
+    def info(field):
+        return dict(line.partition(":")[::2] for line in ask(client, "INFO").decode().splitlines()).get(field)
+
+    empty = int(info("used_memory"))
+    client.do(*nouns("SELECT 2", *[add("k", at) for at in range(600)], "EXPIRE k 9"))
+    assert info("db2") == "keys=1,expires=1,avg_ttl=0"
+    assert int(info("used_memory")) - empty == ask(client, "MEMORY USAGE k") > 600 * 48
+    client.do(*nouns(*[remove("k", at) for at in range(600)]))
+    assert (info("db2"), int(info("used_memory"))) == (None, empty)
 
 
 @each_type
@@ -151,6 +167,31 @@ def test_a_long_reply_shows_one_moment(version):
     [reply] = client.read()
     assert reply == in_transaction
     assert (reply if version == 3 else dict(zip(reply[::2], reply[1::2], strict=True))) == fields
+
+
+def test_a_scan_bounds_the_work_of_its_pattern():
+    client, slow = connect(memory=ROOMY), "*" + "a?" * 500 + "b*"
+    huge, members = b"a" * limits.MIB, [b"%03d" % at + b"a" * 2000 + b"b" for at in range(100)]
+    client.do(SAdd(b"huge", (huge,)), SAdd(b"k", tuple(members)))
+    assert "too complex" in error_text(ask(client, f"SSCAN huge 0 MATCH {slow}"))
+    for fast in ("*a?a*", f"*{'a' * 1000}*", "?" * 1000 + "*"):
+        assert ask(client, f"SSCAN huge 0 MATCH {fast}") == [b"0", [huge]]
+    cursor, found = b"0", []
+    for _ in members:
+        cursor, page = ask(client, f"SSCAN k {int(cursor)} MATCH {slow} COUNT 100")
+        assert len(page) < 10
+        found += page
+        if cursor == b"0":
+            break
+    assert sorted(found) == members
+
+
+@pytest.mark.parametrize("scan", ["HSCAN", "SSCAN", "ZSCAN"])
+def test_patterns_count_towards_the_work_of_a_transaction(scan):
+    client = connect(memory=ROOMY)
+    assert len(multi(client, "SET a 1", *[f"{scan} k 0 MATCH user:*"] * 20)) == 21
+    refusal = multi(client, "SET a 1", *[f"{scan} k 0 MATCH {'[^a]' * 1000}"] * 20)
+    assert error_text(refusal) == TRANSACTION_TOO_LONG.text
 
 
 def test_picks_are_fair():

@@ -76,6 +76,22 @@ def test_sources_that_do_not_belong_together_are_refused(tmp_path: Path, directo
     assert salvaged(tmp_path, tmp_path / "copy")
 
 
+async def test_collections_come_from_the_snapshot_and_the_log(tmp_path_factory: pytest.TempPathFactory) -> None:
+    old, new = tmp_path_factory.mktemp("old"), tmp_path_factory.mktemp("new")
+    [port] = free_ports(1)
+    reads = ("HGETALL h", "SMEMBERS s", "ZRANGE z 0 -1 WITHSCORES", "LRANGE l 0 -1", "PEXPIRETIME h")
+    async with started_node(old, port) as node, Redis(port=port) as client:
+        for line in ("HSET h", "SADD s", "ZADD z", "RPUSH l"):
+            await client.execute_command(*line.split(), *range(1200))
+        await read(node)
+        for line in ("HDEL h 0", "EXPIRE h 1000", "SPOP s 9", "ZINCRBY z 7.5 1", "BLMOVE l l LEFT RIGHT 1"):
+            assert await client.execute_command(*line.split())
+        expected = [await client.execute_command(*line.split()) for line in reads]
+    await asyncio.to_thread(restore, io.BytesIO(salvaged(old, old / "data")), new / "data", 1)
+    async with started_node(new, port), Redis(port=port) as client:
+        assert [await client.execute_command(*line.split()) for line in reads] == expected
+
+
 @pytest.fixture
 async def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Of a node that has stopped. Of each shard it has a snapshot, and 20 messages more in its log."""

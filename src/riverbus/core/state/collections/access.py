@@ -100,11 +100,6 @@ def read_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
     return count // limits.READ_ELEMENTS_PER_WRITE + size * count // max(1, length) // estimate.unit_bytes
 
 
-def removal_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
-    length = expected_length(estimate, name)
-    return (length if count is None else min(count, length)) // limits.ELEMENTS_PER_WRITE
-
-
 def picks_work(estimate: Estimate, name: bytes, count: int | None) -> int:
     """To pick one element takes as long as a small write. A negative count may exceed the length."""
     if count is not None and count < 0:

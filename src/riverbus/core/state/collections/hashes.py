@@ -36,7 +36,6 @@ from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import HashKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.numbers import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
-from riverbus.limits import SCAN_KEYS_MAX
 from riverbus.messages import OK, Couples, ErrorReply, Fields, Reply
 
 _NOT_AN_INTEGER = ErrorReply("ERR hash value is not an integer")
@@ -180,12 +179,14 @@ def hrandfield(space: Keyspace, command: HRandField, now_ms: int) -> Reply:
 def hscan(space: Keyspace, command: HScan, now_ms: int) -> Reply:
     if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
         return fields
-    cursor, page = scan_page(fields, command)
-    return [cursor, list(chain.from_iterable(page))]
+    return scan_page(command, fields, lambda page: list(chain.from_iterable(page)))
 
 
 @WORK.register
-def _read_work(estimate: Estimate, command: HGetAll | HScan | HRandField) -> int:
-    if isinstance(command, HRandField):
-        return picks_work(estimate, command.key, command.picks)
-    return read_work(estimate, command.key, min(command.limit, SCAN_KEYS_MAX) if isinstance(command, HScan) else None)
+def _read_work(estimate: Estimate, command: HGetAll) -> int:
+    return read_work(estimate, command.key)
+
+
+@WORK.register
+def _picks_work(estimate: Estimate, command: HRandField) -> int:
+    return picks_work(estimate, command.key, command.picks)

@@ -9,13 +9,21 @@ from typing import Any, TypeAlias
 from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Deque, Table, size_of
+from riverbus.commands import HScan, SScan, ZScan
 from riverbus.core.glob import Glob
+from riverbus.core.state.collections.access import read_work
+from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.steps import LazyArray, Wrap, streamed
-from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX
-from riverbus.messages import Reply
+from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
+from riverbus.messages import ErrorReply, Reply
 
 Items: TypeAlias = Table[Any] | Deque
 Read: TypeAlias = Callable[[Any, int, int], list[Any]]  # a method of `Items` that reads a range
+Page: TypeAlias = list[tuple[bytes, Any]]
+
+_PATTERN_TOO_SLOW = ErrorReply("ERR the pattern is too complex for so long an element: shorten it, or use only *")
+_PAGE_US = SCAN_MATCH_US_MAX // 4
+_MATCH_US_PER_WRITE = 32  # more than a write takes: the cost is a worst case, and the size includes the values
 
 
 def listing(items: Items, read: Read, start: int, stop: int, wrap: Wrap = None, is_reversed: bool = False) -> Reply:
@@ -91,10 +99,29 @@ def random_picks(items: Table[Any], read: Read, count: int, seed: int, wrap: Wra
     return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), count, seed)), wrap)
 
 
-def scan_page(items: Table[Any], command: Any) -> tuple[bytes, list[tuple[bytes, Any]]]:
-    """The next cursor, and the matching names with their values."""
-    cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), ELEMENT_CHUNK_BYTES)
-    if command.pattern is not None:
-        matches = Glob(command.pattern).matches
-        page = [pair for pair in page if matches(pair[0])]
-    return b"%d" % cursor, page
+def scan_page(command: HScan | SScan | ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]) -> Reply:
+    """The next cursor, and what `show` makes of the matching names with their values."""
+    glob = None if command.pattern is None else Glob(command.pattern)
+    cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), _page_bytes(glob))
+    if glob is not None:
+        if glob.cost_us(max((len(name) for name, _ in page), default=0)) > SCAN_MATCH_US_MAX:
+            return _PATTERN_TOO_SLOW
+        page = [pair for pair in page if glob.matches(pair[0])]
+    return [b"%d" % cursor, show(page)]
+
+
+def _page_bytes(glob: Glob | None) -> int:
+    """A slow pattern gets smaller pages."""
+    return ELEMENT_CHUNK_BYTES // (1 if glob is None else 1 + glob.cost_us(ELEMENT_CHUNK_BYTES) // _PAGE_US)
+
+
+@WORK.register
+def _scan_work(estimate: Estimate, command: HScan | SScan | ZScan) -> int:
+    count = min(command.limit, SCAN_KEYS_MAX)
+    work = read_work(estimate, command.key, count)
+    if command.pattern is None:
+        return work
+    glob, key = Glob(command.pattern), estimate.expect(command.key)
+    size = (key.size + key.coming.size) * count // max(count, key.elements + key.coming.entries, 1)
+    matching = glob.cost_us(min(size, _page_bytes(glob))) // _MATCH_US_PER_WRITE
+    return work + sum(map(command.pattern.count, b"*?[\\")) + matching

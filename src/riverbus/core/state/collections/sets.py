@@ -137,14 +137,12 @@ def srandmember(space: Keyspace, command: SRandMember, now_ms: int) -> Reply:
 def sscan(space: Keyspace, command: SScan, now_ms: int) -> Reply:
     if isinstance(members := _members(space, command.key, now_ms), ErrorReply):
         return members
-    cursor, page = scan_page(members, command)
-    return [cursor, [member for member, _ in page]]
+    return scan_page(command, members, lambda page: [member for member, _ in page])
 
 
 @WORK.register
-def _read_work(estimate: Estimate, command: SMembers | SScan) -> int:
-    count = min(command.limit, limits.SCAN_KEYS_MAX) if isinstance(command, SScan) else None
-    return read_work(estimate, command.key, count)
+def _read_work(estimate: Estimate, command: SMembers) -> int:
+    return read_work(estimate, command.key)
 
 
 @WORK.register

@@ -221,9 +221,8 @@ def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
     """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
     if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
         return scores
-    cursor, page = scan_page(scores, command)
     write = format_double if scores.encoding == "listpack" else "{:.17g}".format
-    return [cursor, [text for member, score in page for text in (member, write(score).encode())]]
+    return scan_page(command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())])
 
 
 # --- estimates --------------------------------------------------------------------------------------------------------
@@ -263,7 +262,5 @@ def _pop_work(estimate: Estimate, command: ZPop) -> int:
 
 
 @WORK.register
-def _read_work(estimate: Estimate, command: ZScan | ZRandMember) -> int:
-    if isinstance(command, ZRandMember):
-        return picks_work(estimate, command.key, command.picks)
-    return read_work(estimate, command.key, min(command.limit, limits.SCAN_KEYS_MAX))
+def _picks_work(estimate: Estimate, command: ZRandMember) -> int:
+    return picks_work(estimate, command.key, command.picks)
