@@ -4,20 +4,27 @@
 //! the memory that is counted here. So neither the sizes of chunks nor the costs may change without a new level.
 
 pub mod chunks;
+mod cold;
 mod delete;
+mod disk;
 pub mod excerpt;
 pub mod read;
+pub mod record;
 pub mod store;
 mod tail;
 pub mod trim;
 
 use std::io::Write;
+use std::mem::{swap, take};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
 use crate::channel::chunks::{end_of_pieces, id_at, pieces, Piece, Trailer, TRAILER_BYTES};
+use crate::channel::cold::Goal;
+use crate::channel::disk::Disk;
 use crate::channel::tail::Tail;
+use crate::history::archive::Archive;
 use crate::nouns::{message_id, Id};
 use crate::payloads::damaged;
 
@@ -33,6 +40,9 @@ const CHUNK_LARGE_BYTES: usize = 8192;
 pub const CHUNK_COST: usize = 64;
 /// A channel's objects and its places in the store, about. benchmarks/memory.py measures them.
 pub const CHANNEL_COST: usize = 320;
+/// What a disk channel and each of its messages count against `limits.stored`, beside the name and the payload.
+const STORED_CHANNEL_COST: u64 = 128;
+const STORED_MESSAGE_COST: u64 = 24;
 /// The buffer of a tail is not counted as memory. It is at most this part of what its channel retains.
 const ROOM_PART: u64 = 32;
 /// So many freed places at the front of `chunks` are cut away, if they are half of it.
@@ -57,28 +67,50 @@ impl Head {
     }
 }
 
-#[pyclass(get_all, set_all, module = "riverbus._native")]
+#[pyclass(module = "riverbus._native")]
 pub struct Channel {
+    #[pyo3(get, set)]
     queued: u64,
-    name: Py<PyBytes>,
+    #[pyo3(get, set)]
+    pub name: Py<PyBytes>,
+    #[pyo3(get, set)]
     rule: Py<PyAny>,
+    #[pyo3(get, set)]
     home: Py<PyAny>,
+    #[pyo3(get, set)]
     epoch: i64,
+    #[pyo3(get, set)]
     last_ms: u64,
+    #[pyo3(get, set)]
     last_seq: u64,
+    #[pyo3(get, set)]
     dropped_ms: u64,
+    #[pyo3(get, set)]
     dropped_seq: u64,
+    #[pyo3(get, set)]
     length: u64,
+    #[pyo3(get, set)]
     retained_bytes: u64,
+    #[pyo3(get, set)]
     added: u64,
+    #[pyo3(get, set)]
     tail: Tail,
+    #[pyo3(get, set)]
     tail_count: u32,
+    #[pyo3(get, set)]
     tail_bytes: u32,
+    #[pyo3(get, set)]
     chunks: Option<Py<PyList>>,
+    #[pyo3(get, set)]
     base: usize,
+    #[pyo3(get, set)]
     head: Option<Head>,
+    #[pyo3(get, set)]
     is_explicit: bool,
+    #[pyo3(get, set)]
     stream: Py<PyAny>,
+    /// None for a memory channel. Otherwise the chunks have only the newest messages (disk.rs).
+    disk: Option<Box<Disk>>,
 }
 
 #[pymethods]
@@ -107,6 +139,7 @@ impl Channel {
             head: None,
             is_explicit: false,
             stream: py.None(),
+            disk: None,
         }
     }
 
@@ -116,11 +149,38 @@ impl Channel {
 
     #[getter]
     fn first_id<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        if self.length == 0 {
-            return message_id(py, (0, 0));
-        }
-        let head = self.head.unwrap_or_default();
-        message_id(py, Piece::at(self.chunk(py, self.base)?.as_bytes(), head.offset as usize)?.id(head.skip))
+        message_id(py, self.first(py)?)
+    }
+
+    #[getter]
+    fn is_on_disk(&self) -> bool {
+        self.disk.is_some()
+    }
+
+    #[getter]
+    fn wipes(&self) -> Option<u64> {
+        self.disk.as_ref().map(|disk| disk.wipes)
+    }
+
+    #[setter]
+    fn set_wipes(&mut self, wipes: u64) {
+        self.disk.iter_mut().for_each(|disk| disk.wipes = wipes);
+    }
+
+    fn set_archive(&mut self, archive: Option<Archive>) {
+        assert!(self.cold().is_none(), "a disk channel keeps its archive until it is empty");
+        self.disk = archive.map(|archive| Box::new(Disk::new(archive, 0)));
+    }
+
+    fn take_messages(&mut self, source: &mut Channel) {
+        assert!(self.length == 0 && self.is_on_disk() == source.is_on_disk());
+        (self.last_ms, self.last_seq, self.added) = (source.last_ms, source.last_seq, source.added);
+        (self.dropped_ms, self.dropped_seq) = (source.dropped_ms, source.dropped_seq);
+        (self.length, self.retained_bytes) = (take(&mut source.length), take(&mut source.retained_bytes));
+        (self.tail_count, self.tail_bytes) = (take(&mut source.tail_count), take(&mut source.tail_bytes));
+        (self.chunks, self.base, self.head) = (source.chunks.take(), take(&mut source.base), source.head.take());
+        swap(&mut self.tail, &mut source.tail);
+        swap(&mut self.disk, &mut source.disk);
     }
 
     #[getter]
@@ -151,6 +211,19 @@ impl Channel {
     }
 
     fn memory(&self, py: Python<'_>) -> PyResult<usize> {
+        if self.is_on_disk() {
+            Ok(0)
+        } else {
+            self.resident_memory(py)
+        }
+    }
+
+    fn stored(&self, py: Python<'_>) -> u64 {
+        let record = STORED_CHANNEL_COST + self.name.as_bytes(py).len() as u64;
+        u64::from(self.is_on_disk()) * (record + self.retained_bytes + STORED_MESSAGE_COST * self.length)
+    }
+
+    fn resident_memory(&self, py: Python<'_>) -> PyResult<usize> {
         let own = CHANNEL_COST + self.name.as_bytes(py).len() + self.tail.as_bytes(py).len();
         (self.base..self.sealed(py))
             .try_fold(own, |sum, at| Ok(sum + self.chunk(py, at)?.as_bytes().len() + CHUNK_COST))
@@ -187,7 +260,8 @@ impl Channel {
     }
 
     fn count_below(&self, py: Python<'_>, id: Id) -> PyResult<u64> {
-        let (mut count, mut index, mut head) = (0, self.base, self.head.unwrap_or_default());
+        let mut count = self.cold().map_or(Ok(0), |cold| cold.count_below(id))?;
+        let (mut index, mut head) = (self.base, self.head.unwrap_or_default());
         while index < self.sealed(py) {
             let whole = Trailer::of(self.chunk(py, index)?.as_bytes())?;
             if whole.last >= id {
@@ -225,6 +299,9 @@ impl Channel {
     }
 
     fn drop_older(&mut self, cut_ms: i128, garbage: &Garbage<'_>, mut chunks_max: u64) -> PyResult<usize> {
+        if self.is_on_disk() {
+            return self.drop_prefix(Goal::Below(((cut_ms + 1).clamp(0, u64::MAX.into()) as u64, 0)), garbage);
+        }
         let mut freed = 0;
         while self.length > 0 {
             if i128::from(self.key(garbage.py())?) > cut_ms {
@@ -258,15 +335,16 @@ impl Channel {
         if self.base == chunks.len() {
             (self.chunks, self.base) = (None, 0);
         } else if self.base >= BASE_MAX && self.base * 2 >= chunks.len() {
-            chunks.del_slice(0, std::mem::take(&mut self.base))?;
+            chunks.del_slice(0, take(&mut self.base))?;
         }
         Ok(chunk.as_bytes().len() + CHUNK_COST)
     }
 
     fn drop_all(&mut self, garbage: &Garbage<'_>) -> PyResult<usize> {
+        self.drop_cold(Goal::Count(self.length))?;
         let mut freed = 0;
         if let Some(chunks) = self.chunks.take() {
-            for chunk in chunks.bind(garbage.py()).iter().skip(std::mem::take(&mut self.base)) {
+            for chunk in chunks.bind(garbage.py()).iter().skip(take(&mut self.base)) {
                 freed += chunk.len()? + CHUNK_COST;
                 garbage.append(chunk)?;
             }
@@ -275,7 +353,10 @@ impl Channel {
     }
 
     fn frozen(&self, py: Python<'_>) -> Channel {
+        let mut disk = self.disk.clone();
+        disk.iter_mut().for_each(|disk| disk.cold.archive = disk.cold.archive.frozen());
         Channel {
+            disk,
             name: self.name.clone_ref(py),
             rule: self.rule.clone_ref(py),
             home: self.home.clone_ref(py),
@@ -289,6 +370,16 @@ impl Channel {
 }
 
 impl Channel {
+    /// The id of the oldest message, or 0-0.
+    fn first(&self, py: Python<'_>) -> PyResult<Id> {
+        let head = self.head.unwrap_or_default();
+        match self.cold() {
+            Some(cold) => Ok(cold.extent.first),
+            None if self.length == 0 => Ok((0, 0)),
+            None => Ok(Piece::at(self.chunk(py, self.base)?.as_bytes(), head.offset as usize)?.id(head.skip)),
+        }
+    }
+
     fn sealed(&self, py: Python<'_>) -> usize {
         self.chunks.as_ref().map_or(0, |chunks| chunks.bind(py).len())
     }
@@ -321,6 +412,9 @@ impl Channel {
     /// The chunk of the first of some rising ids, and how many of them belong there.
     fn in_one_chunk(&self, py: Python<'_>, ids: &[Id]) -> PyResult<(usize, usize)> {
         let index = self.locate(py, ids[0])?;
+        if self.cold().is_some_and(|cold| ids[0] <= cold.extent.last) {
+            return Ok((index, 1));
+        }
         let end = self.first_of(py, index + 1)?;
         Ok((index, ids.partition_point(|id| end.is_none_or(|end| *id < end)).max(1)))
     }
@@ -342,7 +436,7 @@ impl Channel {
         let may_grow = size < room || (size < CHUNK_FEW_BYTES && count < CHUNK_FEW);
         let trailer = (!may_grow && !tail.is_empty()).then_some(Trailer { last: piece.last(), count, bytes });
         let taken = piece.size() + if trailer.is_some() { TRAILER_BYTES } else { 0 };
-        if size < room && room as u64 <= self.retained_bytes / ROOM_PART {
+        if size < room && room as u64 <= (self.retained_bytes - self.cold().map_or(0, |cold| cold.bytes)) / ROOM_PART {
             piece.write(self.tail.widen(py, room))?;
         } else {
             let chunk = PyBytes::new_with(py, tail.len() + taken, |mut out| {

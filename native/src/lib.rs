@@ -2,7 +2,7 @@
 //! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
 //! entry (runs.rs) and the messages of a run (payloads.rs). The RESP codec is in resp/. The retained
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
-//! Hashes, sets, sorted sets and lists are in collections.rs.
+//! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -47,6 +47,7 @@ mod batch;
 mod channel;
 mod collections;
 mod errors;
+mod history;
 mod ids;
 mod log;
 mod nouns;
@@ -122,5 +123,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("CHANNEL_COST", channel::CHANNEL_COST)?;
     module.add("CHUNK_FRAMING_BYTES", channel::chunks::HEADER_BYTES + channel::chunks::TRAILER_BYTES)?;
     module.add("CHUNK_COST", channel::CHUNK_COST)?;
-    Ok(())
+    module.add_function(wrap_pyfunction!(channel::record::channel_of_record, module)?)?;
+    module.add_function(wrap_pyfunction!(history::rows::catalog_partition, module)?)?;
+    history::register(module)
 }

@@ -164,6 +164,15 @@ impl Trailer {
     }
 }
 
+pub fn joined(pieces: &[Piece<'_>], has_trailer: bool) -> std::io::Result<Vec<u8>> {
+    let mut out = Vec::new();
+    pieces.iter().try_for_each(|piece| piece.write(&mut out))?;
+    if has_trailer {
+        Trailer::over(pieces).write(&mut out)?;
+    }
+    Ok(out)
+}
+
 fn write_id(out: &mut impl std::io::Write, (ms, seq): Id) -> std::io::Result<()> {
     out.write_all(&ms.to_le_bytes())?;
     out.write_all(&seq.to_le_bytes())

@@ -6,17 +6,17 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
-use crate::channel::chunks::{pieces, Piece, Trailer};
+use crate::channel::chunks::{joined, pieces, Trailer};
 use crate::channel::tail::Tail;
 use crate::channel::{Channel, Garbage, CHUNK_COST, CHUNK_LARGE_BYTES};
 use crate::nouns::Id;
 
 impl Channel {
     /// `ids` must rise. Returns those that existed, and the freed memory. The dropped id stays: readers see no gap.
-    pub fn delete(&mut self, mut ids: &[Id], garbage: &Garbage<'_>) -> PyResult<(Vec<Id>, i64)> {
+    pub fn delete_resident(&mut self, mut ids: &[Id], garbage: &Garbage<'_>) -> PyResult<(Vec<Id>, i64)> {
         let (mut gone, mut freed, dropped) = (Vec::new(), 0, (self.dropped_ms, self.dropped_seq));
         while !ids.is_empty() && self.length > 0 {
-            if ids[0] == self.first_id(garbage.py())?.extract()? {
+            if ids[0] == self.first(garbage.py())? {
                 freed += self.drop_messages(1, garbage)? as i64;
                 gone.push(ids[0]);
                 ids = &ids[1..];
@@ -75,13 +75,4 @@ impl Channel {
         self.tail.narrow(py, 0); // only a channel that retains much may have spare room
         Ok(freed)
     }
-}
-
-fn joined(pieces: &[Piece<'_>], has_trailer: bool) -> std::io::Result<Vec<u8>> {
-    let mut out = Vec::new();
-    pieces.iter().try_for_each(|piece| piece.write(&mut out))?;
-    if has_trailer {
-        Trailer::over(pieces).write(&mut out)?;
-    }
-    Ok(out)
 }

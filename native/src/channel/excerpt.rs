@@ -26,6 +26,7 @@ struct Part {
 pub struct Excerpt {
     parts: Vec<Part>,
     count: usize,
+    is_on_disk: bool,
     #[pyo3(get)]
     bytes: u64,
 }
@@ -52,7 +53,7 @@ impl Excerpt {
 impl Excerpt {
     #[new]
     fn new(py: Python<'_>, channel: &Channel, after: Id, count_max: usize, bytes_max: u64) -> PyResult<Excerpt> {
-        let mut found = Excerpt::default();
+        let mut found = Excerpt { is_on_disk: channel.is_on_disk(), ..Excerpt::default() };
         let is_behind = after < (channel.last_ms, channel.last_seq);
         let Some(first) = next_id(after, 0, 1).filter(|_| is_behind) else { return Ok(found) };
         scan(py, channel, (first, ID_MAX), false, |chunk, piece| {
@@ -81,6 +82,11 @@ impl Excerpt {
     }
 
     fn effect<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+        if self.is_on_disk {
+            // Replicas have the messages of a disk channel in different pieces.
+            let (ms, seq) = self.each_id().last().unwrap_or_default();
+            return PyTuple::new(py, [self.count as u64, self.bytes, ms, seq]);
+        }
         let mut numbers = vec![self.parts.len() as u64];
         numbers.extend(self.parts.iter().flat_map(|part| [part.first.0, part.first.1, part.keep.into()]));
         PyTuple::new(py, numbers)

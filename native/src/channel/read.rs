@@ -6,7 +6,7 @@ use pyo3::types::{PyBytes, PyList, PyType};
 
 use crate::channel::chunks::{pieces, Piece, Trailer};
 use crate::channel::store::next_id;
-use crate::channel::Channel;
+use crate::channel::{Channel, Head};
 use crate::nouns::{message_id, noun, Id};
 
 /// One `read_after` looks at no more pieces, even if it skips many of unwanted kinds.
@@ -23,17 +23,32 @@ pub fn scan<'py>(
     reverse: bool,
     mut visit: impl FnMut(&Bound<'py, PyBytes>, Piece<'_>) -> PyResult<bool>,
 ) -> PyResult<()> {
-    let mut indexes = channel.locate(py, first)?..=channel.locate(py, last)?;
-    while let Some(index) = if reverse { indexes.next_back() } else { indexes.next() } {
-        let chunk = channel.chunk(py, index)?;
-        let mut all = pieces(chunk.as_bytes(), channel.head_of(index))?;
+    let mut visit_chunk = |chunk: Bound<'py, PyBytes>, head: Head, (first, last): (Id, Id)| {
+        let mut all = pieces(chunk.as_bytes(), head)?;
         if reverse {
             all.reverse();
         }
         for (piece, skip) in all {
             let (start, stop) = (piece.below(first).max(skip), piece.until(last));
             if start < stop && !visit(&chunk, piece.slice(start, stop)?)? {
-                return Ok(());
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    };
+    for is_cold in [!reverse, reverse] {
+        if !is_cold {
+            let mut indexes = channel.locate(py, first)?..=channel.locate(py, last)?;
+            while let Some(index) = if reverse { indexes.next_back() } else { indexes.next() } {
+                if !visit_chunk(channel.chunk(py, index)?, channel.head_of(index), (first, last))? {
+                    return Ok(());
+                }
+            }
+        } else if let Some(cold) = channel.cold() {
+            if !cold
+                .rows((first, last), reverse, |row, ids| visit_chunk(PyBytes::new(py, row), Head::default(), ids))?
+            {
+                break;
             }
         }
     }

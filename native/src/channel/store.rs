@@ -7,7 +7,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 
 use crate::channel::chunks::Piece;
-use crate::channel::{Channel, Garbage};
+use crate::channel::cold::Goal;
+use crate::channel::read::{scan, ID_MAX};
+use crate::channel::{Channel, Garbage, STORED_MESSAGE_COST};
+use crate::history::rows::catalog_partition;
 use crate::nouns::{id_text, message_id, Id};
 use crate::payloads::damaged;
 use crate::runs::{Appended, Run, KIND_XADD};
@@ -15,6 +18,8 @@ use crate::runs::{Appended, Run, KIND_XADD};
 /// After a rule got smaller, an append may drop so much more than it adds.
 const SHRINK_MESSAGES: u64 = 65_536;
 const SHRINK_BYTES: u64 = 64 << 20;
+/// A disk channel may exceed its rule by this part, so that few appends have to read where to cut.
+const SLACK_PART: u64 = 8;
 
 #[pyclass(subclass, get_all, set_all, module = "riverbus._native")]
 #[derive(Default)]
@@ -77,6 +82,25 @@ pub struct ChannelStore {
     explicit_bytes: i64,
     #[pyo3(get, set)]
     dropped: u64,
+    #[pyo3(get, set)]
+    resident: Option<Py<PyList>>,
+    #[pyo3(get, set)]
+    absent: u64,
+    #[pyo3(get, set)]
+    wipes: u64,
+    #[pyo3(get, set)]
+    stored_bytes: i64,
+    #[pyo3(get, set)]
+    stored_max: i64,
+    #[pyo3(get, set)]
+    disk_messages: i64,
+    #[pyo3(get, set)]
+    disk_bytes: i64,
+    #[pyo3(get, set)]
+    resident_bytes: i64,
+    #[pyo3(get, set)]
+    unflushed_bytes: i64,
+    released: Vec<u64>,
 }
 
 #[pymethods]
@@ -97,13 +121,67 @@ impl ChannelStore {
             memory_bytes: 0,
             explicit_bytes: 0,
             dropped: 0,
+            resident: None,
+            absent: 0,
+            wipes: 0,
+            stored_bytes: 0,
+            stored_max: 0,
+            disk_messages: 0,
+            disk_bytes: 0,
+            resident_bytes: 0,
+            unflushed_bytes: 0,
+            released: Vec::new(),
         })
     }
 
-    fn get<'py>(&self, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, Channel>>> {
-        let partitions = self.partitions.bind(name.py());
-        let partition = partitions.get_item(crc32fast::hash(name.as_bytes()) as usize % partitions.len().max(1))?;
-        Ok(partition.cast::<PyDict>()?.get_item(name)?.map(Bound::cast_into).transpose()?)
+    fn get<'py>(store: &Bound<'py, Self>, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, Channel>>> {
+        let (py, this) = (store.py(), store.borrow());
+        let look = |all: &Py<PyList>, at: usize| all.bind(py).get_item(at)?.cast::<PyDict>()?.get_item(name);
+        let at = crc32fast::hash(name.as_bytes()) as usize % this.partitions.bind(py).len().max(1);
+        let mut found = look(&this.partitions, at)?;
+        if let (None, Some(resident)) = (&found, &this.resident) {
+            found = look(resident, catalog_partition(name.as_bytes()).into())?;
+        }
+        if found.is_none() && this.absent > 0 {
+            drop(this);
+            found = Some(store.call_method1(pyo3::intern!(py, "load"), (name,))?);
+        }
+        Ok(found.filter(|it| !it.is_none()).map(Bound::cast_into).transpose()?)
+    }
+
+    fn take_released(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.released)
+    }
+
+    fn unload(&mut self, py: Python<'_>, channel: &mut Channel) -> PyResult<()> {
+        self.resident_bytes -= channel.unload(py)? as i64;
+        Ok(())
+    }
+
+    fn copy_newest(
+        &mut self,
+        py: Python<'_>,
+        from: &Channel,
+        to: &mut Channel,
+        count: u64,
+        bytes: u64,
+    ) -> PyResult<()> {
+        let (mut newest, garbage) = (from.frozen(py), PyList::empty(py));
+        newest.drop_prefix(Goal::Count(newest.length.saturating_sub(count)), &garbage)?;
+        newest.drop_prefix(Goal::Bytes(newest.retained_bytes.saturating_sub(bytes)), &garbage)?;
+        let dropped = (newest.dropped_ms, newest.dropped_seq).max((from.dropped_ms, from.dropped_seq));
+        scan(py, &newest, (next_id(dropped, 0, 1).unwrap_or(ID_MAX), ID_MAX), false, |_, mut piece| {
+            // One by one, as replicas have them in different pieces.
+            while piece.count > 0 {
+                let one = piece.take(1)?;
+                let taken = to.push(py, &one)?;
+                self.count(to, 1, one.body_bytes.into(), taken as i64);
+            }
+            Ok(true)
+        })?;
+        (to.last_ms, to.last_seq, to.added) = (from.last_ms, from.last_seq, from.added);
+        (to.dropped_ms, to.dropped_seq) = dropped;
+        Ok(())
     }
 
     fn is_ready(&self, channel: &Channel, key_epoch: i64, floor: Id, count: u32) -> bool {
@@ -149,7 +227,8 @@ impl ChannelStore {
         }
         let excess = channel.retained_bytes.saturating_sub(bytes_max).min(added_bytes + SHRINK_BYTES);
         if excess > 0 {
-            self.cut.borrow_mut(py).bytes += self.shrink(py, channel, |it, garbage| it.drop_bytes(excess, garbage))?;
+            self.cut.borrow_mut(py).bytes +=
+                self.shrink(py, channel, |it, garbage| it.drop_prefix(Goal::Bytes(excess), garbage))?;
         }
         Ok(())
     }
@@ -163,7 +242,7 @@ impl ChannelStore {
 
     fn drop_messages(&mut self, py: Python<'_>, channel: &mut Channel, count: u64) -> PyResult<u64> {
         let before = (channel.dropped_ms, channel.dropped_seq);
-        let count = self.shrink(py, channel, |it, garbage| it.drop_messages(count, garbage))?;
+        let count = self.shrink(py, channel, |it, garbage| it.drop_prefix(Goal::Count(count), garbage))?;
         // BUS.ACK may have left messages behind, below the dropped id.
         (channel.dropped_ms, channel.dropped_seq) = before.max((channel.dropped_ms, channel.dropped_seq));
         Ok(count)
@@ -196,8 +275,8 @@ impl ChannelStore {
         space: &Bound<'py, PyAny>,
     ) -> PyResult<Result<Id, Bound<'py, PyAny>>> {
         let (py, name) = (store.py(), run.channel.bind(store.py()));
+        let (mut channel, mut floor) = (Self::get(store, name)?.map(|it| it.borrow_mut()), (0, 0));
         let mut this = store.borrow_mut();
-        let (mut channel, mut floor) = (this.get(name)?.map(|it| it.borrow_mut()), (0, 0));
         if run.kind == KIND_XADD || !channel.as_ref().is_some_and(|it| this.is_open(py, it)) {
             drop(this);
             let known = channel.into_pyobject(py)?;
@@ -215,7 +294,11 @@ impl ChannelStore {
     /// Is there nothing to decide before an append?
     fn is_open(&self, py: Python<'_>, channel: &Channel) -> bool {
         let is_current = |rule: &Bound<'_, Retention>| !rule.borrow().is_retired;
-        !channel.is_explicit && channel.epoch == self.epoch && channel.rule.bind(py).cast().is_ok_and(is_current)
+        let has_room = self.stored_bytes < self.stored_max;
+        channel.wipes().is_none_or(|wipes| has_room && wipes == self.wipes)
+            && !channel.is_explicit
+            && channel.epoch == self.epoch
+            && channel.rule.bind(py).cast().is_ok_and(is_current)
     }
 
     /// The most messages and bytes that a channel keeps.
@@ -246,9 +329,16 @@ impl ChannelStore {
             }
             piece.take(skipped as u32)?;
         }
+        if channel.disk.as_ref().is_some_and(|disk| piece.first <= disk.sealed) {
+            // After XSETID, an id is used again. Rows never change, so the stream begins anew under another number.
+            self.resident_bytes += channel.load_all(py)?;
+            self.unflushed_bytes += channel.retained_bytes as i64;
+            self.released.extend(channel.disk.as_mut().and_then(|disk| disk.release()));
+        }
         let taken = channel.push(py, &piece)?;
         self.count(channel, piece.count.into(), piece.body_bytes.into(), taken as i64);
-        if channel.length > count_max || channel.retained_bytes > bytes_max {
+        let with_slack = |most: u64| most.saturating_add(if channel.is_on_disk() { most / SLACK_PART } else { 0 });
+        if channel.length > with_slack(count_max) || channel.retained_bytes > with_slack(bytes_max) {
             self.trim(py, channel, piece.count.into(), piece.body_bytes.into())?;
         }
         Ok(first)
@@ -273,10 +363,21 @@ impl ChannelStore {
         Ok(gone)
     }
 
-    fn count(&mut self, channel: &Channel, messages: i64, bytes: i64, memory: i64) {
+    fn count(&mut self, channel: &mut Channel, messages: i64, bytes: i64, memory: i64) {
         self.messages += messages;
         self.dropped += if channel.is_explicit { 0 } else { messages.min(0).unsigned_abs() };
         self.bytes += bytes;
+        if let Some(disk) = &mut channel.disk {
+            self.disk_messages += messages;
+            self.disk_bytes += bytes;
+            self.stored_bytes += bytes + messages * STORED_MESSAGE_COST as i64;
+            self.resident_bytes += memory;
+            self.unflushed_bytes += memory.max(0);
+            if channel.length == 0 {
+                self.released.extend(disk.release());
+            }
+            return;
+        }
         self.memory_bytes += memory;
         self.explicit_bytes += if channel.is_explicit { memory } else { 0 };
     }

@@ -1,0 +1,145 @@
+//! The Python class `Archive`: what one state machine has on disk. Every read of it goes through `Archive::read`.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+
+use crate::history::cache::Cache;
+use crate::history::job::Job;
+use crate::history::rows::{catalog_partition, name_in, record_key, EXPIRY};
+use crate::history::version::{Page, Request, Version};
+use crate::history::volume::{Tree, Volume};
+use crate::history::{compaction, NotYet};
+
+type Named = Vec<(u64, (u64, u64))>;
+/// The number of flushes, the highest number of a channel, the layers and the segments.
+type Manifest = (u64, u64, Named, Named);
+type Bytes<'py> = Bound<'py, PyBytes>;
+
+pub struct State {
+    pub version: Arc<Version>,
+    pub last_number: u64,
+    cache: Cache,
+}
+
+#[pyclass(frozen, from_py_object, module = "riverbus._native")]
+#[derive(Clone)]
+pub struct Archive {
+    #[pyo3(get)]
+    pub volume: Volume,
+    state: Arc<Mutex<State>>,
+    /// If set, reads see this version whatever comes later.
+    pinned: Option<Arc<Version>>,
+}
+
+impl Archive {
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    pub fn version(&self) -> Arc<Version> {
+        self.pinned.clone().unwrap_or_else(|| self.state().version.clone())
+    }
+
+    pub fn change(&self, change: impl FnOnce(&mut Version)) {
+        change(Arc::make_mut(&mut self.state().version));
+    }
+
+    /// What is not cached is read at once, or raises NotYet with the job that fetches it.
+    pub fn read(&self, request: Request) -> PyResult<Arc<Page>> {
+        let version = self.version();
+        if let Some(page) = self.state().cache.get(version.flushes, &request) {
+            return Ok(page);
+        }
+        if !self.volume.0.may_block.load(Relaxed) {
+            return Err(NotYet::new_err((self.fetch(vec![request]),)));
+        }
+        self.volume.0.blocking_reads.fetch_add(1, Relaxed);
+        let page = Arc::new(version.answer(&request)?);
+        self.state().cache.insert(version.flushes, request, page.clone());
+        Ok(page)
+    }
+
+    pub fn fetch(&self, requests: Vec<Request>) -> Job {
+        let (archive, version) = (self.clone(), self.version());
+        let flushes = version.flushes;
+        let work = move |_: &_| requests.into_iter().map(|each| Ok((version.answer(&each)?, each))).collect();
+        Job::new(work, move |answers: Vec<_>| {
+            for (page, request) in answers {
+                archive.state().cache.insert(flushes, request, Arc::new(page));
+            }
+        })
+    }
+}
+
+#[pymethods]
+impl Archive {
+    #[new]
+    fn new(volume: Volume) -> Archive {
+        let state = State { version: Arc::default(), last_number: 0, cache: Cache::default() };
+        Archive { volume, state: Arc::new(state.into()), pinned: None }
+    }
+
+    fn open(&self, py: Python<'_>, manifest: Manifest) -> PyResult<()> {
+        let (flushes, last_number, layers, segments) = manifest;
+        let open = |named: Named| named.into_iter().map(|(id, flushes)| self.volume.tree(id, flushes)).collect();
+        let [layers, segments]: [PyResult<_>; 2] = py.detach(|| [layers, segments].map(open));
+        let mut state = self.state();
+        state.version = Arc::new(Version { flushes, layers: layers?, segments: segments? });
+        state.last_number = last_number;
+        Ok(())
+    }
+
+    #[getter]
+    fn manifest(&self) -> Manifest {
+        let named = |trees: &[Tree]| trees.iter().map(|tree| (tree.id, tree.flushes)).collect();
+        let version = self.version();
+        (version.flushes, self.state().last_number, named(&version.layers), named(&version.segments))
+    }
+
+    pub fn frozen(&self) -> Archive {
+        Archive { pinned: Some(self.version()), ..self.clone() }
+    }
+
+    #[getter]
+    fn layers(&self) -> Vec<Tree> {
+        self.version().layers.clone()
+    }
+
+    #[getter]
+    fn segments(&self) -> Vec<Tree> {
+        self.version().segments.clone()
+    }
+
+    #[getter]
+    fn cached_bytes(&self) -> usize {
+        self.state().cache.bytes
+    }
+
+    fn limit_cache(&self, bytes: usize) {
+        self.state().cache.bytes_max = bytes;
+    }
+
+    fn record<'py>(&self, py: Python<'py>, name: &[u8]) -> PyResult<Option<Bytes<'py>>> {
+        let page = self.read(Request::Key(record_key(catalog_partition(name), name)))?;
+        Ok(page.rows.first().map(|(_, record)| PyBytes::new(py, record)))
+    }
+
+    fn records<'py>(&self, py: Python<'py>, start: u16, stop: u16) -> PyResult<Vec<(Bytes<'py>, Bytes<'py>)>> {
+        let end = record_key(stop, b"");
+        let page = self.read(Request::Range(record_key(start, b""), end.clone(), usize::MAX))?;
+        let rows = page.rows.iter().filter(|(key, _)| **key < *end);
+        Ok(rows.map(|(key, record)| (PyBytes::new(py, name_in(key)), PyBytes::new(py, record))).collect())
+    }
+
+    fn expiries<'py>(&self, py: Python<'py>, first: &[u8], count: usize) -> PyResult<Vec<Bytes<'py>>> {
+        let page = self.read(Request::Range([&[EXPIRY], first].concat(), vec![EXPIRY + 1], count))?;
+        Ok(page.rows.iter().map(|(key, _)| PyBytes::new(py, &key[1..])).collect())
+    }
+
+    fn compact(&self, trees: Vec<Tree>) -> PyResult<Job> {
+        compaction::job(self, trees)
+    }
+}

@@ -1,0 +1,86 @@
+//! Replaces adjacent trees by one that has only their live rows.
+//!
+//! What is live is judged by the catalog as of the last flush, and never by the present state: a start replays the
+//! entries since then, and these may read what later ones have trimmed.
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+
+use crate::channel::chunks::id_at;
+use crate::channel::read::ID_MAX;
+use crate::history::archive::Archive;
+use crate::history::job::{Job, Progress};
+use crate::history::rows::{key, live_pieces, split_key, SegmentWriter, HOLE, MESSAGES};
+use crate::history::version::{merged, Version};
+use crate::history::volume::{Kind, Put, Tree};
+use crate::nouns::Id;
+
+fn position(all: &[Tree], some: &[Tree]) -> Option<usize> {
+    let ids = |trees: &[Tree]| trees.iter().map(|tree| tree.id).collect::<Vec<_>>();
+    ids(all).windows(some.len().max(1)).position(|each| each == ids(some))
+}
+
+pub fn job(archive: &Archive, trees: Vec<Tree>) -> PyResult<Job> {
+    let (archive, volume, version) = (archive.clone(), archive.volume.clone(), archive.version());
+    let kind = match (position(&version.layers, &trees), position(&version.segments, &trees)) {
+        (Some(_), _) => Kind::Layer,
+        (_, Some(_)) => Kind::Segment,
+        _ => return Err(PyValueError::new_err("the trees are not adjacent")),
+    };
+    let work = move |progress: &Progress| {
+        let copy = if kind == Kind::Layer { copy_layers } else { copy_segments };
+        let flushes = (trees[0].flushes.0, trees[trees.len() - 1].flushes.1);
+        let new = volume.write(kind, flushes, Box::new(|put| copy(&version, &trees, progress, put)))?;
+        Ok((trees, new))
+    };
+    Ok(Job::new(work, move |(old, new)| {
+        archive.change(|version| {
+            let all = if kind == Kind::Layer { &mut version.layers } else { &mut version.segments };
+            if let Some(at) = position(all, &old) {
+                all.splice(at..at + old.len(), new);
+            }
+        })
+    }))
+}
+
+fn copy_segments(version: &Version, trees: &[Tree], progress: &Progress, put: Put<'_>) -> PyResult<()> {
+    let (mut writer, mut known, has_holes) = (SegmentWriter::new(put), (0, None), version.has_any(HOLE)?);
+    for row in merged(trees, &[MESSAGES], &[MESSAGES + 1]) {
+        let (key, value) = row?;
+        let (number, last) = split_key(&key)?;
+        progress.add(value.len())?;
+        if known.0 != number {
+            known = (number, version.first_live(number)?);
+        }
+        if let Some(first) = known.1.filter(|first| *first <= last) {
+            let holes = if has_holes { version.holes(number, id_at(&value, 0)?, last)? } else { Vec::new() };
+            live_pieces(&value, first, holes)?.into_iter().try_for_each(|piece| writer.add(number, piece))?;
+        }
+    }
+    writer.finish()
+}
+
+fn copy_layers(version: &Version, trees: &[Tree], progress: &Progress, put: Put<'_>) -> PyResult<()> {
+    let has_older = version.layers[0].id != trees[0].id;
+    for row in merged(trees, &[0], &[u8::MAX]) {
+        let (key, value) = row?;
+        progress.add(key.len() + value.len())?;
+        let is_needed = match key[0] {
+            HOLE => hides_a_message(version, split_key(&key)?)?,
+            _ => has_older || !value.is_empty(),
+        };
+        if is_needed {
+            put(&key, &value)?;
+        }
+    }
+    Ok(())
+}
+
+fn hides_a_message(version: &Version, (number, id): (u64, Id)) -> PyResult<bool> {
+    if version.first_live(number)?.is_none_or(|first| id < first) {
+        return Ok(false);
+    }
+    let [low, high] = [id, ID_MAX].map(|id| key(MESSAGES, number, id));
+    let row = version.segments.iter().find_map(|tree| tree.map().range(&low, &high).next()).transpose()?;
+    row.map_or(Ok(false), |(_, value)| Ok(live_pieces(&value, id, [])?.first().is_some_and(|it| it.first == id)))
+}

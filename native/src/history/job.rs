@@ -1,0 +1,82 @@
+//! Work that waits for the disk. It runs on any thread, without the GIL, and takes effect on the event loop.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::Mutex;
+
+use pyo3::exceptions::{PyOSError, PyRuntimeError};
+use pyo3::prelude::*;
+use pyo3::IntoPyObjectExt;
+
+use crate::errors::caught;
+
+type Effect = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+type Work = Box<dyn FnOnce(&Progress) -> PyResult<Effect> + Send>;
+
+#[derive(Default)]
+pub struct Progress {
+    bytes: AtomicU64,
+    is_cancelled: AtomicBool,
+}
+
+impl Progress {
+    /// Fails once the job is cancelled.
+    pub fn add(&self, bytes: usize) -> PyResult<()> {
+        self.bytes.fetch_add(bytes as u64, Relaxed);
+        if self.is_cancelled.load(Relaxed) {
+            return Err(PyOSError::new_err((libc::ECANCELED, "cancelled")));
+        }
+        Ok(())
+    }
+}
+
+#[pyclass(frozen, module = "riverbus._native")]
+pub struct Job {
+    work: Mutex<Option<Work>>,
+    outcome: Mutex<Option<PyResult<Effect>>>,
+    progress: Progress,
+}
+
+impl Job {
+    pub fn new<T: Send + 'static, R: for<'py> IntoPyObject<'py>>(
+        work: impl FnOnce(&Progress) -> PyResult<T> + Send + 'static,
+        effect: impl FnOnce(T) -> R + Send + 'static,
+    ) -> Job {
+        let work: Work = Box::new(|progress| {
+            progress.add(0)?;
+            let result = work(progress)?;
+            Ok(Box::new(|py| effect(result).into_py_any(py)))
+        });
+        Job { work: Mutex::new(Some(work)), outcome: Mutex::default(), progress: Progress::default() }
+    }
+}
+
+#[pymethods]
+impl Job {
+    fn run(&self, py: Python<'_>) {
+        py.detach(|| {
+            let Some(work) = self.work.lock().unwrap().take() else { return };
+            let outcome = caught(|| work(&self.progress)).unwrap_or_else(|panic| Err(PyRuntimeError::new_err(panic)));
+            *self.outcome.lock().unwrap() = Some(outcome);
+        })
+    }
+
+    #[getter]
+    fn has_run(&self) -> bool {
+        self.outcome.lock().unwrap().is_some()
+    }
+
+    #[getter]
+    fn bytes_done(&self) -> u64 {
+        self.progress.bytes.load(Relaxed)
+    }
+
+    fn cancel(&self) {
+        self.progress.is_cancelled.store(true, Relaxed);
+    }
+
+    fn finish(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let outcome = self.outcome.lock().unwrap().take();
+        self.progress.add(0)?;
+        outcome.ok_or_else(|| PyRuntimeError::new_err("the job has not run, or is finished"))??(py)
+    }
+}

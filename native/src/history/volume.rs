@@ -1,0 +1,190 @@
+//! The trees of a node. A tree is an immutable sorted map, and may be removed once nothing refers to it.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use lsm_tree::Slice;
+use pyo3::prelude::*;
+
+use crate::history::files::Directory;
+use crate::history::job::Job;
+use crate::history::memory::Memory;
+use crate::history::HistoryDamaged;
+
+pub type Row = (Slice, Slice);
+pub type Rows = Box<dyn DoubleEndedIterator<Item = PyResult<Row>> + Send>;
+/// Takes rows in the order of their keys.
+pub type Put<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> PyResult<()>;
+pub type Fill<'a> = Box<dyn FnOnce(Put<'_>) -> PyResult<()> + 'a>;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Kind {
+    Layer,
+    Segment,
+}
+
+pub trait SortedMap: Send + Sync {
+    fn get(&self, key: &[u8]) -> PyResult<Option<Slice>>;
+    /// Both bounds are included.
+    fn range(&self, first: &[u8], last: &[u8]) -> Rows;
+    fn bytes(&self) -> u64;
+    /// Reads all of it, and compares the checksums.
+    fn verify(&self) -> PyResult<()>;
+}
+
+/// Files, or the simulator's stand-in for them.
+pub trait Medium: Send + Sync {
+    /// The tree is durable when this returns. After an error, nothing of it is left.
+    fn write(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()>;
+    fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>>;
+    fn ids(&self) -> PyResult<Vec<u64>>;
+    fn remove(&self, id: u64) -> PyResult<()>;
+}
+
+/// Empty while its tree is being written or removed.
+type Claim = OnceLock<Box<dyn SortedMap>>;
+
+#[pyclass(frozen, from_py_object, module = "riverbus._native")]
+#[derive(Clone)]
+pub struct Tree {
+    #[pyo3(get)]
+    pub id: u64,
+    /// The numbers of the first and the last flush that it has rows of.
+    #[pyo3(get)]
+    pub flushes: (u64, u64),
+    claim: Arc<Claim>,
+}
+
+impl Tree {
+    pub fn map(&self) -> &dyn SortedMap {
+        self.claim.get().expect("only open trees are handed out").as_ref()
+    }
+}
+
+#[pymethods]
+impl Tree {
+    #[getter]
+    fn bytes(&self) -> u64 {
+        self.map().bytes()
+    }
+
+    fn verify(&self) -> Job {
+        let tree = self.clone();
+        Job::new(move |_| tree.map().verify(), |()| ())
+    }
+}
+
+pub struct Shared {
+    medium: Arc<dyn Medium>,
+    claims: Mutex<HashMap<u64, Weak<Claim>>>,
+    next_id: AtomicU64,
+    pub may_block: AtomicBool,
+    pub blocking_reads: AtomicU64,
+}
+
+#[pyclass(frozen, from_py_object, module = "riverbus._native")]
+#[derive(Clone)]
+pub struct Volume(pub Arc<Shared>);
+
+impl Volume {
+    fn on(medium: Arc<dyn Medium>, first_id: u64) -> Volume {
+        let (claims, next_id) = (Mutex::default(), first_id.into());
+        Volume(Arc::new(Shared { medium, claims, next_id, may_block: true.into(), blocking_reads: 0.into() }))
+    }
+
+    /// `Err` has the claim of somebody else.
+    fn claim(&self, id: u64) -> Result<Arc<Claim>, Arc<Claim>> {
+        let mut claims = self.0.claims.lock().unwrap();
+        if let Some(held) = claims.get(&id).and_then(Weak::upgrade) {
+            return Err(held);
+        }
+        let claim = Arc::default();
+        claims.retain(|_, each| each.strong_count() > 0);
+        claims.insert(id, Arc::downgrade(&claim));
+        Ok(claim)
+    }
+
+    fn opened(&self, id: u64, flushes: (u64, u64), claim: Arc<Claim>) -> PyResult<Tree> {
+        let map = self.0.medium.open(id)?;
+        claim.get_or_init(|| map);
+        Ok(Tree { id, flushes, claim })
+    }
+
+    /// None if it has got no row.
+    pub fn write(&self, kind: Kind, flushes: (u64, u64), fill: Fill<'_>) -> PyResult<Option<Tree>> {
+        let (id, mut is_empty) = (self.0.next_id.fetch_add(1, Relaxed), true);
+        let claim = self.claim(id).map_err(|_| busy(id))?;
+        let watched = |put: Put<'_>| {
+            fill(&mut |key, value| {
+                is_empty = false;
+                put(key, value)
+            })
+        };
+        self.0.medium.write(id, kind, Box::new(watched))?;
+        if is_empty {
+            return self.0.medium.remove(id).map(|()| None);
+        }
+        self.opened(id, flushes, claim).map(Some)
+    }
+
+    pub fn tree(&self, id: u64, flushes: (u64, u64)) -> PyResult<Tree> {
+        match self.claim(id) {
+            Ok(claim) => self.opened(id, flushes, claim),
+            Err(claim) if claim.get().is_some() => Ok(Tree { id, flushes, claim }),
+            Err(_) => Err(busy(id)),
+        }
+    }
+}
+
+fn busy(id: u64) -> PyErr {
+    HistoryDamaged::new_err(format!("tree {id:016x} is being written or removed"))
+}
+
+#[pymethods]
+impl Volume {
+    #[staticmethod]
+    fn open(directory: PathBuf, cache_bytes: u64, first_id: u64) -> Volume {
+        Volume::on(Arc::new(Directory::new(directory, cache_bytes)), first_id)
+    }
+
+    #[staticmethod]
+    fn in_memory(first_id: u64) -> Volume {
+        Volume::on(Arc::new(Memory::default()), first_id)
+    }
+
+    fn reopened(&self, first_id: u64) -> Volume {
+        Volume::on(self.0.medium.clone(), first_id)
+    }
+
+    #[getter]
+    fn may_block(&self) -> bool {
+        self.0.may_block.load(Relaxed)
+    }
+
+    #[setter]
+    fn set_may_block(&self, may_block: bool) {
+        self.0.may_block.store(may_block, Relaxed);
+    }
+
+    #[getter]
+    fn blocking_reads(&self) -> u64 {
+        self.0.blocking_reads.load(Relaxed)
+    }
+
+    fn ids(&self) -> PyResult<Vec<u64>> {
+        self.0.medium.ids()
+    }
+
+    fn collect(&self) -> Job {
+        let volume = self.clone();
+        let work = move |_: &_| {
+            volume.ids()?.into_iter().try_for_each(|id| match volume.claim(id) {
+                Ok(_claim) => volume.0.medium.remove(id),
+                Err(_) => Ok(()),
+            })
+        };
+        Job::new(work, |()| ())
+    }
+}
