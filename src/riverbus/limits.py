@@ -307,6 +307,8 @@ SNAPSHOT_BACKLOG_BYTES_MAX = 8 * MIB  # fetched and not yet written; then the so
 HISTORY_COUNT_DEFAULT = 10_000
 HISTORY_AGE_MS_DEFAULT = 5 * 60 * 1000
 HISTORY_BYTES_DEFAULT = 16 * MIB
+CACHE_BYTES_DEFAULT = 256 * MIB  # of a node, for all that it holds of its history on disk
+RELOADED_BYTES_MAX = 64 * MIB  # of a disk stream that one command may bring back into memory. A change needs a level
 RULE_MEMO_MAX = 65_536  # channels whose rule a node remembers; then it begins anew
 RULES_MAX = 256  # set by BUS.RULE: each is matched against every new channel
 # A tombstone is the last id of a dropped channel. It keeps ids and gaps exact, and takes some 250 bytes.

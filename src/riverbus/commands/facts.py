@@ -20,7 +20,7 @@ CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
-AT_HOME, COLLECTIONS, STREAMS_APART = 3, 8, 8  # the levels that have added commands (core/levels.py)
+AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/levels.py)
 
 
 class Order(IntEnum):

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Annotated, NamedTuple, get_args
 
-from riverbus.commands.bounds import Count, Durability, Pattern
-from riverbus.commands.facts import STREAMS_APART, Order, command
+from riverbus.commands.bounds import Count, Durability, Name, Pattern
+from riverbus.commands.facts import ON_DISK, STREAMS_APART, Order, command
 
 DURABILITIES = get_args(Durability)
 STREAM_MODES = ("shared", "apart")
@@ -70,3 +70,19 @@ class MemoryShare(NamedTuple):
     """How much of the node's memory a shard may take from now on (core/consensus/retention.py), in bytes."""
 
     size: Count
+
+
+@command("", log=207, level=ON_DISK, frees_space=True)
+class StoredShare(NamedTuple):
+    """How much a shard may keep on disk from now on, in bytes. Before the first one, all history is in memory."""
+
+    size: Count
+
+
+@command("", log=208, level=ON_DISK, frees_space=True)
+class Sweep(NamedTuple):
+    """Applies their rules to these channels (core/state/sweeping.py)."""
+
+    names: tuple[Name, ...] = ()
+    cut_ms: Count = 0  # to make room, those that are no streams also lose their messages up to this time
+    scanned_ms: Count = 0  # if not 0, a scan of all channels has ended that began at this time

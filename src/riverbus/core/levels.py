@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 # The first release that knows each level:
-RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1", 6: "0.2", 7: "0.2", 8: "0.2"}
+RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"} | dict.fromkeys(range(6, 10), "0.2")
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
@@ -35,6 +35,7 @@ STREAMS_OF_8_8 = 8  # from this level on, lag, ENTRIESREAD, trims with ACKED and
 LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
 CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber counts
 STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channel of its name apart
+ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

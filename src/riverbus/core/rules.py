@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import msgspec
 
-from riverbus.core.levels import STREAMS_APART
+from riverbus.core.levels import ON_DISK, STREAMS_APART
 from riverbus.limits import (
     HISTORY_AGE_MS_DEFAULT,
     HISTORY_BYTES_DEFAULT,
@@ -31,13 +31,16 @@ RULES_SHARD = 0  # where BUS.RULE changes the commanded rules
 QUORUM, MEMORY, NONE = "quorum", "memory", "none"
 DURABILITIES = (QUORUM, MEMORY, NONE)
 SHARED, APART = "shared", "apart"
+DISK = "disk"
+_FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
 
 
 class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Channels that match the glob keep their newest `count` messages, up to an age of `age_ms`, and up to `bytes`.
 
     The key of a publish is known for `window_ms`. A message may have `payload` bytes. `streams` says whether a stream
-    shares the log of the channel of its name. If unset, the default rule decides, and the field is not stored.
+    shares the log of the channel of its name. If unset, the default rule decides, and the field is not stored. The
+    same holds for `storage`. Without any, streams are on disk and other channels in memory.
     """
 
     match: str = "*"
@@ -48,12 +51,15 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     window_ms: int = PUBLISH_KEYS_MS
     payload: int = MESSAGE_BYTES_MAX
     streams: str | msgspec.UnsetType = msgspec.UNSET
+    storage: str | msgspec.UnsetType = msgspec.UNSET
 
     def __post_init__(self) -> None:
         if self.durability not in DURABILITIES:
             raise ValueError(f"durability of {self.match!r} must be one of {', '.join(DURABILITIES)}")
         if self.streams not in (SHARED, APART, msgspec.UNSET):
             raise ValueError(f"streams of {self.match!r} must be {SHARED} or {APART}")
+        if self.storage not in (MEMORY, DISK, msgspec.UNSET):
+            raise ValueError(f"storage of {self.match!r} must be {MEMORY} or {DISK}")
         if not PUBLISH_WINDOW_MS_MIN <= self.window_ms <= PUBLISH_WINDOW_MS_MAX:
             raise ValueError(f"window of {self.match!r} must be {PUBLISH_WINDOW_MS_MIN} to {PUBLISH_WINDOW_MS_MAX} ms")
         if not 0 <= self.payload <= MESSAGE_BYTES_MAX:
@@ -87,13 +93,15 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def completed(self, rule: ChannelRule) -> ChannelRule:
         """The rule with what it inherits from the default one."""
-        return rule if rule.streams else msgspec.structs.replace(rule, streams=self.default.streams)
+        streams, storage = rule.streams or self.default.streams, rule.storage or self.default.storage
+        return msgspec.structs.replace(rule, streams=streams, storage=storage)
 
     def at_level(self, level: int) -> Rules:
         """Configured rules, without what the nodes of this level can't read."""
-        if level >= STREAMS_APART:
+        unknown = {field: msgspec.UNSET for field, since in _FIELD_LEVELS.items() if level < since}
+        if not unknown:
             return self
-        default, *rest = (msgspec.structs.replace(it, streams=msgspec.UNSET) for it in (self.default, *self.channels))
+        default, *rest = (msgspec.structs.replace(it, **unknown) for it in (self.default, *self.channels))
         return msgspec.structs.replace(self, channels=tuple(rest), default=default)
 
     def is_configured_as(self, other: Rules) -> bool:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus import limits
-from riverbus.commands import Attend, LevelSet, MemoryShare, PagesLost, RulesCopy, Tear
+from riverbus.commands import Attend, LevelSet, MemoryShare, PagesLost, RulesCopy, StoredShare, Tear
 from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.cleaning import Cleaning
 from riverbus.core.consensus.clocks import Clocks
@@ -27,7 +27,7 @@ from riverbus.core.consensus.reclaiming import Reclaiming
 from riverbus.core.consensus.retention import Retention
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.consensus.successors import SETTLED_S, Successors
-from riverbus.core.levels import LINKS, ROSTER
+from riverbus.core.levels import LINKS, ON_DISK, ROSTER
 from riverbus.core.ports import Links
 from riverbus.core.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.state.entries import encode_batch
@@ -125,6 +125,8 @@ class Upkeep:
             self._maybe_raise_level(shard)
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
+            if (stored := self._settings.storage.stored_bytes) and self._settings.members.roster.level >= ON_DISK:
+                self._write(shard, StoredShare(stored // len(self._shards)))
 
     def _look_who_led(self, shard: Shard) -> None:
         """A node that is told to stop is not the preferred leader any more when it hands over its shards."""
@@ -159,7 +161,9 @@ class Upkeep:
             self._write(shard, Tear())
 
     def _write(
-        self, shard: Shard, command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | Tear
+        self,
+        shard: Shard,
+        command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | StoredShare | Tear,
     ) -> None:
         """Nobody waits for the outcome: no batch of clients has the number 0."""
         shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))

@@ -24,6 +24,7 @@ from riverbus.core.engine import Engine
 from riverbus.core.levels import LEVEL
 from riverbus.core.ports import Links, Snapshots
 from riverbus.core.roster import NodeFacts
+from riverbus.core.storage import Storage
 from riverbus.peer_messages import PeerMessage
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
@@ -35,6 +36,7 @@ from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.log import open_log
 from riverbus.runtime.disk.room import room_of
 from riverbus.runtime.disk.snapshots import SnapshotStore
+from riverbus.runtime.disk.storage import DiskStorage
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
 from riverbus.runtime.turn import Histogram, Turn
@@ -67,6 +69,7 @@ class Driver:
         self._tick_at = 0.0
         self._look_at = 0.0
         self._applied_entries = 0  # at the last look
+        self.storage = Storage()
         self._snapshot_store: SnapshotStore | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: float | None = None
@@ -88,6 +91,8 @@ class Driver:
         snapshots = self._snapshot_store = SnapshotStore(self.loop, data, limits.SNAPSHOT_BYTES_PER_S)
         snapshots.on_written = self._on_snapshot_written
         self._opened.callback(snapshots.close)
+        self.storage = DiskStorage(data, self.take)
+        self._opened.callback(self.storage.close)
         return identity, log, snapshots
 
     def _open_engine(
@@ -115,6 +120,7 @@ class Driver:
             facts=facts,
             started_ms=time.time_ns() // 1_000_000,
             journal_bytes=config.journal.size,
+            storage=self.storage,
         )
         engine = self.engine = Engine(settings, log, links, snapshots, self.accounts, self.turn.touch)
         self._opened.callback(self._close_engine, log)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from riverbus import limits
-from riverbus._native import ENTRY_NORMAL, Log, LogDamaged, Raft
+from riverbus._native import ENTRY_NORMAL, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.early import EarlyApplier
 from riverbus.core.consensus.members import Members
@@ -29,6 +29,7 @@ from riverbus.core.rules import Rules
 from riverbus.core.state.backup import Section
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, restore_all
+from riverbus.core.storage import Storage
 from riverbus.messages import BusError
 
 BOOTSTRAP_TERM = 5
@@ -51,6 +52,7 @@ class Settings:
     facts: NodeFacts = field(default_factory=NodeFacts)  # this node's own facts
     started_ms: int = 0
     journal_bytes: int = limits.JOURNAL_BYTES_DEFAULT
+    storage: Storage = field(default_factory=Storage)
 
     @property
     def node(self) -> int:
@@ -126,20 +128,20 @@ def begin_group(log: Log, section: Section, node: int) -> None:
     write_descriptor(log, section.shard, Descriptor(section.index, term, conf_state))
 
 
-def _restored(shard: int, log: Log, snapshots: Snapshots) -> StateMachine:
+def _restored(shard: int, log: Log, snapshots: Snapshots, volume: Volume) -> StateMachine:
     """The state at the newest snapshot's index, or the empty state that a founder or a newcomer begins with."""
     descriptor = read_descriptor(log, shard)
     if descriptor is None:
-        return StateMachine(Rules(), BOOTSTRAP_INDEX if Raft.is_bootstrapped(log, shard) else 0)
+        return StateMachine(Rules(), BOOTSTRAP_INDEX if Raft.is_bootstrapped(log, shard) else 0, volume)
     try:
-        return restore_all(snapshots.read(shard, descriptor.index))
+        return restore_all(snapshots.read(shard, descriptor.index), volume)
     except (OSError, ValueError, DamagedSnapshot) as error:
         raise LogDamaged(f"snapshot {descriptor.index} of shard {shard} cannot be read: {error}") from error
 
 
-def _state_at(shard: int, log: Log, snapshots: Snapshots, index: int) -> StateMachine:
+def _state_at(shard: int, log: Log, snapshots: Snapshots, volume: Volume, index: int) -> StateMachine:
     """The state after a committed entry, which is not older than the newest snapshot."""
-    machine = _restored(shard, log, snapshots)
+    machine = _restored(shard, log, snapshots, volume)
     for each in range(machine.applied_index + 1, index + 1):
         _, kind, data = log.entry(shard, each)
         machine.apply(each, data if kind == ENTRY_NORMAL else b"")
@@ -159,7 +161,7 @@ def open_shard(
     journal: Journal,
 ) -> Shard:
     """`next_seq` numbers the batches of all routes."""
-    machine = _restored(number, log, snapshots)
+    machine = _restored(number, log, snapshots, volume := settings.storage.volume)
     raft = Raft(
         log,
         number,
@@ -181,10 +183,11 @@ def open_shard(
         links,
         host,
         lambda index: install.take_restored(index),
-        partial(_state_at, number, log, snapshots),
+        partial(_state_at, number, log, snapshots, volume),
     )
     install = SnapshotInstall(replica, snapshots, Rules(), links.send)
-    keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s)
+    flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))
+    keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s, flush)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
     route = Route(settings.origin, next_seq, replica, audience, counters, *shares, journal)

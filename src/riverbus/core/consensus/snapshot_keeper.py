@@ -17,7 +17,7 @@ from collections.abc import Callable
 import msgspec
 
 from riverbus import limits
-from riverbus._native import Log
+from riverbus._native import Job, Log
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import SnapshotFile, Snapshots
 from riverbus.core.state.machine import StateMachine
@@ -52,10 +52,17 @@ class SnapshotKeeper:
     """Of one replica. `writer` makes the slices of the snapshot that is being taken."""
 
     def __init__(
-        self, replica: Replica, log: Log, snapshots: Snapshots, trailing_bytes: int, trailing_s: float
+        self,
+        replica: Replica,
+        log: Log,
+        snapshots: Snapshots,
+        trailing_bytes: int,
+        trailing_s: float,
+        start_flush: Callable[[Job], None] = Job.run,
     ) -> None:
         self._replica = replica
         self.log = log
+        self._start_flush = start_flush
         self._snapshots = snapshots
         self._trailing_bytes = trailing_bytes
         self._trailing_s = trailing_s
@@ -80,7 +87,9 @@ class SnapshotKeeper:
     @property
     def is_busy(self) -> bool:
         """`on_turn` can make a slice now."""
-        return self.writer is not None and self._file is not None and self._file.backlog_bytes < _BACKLOG_BYTES_MAX
+        if self.writer is None or self.writer.is_waiting:
+            return False
+        return self._file is not None and self._file.backlog_bytes < _BACKLOG_BYTES_MAX
 
     @property
     def is_wanted(self) -> bool:
@@ -135,12 +144,24 @@ class SnapshotKeeper:
             return
         assert self.writer is not None
         assert self._file is not None
-        framed = self.writer.next_slice(limits.SNAPSHOT_CHUNK_BYTES)
-        if framed is not None:
-            self._file.write(framed)
+        try:
+            framed = self.writer.next_slice(limits.SNAPSHOT_CHUNK_BYTES)
+        except OSError as error:
+            self.abort()
+            self._fail(f"cannot flush the history of shard {self._replica.shard}: {error}")
             return
-        self.writer = None
-        self._file.commit(self._on_committed)
+        if framed is None:
+            self.writer = None
+            self._file.commit(self._on_committed)
+        elif framed:
+            self._file.write(framed)
+
+    def _fail(self, failure: str) -> None:
+        self.failed += 1
+        self.last_failure = failure
+        awaited, self._awaited = self._awaited, []
+        for _, done in awaited:
+            done(failure)
 
     def on_tick(self, now: float, flushed: int, completed: int, may_begin: bool = True) -> None:
         """Begin a snapshot if one is due. `flushed`, `completed`: the log's last batch, and its last one on disk.
@@ -161,9 +182,9 @@ class SnapshotKeeper:
             self.abort()
         if self._taking is not None or replica.applied_index <= self.last_index:
             return
-        grown = replica.logged_bytes - self._last_bytes
+        grown, store = replica.logged_bytes - self._last_bytes, replica.machine.keyspace.store
         # A snapshot costs as much as the state is large. So the larger the state, the longer the log may grow.
-        is_large = grown >= self._trailing_bytes and grown >= replica.machine.retained_bytes // 2
+        is_large = grown >= self._trailing_bytes and grown >= (store.bytes - store.disk_bytes) // 2
         is_old = grown > 0 and now - self._last_at >= self._trailing_s
         self._is_due = is_large or is_old
         wanted = replica.raft.snapshot_wanted()
@@ -207,7 +228,7 @@ class SnapshotKeeper:
         term = replica.raft.term_of(replica.applied_index)
         assert term is not None, "the applied entry's term is known until its log is compacted"
         self._taking = Descriptor(replica.applied_index, term, conf_state)
-        self.writer = machine.begin_snapshot()
+        self.writer = machine.begin_snapshot(self._start_flush)
         self._file = self._snapshots.create(replica.shard, replica.applied_index)
         self._last_at = now
         self._last_bytes = replica.logged_bytes
@@ -239,11 +260,7 @@ class SnapshotKeeper:
         if taken is None or taken.index <= self.last_index:
             return  # an installed snapshot overtook it
         if failure is not None:
-            self.failed += 1
-            self.last_failure = failure
-            awaited, self._awaited = self._awaited, []
-            for _, done in awaited:
-                done(failure)
+            self._fail(failure)
             return
         self.taken += 1
         self._record(taken)

@@ -98,6 +98,7 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
         overlay.borrow(name, space)
     if not transaction.ignores_memory:
         overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
+        overlay.store.stored_max, overlay.store.stored_bytes = space.store.stored_max, space.store.stored_bytes
     expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
     for command in writes:
         if (
@@ -115,6 +116,9 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
         if overlay.store.cut.refused:
             space.store.cut.refuse()
             return replies.OUT_OF_MEMORY
+        if overlay.store.disk_refusals:
+            space.store.disk_refusals += 1
+            return replies.STORED_FULL
         if type(outcome) is ErrorReply and (outcome in LIMIT_ERRORS or digest == ANY_RESULT):
             return outcome
         if digest not in (None, ANY_RESULT) and digest != digest_of(outcome):
@@ -143,7 +147,7 @@ def digest_of(outcome: Outcome) -> int:
 
 
 def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
-    if transaction.expected:
+    if transaction.expected or space.store.stored_bytes >= space.store.stored_max > 0:
         return True
     store, converted = space.store, set[bytes]()  # names whose channel may become a stream
     if store.level < STAMPS:

@@ -218,7 +218,8 @@ def slices_of(machine: StateMachine) -> Iterator[bytes]:
     """A snapshot of a state that nothing changes meanwhile."""
     writer = machine.begin_snapshot()
     while (framed := writer.next_slice(SNAPSHOT_CHUNK_BYTES)) is not None:
-        yield framed
+        if framed:
+            yield framed
 
 
 def sound(slices: Iterable[bytes], shard: int) -> Iterator[bytes]:

@@ -10,13 +10,13 @@ stops.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from struct import Struct
 from typing import Any
 
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Cut, apply_batch
+from riverbus._native import Cut, Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.history import ReadResult
 from riverbus.core.levels import ALL_OR_NOTHING, LEVEL
@@ -25,6 +25,7 @@ from riverbus.core.roster import Roster
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
+from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.ranking import Ranking
@@ -60,8 +61,8 @@ _APPLIERS = WRITES | {Transaction: _transact, Rules: _configure}
 class StateMachine:
     """`rules` hold until an entry replaces them. The log begins after `applied_index`."""
 
-    def __init__(self, rules: Rules, applied_index: int = 0) -> None:
-        self._store = Store(rules)
+    def __init__(self, rules: Rules, applied_index: int = 0, volume: Volume | None = None) -> None:
+        self._store = Store(rules, volume)
         self.keyspace = Keyspace(self._store)
         self.applied_index = applied_index
         self.time_ms = 0
@@ -102,6 +103,8 @@ class StateMachine:
         store.make_room(time_ms, memory_before)
         stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
         keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
+        if store.stored_bytes:
+            hashed.append(b"%d " % store.stored_bytes)
         if keyspace.digest:
             hashed.append(b"%d" % keyspace.digest)
             keyspace.digest = 0
@@ -179,12 +182,12 @@ class StateMachine:
         return name if self.shown_log(name) == log_name else None
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
-        """The memory that a key takes; None if there is none."""
+        """The memory and disk space that a key takes; None if there is none."""
         key = self.keyspace.see(name, max(now_ms, self.time_ms))
         if key is None:
             return None
         channel = self._store.get(key.log_name) if isinstance(key, StreamKey) else None
-        return key.memory + (channel.memory() if channel is not None else 0)
+        return key.memory + (channel.memory() + channel.stored() if channel is not None else 0)
 
     @property
     def roster(self) -> Roster | None:
@@ -227,12 +230,11 @@ class StateMachine:
 
     def names(self) -> Iterator[bytes]:
         """All channels that have state, in no meaningful order."""
-        for partition in self._store.partitions:
-            yield from partition
+        return (channel.name for channel in self._store)
 
     def partition(self, number: int) -> Collection[Channel]:
         """The channels whose `crc32(name) % PARTITIONS` is this number."""
-        return self._store.partitions[number].values()
+        return [*self._store.partitions[number].values(), *self.catalog.scan(number, number + 1)]
 
     @property
     def forgotten_until(self) -> MessageId:
@@ -275,6 +277,10 @@ class StateMachine:
     def explicit_bytes(self) -> int:
         """The part of `memory_bytes` that belongs to keys and streams, which are never dropped."""
         return self._store.explicit_bytes
+
+    @property
+    def catalog(self) -> Catalog:
+        return self._store.catalog
 
     @property
     def ranking(self) -> Ranking:
@@ -373,9 +379,9 @@ class StateMachine:
         """Do entries still free keys that FLUSHALL deleted? Then no snapshot may begin."""
         return bool(self.keyspace.flushed)
 
-    def begin_snapshot(self) -> SnapshotWriter:
+    def begin_snapshot(self, start: Callable[[Job], None] = Job.run) -> SnapshotWriter:
         """A snapshot of the state as it is now, written while entries are applied. There may be one at a time."""
-        return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash)
+        return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash, start)
 
     @classmethod
     def restored(cls, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> StateMachine:

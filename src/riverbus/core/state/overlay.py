@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import cached_property
 from typing import Any
+from zlib import crc32
 
 from msgspec.structs import replace
 
 from riverbus.commands import APART_PREFIX
 from riverbus.core.rules import UNLIMITED
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
@@ -36,7 +38,7 @@ class _Channels(Store):
     ranking = Ranking([])  # never built
     snapshot = mixed = None
     memory_max = due_ms = UNLIMITED
-    flushes = 0
+    flushes = hidden = disk_refusals = 0
     may_have_apart = False
 
     def __init__(self, real: Store) -> None:
@@ -44,6 +46,7 @@ class _Channels(Store):
         self.partitions = [{}]
         self.epoch, self.applies_rules = _EPOCH, False
         self.level, self.tears, self.window_ms_max = real.level, real.tears, real.window_ms_max
+        self.archive, self.stored_max = real.catalog.archive, real.stored_max and UNLIMITED
 
     def window_for(self, name: bytes) -> Window:
         return self.sources[name].window_for(name)
@@ -51,14 +54,32 @@ class _Channels(Store):
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
         return Store.last_id(self.sources[name] if self.get(name) is None else self, name, time_ms)
 
-    def create(self, name: bytes, time_ms: int) -> Channel:
+    def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
         window, last = self.window_for(name), self.sources[name].last_id(name, time_ms)
-        return self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, _EPOCH, last))
+        channel = self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, _EPOCH, last))
+        return self.to_disk(channel) if on_disk else channel
+
+    def to_disk(self, old: Channel) -> Channel:
+        old.set_archive(self.archive)
+        old.wipes, old.home = self.wipes, None
+        self.stored_bytes += old.stored()
+        return old
+
+    def to_memory(self, channel: Channel) -> None:
+        self.stored_bytes -= channel.stored()
+        channel.set_archive(None)
+
+    def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
+        return self.sources[name].disk_cut_ms(name, time_ms)
+
+    def on_freed(self, hidden: Channel) -> None:
+        """There is no catalog."""
 
     def enqueue(self, channel: Channel, window: Window) -> None:
         """The windows are the shard's, and must not get copies."""
 
     def forget_messages(self) -> None:
+        self.wipes += 1
         for channel in self.partitions[0].values():
             channel.rule = Window(channel.rule.rule, 0)
             channel.rule.is_retired, channel.rule.cut_ms = True, UNLIMITED
@@ -72,7 +93,7 @@ class Overlay(Keyspace):
     forgotten: Any
     index = 1
     is_admitted = wants_events = False
-    expired = work = digest = _other_bytes = 0
+    expired = work = digest = cataloged = _other_bytes = 0
     publish_keys: Any = cached_property(lambda _: PublishKeys())
     sequences: Any = cached_property(lambda _: Sequences())
 
@@ -100,9 +121,12 @@ class Overlay(Keyspace):
         for channel in filter(None, map(real.store.get, logs)):
             if channel.is_explicit and isinstance(key, StreamKey) and not parts >= ENTRIES:
                 copy = Channel(channel.queued, channel.name, channel.rule, None, _EPOCH, channel.last_id)
+                if channel.is_on_disk:
+                    store.to_disk(copy)
             else:
                 copy = channel.frozen()
                 copy.rule, copy.home, copy.epoch = store.window_for(channel.name), None, _EPOCH
+                copy.wipes = store.wipes if channel.wipes == real.store.wipes else UNLIMITED
             store.partitions[0][channel.name] = copy
             if channel.is_explicit and isinstance(key, StreamKey):
                 key.flushes, copy.stream, copy.is_explicit = 0, key, True
@@ -112,6 +136,13 @@ class Overlay(Keyspace):
         if key is not None:
             key.epoch = _EPOCH
             self.adopt(key)
+
+    def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
+        """There is no catalog, so all keys are in partitions."""
+        if key.is_cataloged and is_there:
+            self.partitions[crc32(key.name) % PARTITIONS][key.name] = key
+        elif key.is_cataloged:
+            del self.partitions[crc32(key.name) % PARTITIONS][key.name]
 
     def flush(self) -> None:
         self.partitions = list(self.partitions.values())

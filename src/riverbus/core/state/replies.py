@@ -22,6 +22,8 @@ from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Message, Reply, reply_
 
 WRONG_TYPE = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
 OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
+STORED_FULL = ErrorReply("OOM command not allowed when the history on disk > 'limits.stored'.")
+SETID_TOO_LARGE = ErrorReply("ERR the last ID of a stream of more than 64 MiB on disk can't be lowered")
 NO_SUCH_KEY = ErrorReply("ERR no such key")
 SAME_OBJECT = ErrorReply("ERR source and destination objects are the same")
 BUSY_GROUP = ErrorReply("BUSYGROUP Consumer Group name already exists")

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from xxhash import xxh3_128
 
+from riverbus._native import Volume
 from riverbus.core.rules import Rules, rules_from_bytes
 from riverbus.core.state.channels.channel import Channel, Head
 from riverbus.core.state.channels.store import Store
@@ -19,6 +20,7 @@ from riverbus.core.state.channels.tears import Tears, Torn
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, ArchiveRestore
 from riverbus.core.state.snapshot.records import RECORDS, KeyspaceRestore
 from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import (
@@ -53,10 +55,11 @@ from riverbus.messages import MessageId
 class Restore:
     """Feed it all slices in order, then call `finish`. `rules` hold until those of the snapshot are read."""
 
-    def __init__(self, rules: Rules) -> None:
+    def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self._buffer = bytearray()
         self._digest = xxh3_128()
-        self._store = Store(rules)
+        self._store = Store(rules, volume)
+        self.archive: ArchiveRestore | None = None
         self._keyspace = Keyspace(self._store)
         self._is_begun = False
         self._retired: dict[int, Window] = {}
@@ -86,7 +89,7 @@ class Restore:
         return release_some(self._keyspace)
 
     def finish(self) -> StateMachine:
-        """Raises DamagedSnapshot."""
+        """The volume must have the snapshot's trees by now. Raises DamagedSnapshot, HistoryDamaged."""
         if self._machine is None or not self._is_ended or self._buffer:
             raise DamagedSnapshot("the end is missing")
         store = self._store
@@ -98,6 +101,8 @@ class Restore:
                 if self._has_keys:
                     raise DamagedSnapshot(f"stream {channel.name!r} has no key")
                 self._keyspace.new_stream_key(channel, channel.dropped_id)
+        if self.archive is not None:
+            self.archive.finish()
         return self._machine
 
     def _take(self, payload: memoryview) -> None:
@@ -140,6 +145,10 @@ class Restore:
             self._take_channel(record)
         elif kind == RECORD_HEAD:
             self._take_head(record)
+        elif kind == ARCHIVE:
+            self.archive = ArchiveRestore(self._keyspace, record[RECORD.size :])
+        elif kind == PINNED and self.archive is not None:
+            self._explicit.append(self.archive.take_pinned(record[RECORD.size :]))
         elif kind == RECORD_SHARE:
             (self._store.share,) = SHARE.unpack_from(record, RECORD.size)
             self._store.memory_max = self._store.share
@@ -237,9 +246,9 @@ class Restore:
         return window
 
 
-def restore_all(slices: Iterable[bytes]) -> StateMachine:
+def restore_all(slices: Iterable[bytes], volume: Volume | None = None) -> StateMachine:
     """Reads a whole snapshot at once. Raises DamagedSnapshot."""
-    restore = Restore(Rules())
+    restore = Restore(Rules(), volume)
     for framed in slices:
         restore.feed(framed)
     return restore.finish()

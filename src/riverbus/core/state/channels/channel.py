@@ -8,7 +8,7 @@ history.py reads. Invariants:
   may also have a few messages below the dropped id (streams/done.py).
 - No field refers back to the channel, so the cyclic collector need not know it: a million channels cost it nothing.
 
-The class is native (native/src/channel.rs, decision 32), and _native.pyi lists its fields.
+The class is native (native/src/channel.rs, decision 32), and _native_channels.pyi lists its fields.
 """
 
 from __future__ import annotations
@@ -42,4 +42,4 @@ def check_invariants(channel: Channel) -> None:
     assert (count, size) == (channel.length, channel.retained_bytes)
     assert previous <= (channel.last_ms, channel.last_seq)
     assert channel.is_explicit == (channel.stream is not None)
-    assert channel.queued <= channel.key() or channel.is_explicit
+    assert channel.is_explicit or channel.is_on_disk or channel.queued <= channel.key()

@@ -7,7 +7,7 @@ heap nothing. A change of rules retires all windows, and later entries move the 
 
 The work of each entry is bounded and depends on the log alone, so that replicas drop the same messages. A limit may be
 exceeded for a moment because of that. An idle, empty channel leaves a tombstone: its last id. The oldest tombstones are
-forgotten; `floor` is the highest id among the forgotten ones.
+forgotten; `floor` is the highest id among the forgotten ones. Disk channels are in catalog.py, and in no heap.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
-from riverbus._native import CHUNK_COST, ChannelStore
+from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.long_names import weight_of
-from riverbus.core.rules import APART, MEMORY, UNLIMITED, Rules
+from riverbus.core.rules import APART, DISK, MEMORY, UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
+from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tears import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
@@ -58,7 +60,11 @@ class Snapshot(Protocol):
 class Store(ChannelStore):
     """Counters are exact after each entry. `memory_bytes` is what `memory_max` bounds."""
 
-    def __init__(self, rules: Rules) -> None:
+    def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
+        self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
+        self.past_cuts = PastCuts()
+        self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
+        self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.partitions: list[dict[bytes, Channel]] = [{} for _ in range(PARTITIONS)]
         self.ranking = Ranking(self.partitions)
         self._evict_steps = EVICT_STEPS  # of the entry that is being applied
@@ -106,6 +112,9 @@ class Store(ChannelStore):
             for window in self.windows:
                 window.is_retired = True
                 window.cut_ms = self.tears.cut_ms(time_ms, window.age_ms)
+            if self.catalog.channels:
+                patterns, cuts = zip(*[(window.rule.match, window.cut_ms) for window in self.windows], strict=True)
+                self.past_cuts = self.past_cuts.with_change(PastCut(time_ms, patterns[:-1], cuts))
             self.retired = [window for window in self.windows if window.heap]
             self.generation += 1
             self._take_rules(rules)
@@ -117,6 +126,7 @@ class Store(ChannelStore):
             window.cut_ms = UNLIMITED
         self.retired = [window for window in (*self.retired, *self.windows) if window.heap]
         self.generation += 1
+        self.wipes += 1
         self._take_rules(self.rules)
 
     def take_share(self, size: int) -> None:
@@ -136,6 +146,13 @@ class Store(ChannelStore):
         """Does a new stream of this name get a log of its own? A key of another database has one by its prefix."""
         return self.may_have_apart and self.window_for(name).rule.streams == APART and not name.startswith(OTHERS)
 
+    def keeps_on_disk(self, name: bytes, is_stream: bool) -> bool:
+        """Is a new channel, or a new stream, of this name a disk channel?"""
+        if not self.stored_max:
+            return False
+        storage = self.window_for(name).rule.storage
+        return storage != MEMORY if is_stream else storage == DISK and not name.startswith(OTHERS)
+
     def log_name(self, name: bytes) -> bytes:
         """Where stream commands find a name's entries. An existing stream stays where it is, whatever the rule says."""
         if not self.may_have_apart:
@@ -152,43 +169,88 @@ class Store(ChannelStore):
         """Messages of this millisecond and before are too old."""
         if channel.is_explicit:
             return UNLIMITED if self.is_hidden(channel) else -1
+        if channel.is_on_disk:
+            return self.disk_cut_ms(channel.name, time_ms) if channel.wipes == self.wipes else UNLIMITED
         window = channel.rule
         if window.is_retired:
             age_ms = self.window_for(channel.name).age_ms
             return max(-1, self.tears.cut_ms(time_ms, age_ms), window.cut_ms)
         return max(-1, self.tears.cut_ms(time_ms, window.age_ms))
 
+    def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
+        return max(self.past_cuts.cut_ms(name), self.tears.cut_ms(time_ms, self.window_for(name).age_ms))
+
     def is_hidden(self, channel: Channel) -> bool:
         """Is it a stream that FLUSHALL deleted, whose messages are not freed yet?"""
         return channel.stream is not None and channel.stream.flushes != self.flushes
 
+    def on_freed(self, hidden: Channel) -> None:
+        """A disk stream that FLUSHALL had deleted is gone."""
+        if hidden.name in self.catalog.pinned:
+            del self.catalog.pinned[hidden.name]
+        else:
+            self.hidden -= 1
+
     def renew(self, channel: Channel) -> Window:
         """Puts a channel under the rule that now holds for it. What was too old by the former rule is dropped."""
-        self.expire(channel, channel.rule.cut_ms)
+        if not channel.is_on_disk:  # a disk channel's `rule` is that of the moment when this replica loaded it
+            self.expire(channel, channel.rule.cut_ms)
+        elif channel.wipes != self.wipes:
+            self.expire(channel, UNLIMITED)
+            channel.wipes = self.wipes
         channel.rule = self.window_for(channel.name)
         return channel.rule
 
     # --- the channels -------------------------------------------------------------------------------------------------
 
-    def create(self, name: bytes, time_ms: int) -> Channel:
+    def load(self, name: bytes) -> Channel | None:
+        return self.catalog.load(name)
+
+    def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
         packed = self.tombstones.pop(name)
         last = self.floor if packed is None else unpack(packed)
         window = self.window_for(name)
         # All messages to come are of time_ms or later, so this key of the heap is not too high.
-        channel = Channel(time_ms, name, window, window, self.epoch, last)
-        self.partitions[crc32(name) % PARTITIONS][name] = channel
+        channel = Channel(time_ms, name, window, None if on_disk else window, self.epoch, last)
         self.channels += 1
+        if on_disk:
+            self.catalog.add(channel)
+        else:
+            self._place(channel)
+            self.enqueue(channel, window)
+        return channel
+
+    def _place(self, channel: Channel) -> None:
+        name = channel.name
+        self.partitions[crc32(name) % PARTITIONS][name] = channel
         self.memory_bytes += CHANNEL_COST + len(name)
-        self.enqueue(channel, window)
         if self.ranking.heaps:
             self.ranking.changed.add(name)
+
+    def to_disk(self, old: Channel) -> Channel:
+        """Makes a disk channel of a memory channel. It is a new object, since the old one may linger in a heap."""
+        self.preserve(old)
+        if old.home is not None:
+            old.home.remove(old)
+        self._hold(old, -old.memory())
+        del self.partitions[crc32(old.name) % PARTITIONS][old.name]
+        channel = Channel(old.queued, old.name, self.window_for(old.name), None, self.epoch, ID_MIN)
+        channel.take_messages(old)
+        channel.is_explicit, channel.stream = old.is_explicit, old.stream
+        self.catalog.add(channel)
         return channel
+
+    def to_memory(self, channel: Channel) -> None:
+        """Makes a memory channel of an empty disk channel that is no stream. It is in no heap yet."""
+        self.catalog.remove(channel)
+        channel.rule = self.window_for(channel.name)
+        self._place(channel)
 
     def open(self, name: bytes, time_ms: int) -> Channel:
         """The channel of a name that is no stream, ready to be changed, and under the present rules."""
-        channel = self.get(name) or self.create(name, time_ms)
+        channel = self.get(name) or self.create(name, time_ms, self.keeps_on_disk(name, False))
         self.preserve(channel)
-        if channel.rule.is_retired and self.applies_rules:
+        if channel.is_on_disk or (channel.rule.is_retired and self.applies_rules):
             self.renew(channel)
         return channel
 
@@ -249,7 +311,9 @@ class Store(ChannelStore):
         if self.ranking.heaps:
             self.ranking.changed.add(channel.name)
         if channel.epoch != self.epoch:
-            if self.snapshot is not None:
+            if channel.is_on_disk:
+                self.catalog.mark(channel.name)
+            elif self.snapshot is not None:
                 self.snapshot.preserve(channel)
             channel.epoch = self.epoch
 
@@ -409,11 +473,13 @@ class Store(ChannelStore):
     def __iter__(self) -> Iterator[Channel]:
         for partition in self.partitions:
             yield from partition.values()
+        yield from self.catalog.scan(0, PARTITIONS)
 
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
             check_invariants(channel)
+        self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)
         assert all(window.heap[0].home is window for window in windows if window.heap)
@@ -428,10 +494,10 @@ class Store(ChannelStore):
         explicit = sum(channel.memory() for channel in channels if channel.is_explicit)
         assert sum(channel.memory() for channel in channels) + keyspace_memory == self.memory_bytes
         assert explicit + keyspace_memory == self.explicit_bytes
-        assert all(channel.home is not None or channel.is_explicit for channel in channels)
+        assert all(channel.home is not None or channel.is_explicit or channel.is_on_disk for channel in channels)
         self.ranking.invariants()
         self.tombstones.invariants()
-        assert all(self.get(name) is None for name, _ in self.tombstones.items())
+        assert not any(channel.name in self.tombstones for channel in channels)
         assert len(self.tombstones) <= TOMBSTONES_MAX
 
 

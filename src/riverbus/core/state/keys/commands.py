@@ -5,8 +5,6 @@ Writes happen at the time of their entry, `space.time_ms`. Reads are given the t
 
 from __future__ import annotations
 
-from operator import attrgetter
-
 from msgspec.structs import replace
 
 from riverbus.commands import (
@@ -45,7 +43,7 @@ from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.lifetime import make_implicit, move
+from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
 from riverbus.core.state.keys.numbers import parse_integer
 from riverbus.core.steps import Steps, slices
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
@@ -69,8 +67,8 @@ def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
 def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
     glob = Glob(command.pattern)
     held: list[Key] = []
-    for partition in space.partitions:
-        held += partition.values()
+    for number in range(PARTITIONS):
+        held += space.partition(number)
     found: list[Reply] = []
     for some in slices(held):
         page = space.of(command.database, some)
@@ -201,9 +199,9 @@ def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
         space.flush()
         size = 0
     while size and number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
-        partition = space.partitions[number]
+        partition = space.partition(number)
         looked_at += 1 + len(partition)
-        for key in sorted(space.of(command.database, partition.values()), key=attrgetter("name")):
+        for key in filter(None, map(space.find, sorted(key.name for key in space.of(command.database, partition)))):
             space.remove(key)
             space.changes.append(("g", "del", key.name))
         number += 1
@@ -269,11 +267,9 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     store = space.store
     source = store.get(key.log_name)
     log_name = store.log_name(new_name)
-    target = store.get(log_name) or store.create(log_name, space.time_ms)
     assert source is not None
     space.leave(key)
-    store.preserve(target)
-    store.discard(target)
+    target = empty_like(store, log_name, source, space.time_ms)
     floor = max(key.floor, target.last_id)
     memory = key.memory - len(key.name) + len(new_name)
     renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)

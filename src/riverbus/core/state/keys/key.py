@@ -154,6 +154,8 @@ class StreamKey(msgspec.Struct, gc=False):
     is_channel: bool | None = None  # it began with published messages, not with XADD; None: not known yet
     revision: int = 0  # if above `version`: the index of the entry that last changed its groups or settings
     log_name: bytes = b""  # of the channel that has its entries: `name`, unless it is apart (streams/apart.py)
+    is_on_disk: bool = False  # as its channel is
+    is_cataloged: bool = False  # it is on disk, and has no groups or producers (disk_keys.py)
 
     def frozen(self) -> StreamKey:
         copied = copy(self)

@@ -9,12 +9,13 @@ deletion in its partition: EXEC may be aborted once too often, but never too sel
 
 FLUSHALL replaces the partitions by empty ones, and later entries free the old keys, a bounded part each. Until then the
 messages of their streams are hidden, and they go before any command works on their name. No snapshot begins meanwhile.
+Streams in the catalog (disk_keys.py) stay hidden until a sweep names them.
 """
 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from zlib import crc32
 
 from riverbus.commands import (
@@ -53,6 +54,7 @@ from riverbus.core.state.hook_queue import HookQueue, count_of, member_hooks
 from riverbus.core.state.idempotency.producers import Producers
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
+from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
@@ -101,6 +103,8 @@ class Keyspace:
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
         self._expiries = Expiries()
+        self.cataloged = 0  # the part of `count` that is in no partition
+        self.disk_keys = store.catalog.keys = DiskKeys(store, self._expiries, self._find_resident)
 
     @property
     def level(self) -> int:
@@ -113,7 +117,7 @@ class Keyspace:
     @property
     def expiring_count(self) -> int:
         """The number of keys that expire."""
-        return self._expiries.count
+        return self._expiries.count + (self.disk_keys.absent_expiring if self.cataloged else 0)
 
     def sizes(self, database: int) -> tuple[int, int]:
         """How many keys the database has, and how many of them expire."""
@@ -134,18 +138,27 @@ class Keyspace:
 
     def find(self, name: bytes) -> Key | None:
         """The key, even if it has expired."""
-        return self.partitions[crc32(name) % PARTITIONS].get(name)
+        key = self.partitions[crc32(name) % PARTITIONS].get(name)
+        return self.disk_keys.find(name) if key is None and self.cataloged else key
+
+    def _find_resident(self, name: bytes) -> Key | None:
+        key = self.partitions[crc32(name) % PARTITIONS].get(name)
+        return self.disk_keys.peek(name) if key is None and self.cataloged else key
 
     def see(self, name: bytes, now_ms: int) -> Key | None:
         """The key for a read, which changes nothing."""
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
+        if key is None and self.cataloged:
+            key = self.disk_keys.find(name)
         return None if key is None or NO_EXPIRY < key.expire_ms <= now_ms else key
 
     def take(self, name: bytes) -> Key | None:
         """The key for a command that may change it. One that has expired is freed."""
-        if self.flushed:
+        if self.flushed or self.store.hidden:
             self._unhide(name)
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
+        if key is None and self.cataloged:
+            key = self.disk_keys.find(name)
         if key is not None and NO_EXPIRY < key.expire_ms <= self.time_ms:
             self._expire(key)
             return None
@@ -156,9 +169,16 @@ class Keyspace:
         key = self.see(name, now_ms)
         return 2 * self.forgotten[crc32(name) % PARTITIONS] if key is None else 2 * key.version + 1
 
+    def partition(self, number: int) -> Collection[Key]:
+        """Some may be copies: `find` a key to change it."""
+        if not self.cataloged:
+            return self.partitions[number].values()
+        on_disk = map(self.disk_keys.of, self.store.catalog.scan(number, number + 1))
+        return [*self.partitions[number].values(), *filter(None, on_disk)]
+
     def names(self, now_ms: int, partition: int, database: int) -> Iterator[Key]:
         """The keys of a partition that are of one database."""
-        for key in self.of(database, self.partitions[partition].values()):
+        for key in self.of(database, self.partition(partition)):
             if not NO_EXPIRY < key.expire_ms <= now_ms:
                 yield key
 
@@ -173,7 +193,9 @@ class Keyspace:
     def touch(self, key: Key) -> None:
         """Must be called before a key changes: a snapshot that is being written may need a copy."""
         if key.epoch != self.store.epoch:
-            if self.store.snapshot is not None:
+            if type(key) is StreamKey and key.is_on_disk:
+                self.store.catalog.mark(key.log_name)
+            if self.store.snapshot is not None and not (type(key) is StreamKey and key.is_cataloged):
                 self.store.snapshot.preserve_key(key)
             key.epoch = self.store.epoch
         if type(key) is StreamKey and self.store.level >= STAMPS:
@@ -207,9 +229,48 @@ class Keyspace:
         self.store.charge(memory)
 
     def charge_stream(self, key: StreamKey, memory: int) -> None:
+        if key.is_on_disk and (key.is_cataloged or not key.groups):
+            self.refile(key, memory)
+            return
         key.memory += memory
         self.bytes += memory
         self.store.charge(memory)
+
+    def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
+        """The key of a disk stream grows by `memory`, and so may leave the catalog or enter it. It was touched."""
+        self._unfile(key)
+        key.is_on_disk, key.log_name = True, log_name or key.log_name
+        key.memory += memory
+        self._file(key)
+
+    def _file(self, key: Key) -> None:
+        if type(key) is StreamKey and key.is_on_disk:
+            key.is_cataloged = key.memory == KEY_COST + STREAM_COST + len(key.name)
+            self._file_on_disk(key, True)
+            if key.is_cataloged:
+                return
+        partition = self.partitions[crc32(key.name) % PARTITIONS]
+        assert key.name not in partition
+        partition[key.name] = key
+        self.charge(key.memory)
+
+    def _unfile(self, key: Key) -> None:
+        if type(key) is StreamKey and key.is_on_disk:
+            self._file_on_disk(key, False)
+            if key.is_cataloged:
+                return
+        del self.partitions[crc32(key.name) % PARTITIONS][key.name]
+        self.charge(-key.memory)
+
+    def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
+        catalog = self.store.catalog
+        if key.is_cataloged:
+            self.cataloged += 1 if is_there else -1
+        elif is_there:
+            catalog.pinned[key.log_name] = None
+        else:
+            catalog.mark(key.log_name)
+            del catalog.pinned[key.log_name]
 
     def new_string(self, name: bytes, value: bytes) -> StringKey:
         key = StringKey(name, self.store.epoch, self.index, value)
@@ -225,7 +286,7 @@ class Keyspace:
         name = channel.name.removeprefix(APART_PREFIX)
         store, memory = self.store, KEY_COST + STREAM_COST + len(name)
         key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
-        channel.stream, key.log_name = key, channel.name
+        channel.stream, key.log_name, key.is_on_disk = key, channel.name, channel.is_on_disk
         self.add(key)
         return key
 
@@ -235,13 +296,10 @@ class Keyspace:
             self.event("n", "new", key.name)
 
     def _enter(self, key: Key) -> None:
-        partition = self.partitions[crc32(key.name) % PARTITIONS]
-        assert key.name not in partition
-        partition[key.name] = key
+        self._file(key)
         self.count += 1
         if key.name.startswith(OTHERS):
             self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
-        self.charge(key.memory)
 
     def adopt(self, key: Key) -> None:
         """Takes a key from a snapshot, or under a new name."""
@@ -260,17 +318,15 @@ class Keyspace:
     def leave(self, key: Key) -> None:
         """Deletes a key, but leaves the channel of a stream to the caller."""
         self.touch(key)
-        number = crc32(key.name) % PARTITIONS
-        del self.partitions[number][key.name]
-        self.forgotten[number] = self.index
+        self._unfile(key)
+        self.forgotten[crc32(key.name) % PARTITIONS] = self.index
         self.count -= 1
         if isinstance(key, StreamKey):
             self.changes.append(("g", "del", key.name))
         if self.others:
             self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
-        self.charge(-key.memory)
         if key.expire_ms != NO_EXPIRY:
-            self._expiries.leave(self.find)
+            self._expiries.leave(self._find_resident)
 
     # --- all of them --------------------------------------------------------------------------------------------------
 
@@ -278,7 +334,7 @@ class Keyspace:
         old = self.partitions
         self.partitions = [{} for _ in range(PARTITIONS)]
         for number, partition in enumerate(old):
-            if partition:
+            if partition or self.cataloged:
                 self.forgotten[number] = self.index
         self.flushed += filter(None, old)
         self.store.flushes += 1
@@ -286,6 +342,10 @@ class Keyspace:
         self.others = {}
         self.charge(-self.bytes)
         self._expiries.clear()
+        if self.cataloged:
+            self.store.hidden += self.cataloged
+            self.cataloged = 0
+            self.disk_keys.reset(0)
 
     def _unhide(self, name: bytes) -> None:
         channel = self.store.log_of(name)
@@ -326,7 +386,7 @@ class Keyspace:
             return
         if self.others:
             self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
-        self._expiries.change(key, expire_ms, self.find)
+        self._expiries.change(key, expire_ms, self._find_resident)
 
     def _expire(self, key: Key) -> None:
         self.remove(key)
@@ -335,11 +395,13 @@ class Keyspace:
 
     def expire_due(self) -> None:
         """Frees keys that have expired, within bounds."""
+        if self.disk_keys.next_due[0] <= self.time_ms:
+            self.disk_keys.load_due(self.time_ms, EXPIRE_STEPS)
         heap = self._expiries.heap
         if not self._expiries.old and (not heap or heap[0][0] > self.time_ms):
             return  # nearly all entries end here
         for _ in range(EXPIRE_STEPS):
-            key = self._expiries.pop_due(self.time_ms, self.find)
+            key = self._expiries.pop_due(self.time_ms, self._find_resident)
             if key is None:
                 return
             self._expire(key)
@@ -347,7 +409,8 @@ class Keyspace:
     @property
     def next_expiry_ms(self) -> int | None:
         """The time of the next expiry. It may be too early, but never too late."""
-        return self._expiries.next_ms
+        due_ms, absent_ms = self._expiries.next_ms, self.disk_keys.next_due[0]
+        return min(due_ms or absent_ms, absent_ms) if self.disk_keys.absent_expiring else due_ms
 
     # --- what has no key ----------------------------------------------------------------------------------------------
 
@@ -446,25 +509,22 @@ class Keyspace:
         self._charge_other(self.sequences.memory - before)
 
     def invariants(self) -> None:
-        memory = count = 0
-        expiring = []
-        for partition in self.partitions:
-            for name, key in partition.items():
-                assert name == key.name
-                key.invariants()
-                count += 1
-                memory += key.memory
-                channel = self.store.log_of(name)
-                assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
-                if key.expire_ms != NO_EXPIRY:
-                    expiring.append(key)
-        assert (count, memory) == (self.count, self.bytes)
+        logs = {channel.name: channel for channel in self.store if channel.is_explicit}
+        in_memory = [key for partition in self.partitions for name, key in partition.items() if name == key.name]
+        keys = [*in_memory, *filter(None, map(self.disk_keys.of, logs.values()))]
+        for key in keys:
+            key.invariants()
+            channel = logs.get(APART_PREFIX + key.name) or logs.get(key.name)
+            assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
+        assert len(keys) == self.count == len(in_memory) + self.cataloged
+        assert sum(key.memory for key in in_memory) == self.bytes
         for database in range(DATABASES):
-            held = self.of(database, [key for partition in self.partitions for key in partition.values()])
-            expire = [key.expire_ms != NO_EXPIRY for key in held]
+            expire = [key.expire_ms != NO_EXPIRY for key in self.of(database, keys)]
             assert self.sizes(database) == (len(expire), sum(expire))
-        self._expiries.invariants(expiring)
-        assert self.flushed or not any(map(self.store.is_hidden, self.store))
+        self._expiries.invariants([key for key in keys if key.expire_ms != NO_EXPIRY and self._find_resident(key.name)])
+        pinned = {key.log_name for key in in_memory if type(key) is StreamKey and key.is_on_disk}
+        assert self.flushed or self.store.catalog.pinned.keys() == pinned
+        assert self.flushed or sum(map(self.store.is_hidden, logs.values())) == self.store.hidden
         before = self._other_bytes
         self.recount()
         assert before == self._other_bytes

@@ -1,6 +1,6 @@
 """How a channel becomes a stream with a key, and how it stops being one.
 
-The object of a channel belongs to its name and stays. DEL drops the messages and makes the channel an ordinary one,
+A channel belongs to its name and stays. DEL drops the messages and makes the channel an ordinary one,
 which is forgotten when it is idle for long enough. RENAME moves the messages to another channel. So ids that the bus
 makes for a name never go back, and nothing is taken out of the middle of a heap.
 """
@@ -35,21 +35,28 @@ def make_implicit(store: Store, channel: Channel, time_ms: int) -> None:
     channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = last
     channel.added = 0
     channel.is_explicit = False
+    if channel.is_on_disk and store.is_hidden(channel):
+        store.on_freed(channel)
     channel.stream = None
-    if channel.home is None:
+    if channel.is_on_disk and not store.keeps_on_disk(channel.name, False):
+        store.to_memory(channel)
+    if channel.home is None and not channel.is_on_disk:
         channel.rule = store.window_for(channel.name)
         store.push(channel, channel.rule)
 
 
+def empty_like(store: Store, name: bytes, model: Channel, time_ms: int) -> Channel:
+    """The channel of a name that is no stream, without its messages, and in the class of `model`."""
+    channel = store.get(name) or store.create(name, time_ms, model.is_on_disk)
+    store.preserve(channel)
+    store.discard(channel)
+    if channel.is_on_disk and not model.is_on_disk:
+        store.to_memory(channel)
+    return store.to_disk(channel) if model.is_on_disk and not channel.is_on_disk else channel
+
+
 def move(store: Store, source: Channel, target: Channel) -> None:
     """Moves all messages of a stream to another one, which has none."""
-    assert not target.length
     store.preserve(source)
     store.preserve(target)
-    target.last_ms, target.last_seq = source.last_ms, source.last_seq
-    target.dropped_ms, target.dropped_seq = source.dropped_ms, source.dropped_seq
-    target.length, target.retained_bytes, target.added = source.length, source.retained_bytes, source.added
-    target.tail, target.tail_count, target.tail_bytes = source.tail, source.tail_count, source.tail_bytes
-    target.chunks, target.base, target.head = source.chunks, source.base, source.head
-    source.length = source.retained_bytes = source.tail_count = source.tail_bytes = source.base = 0
-    source.tail, source.chunks, source.head = b"", None, None
+    target.take_messages(source)

@@ -339,7 +339,7 @@ class KeyspaceRestore:
             name=record.name,
             epoch=0,
             version=record.version,
-            flushes=0,
+            flushes=self._space.store.flushes,
             groups={},
             producers=Producers(*record.idmp),
             memory=record.memory,
@@ -350,6 +350,7 @@ class KeyspaceRestore:
             is_channel=record.is_channel,
             revision=record.revision,
             log_name=channel.name,
+            is_on_disk=channel.is_on_disk,
         )
         self._groups_left, self._producers_left = record.groups, record.producers
 

@@ -20,6 +20,10 @@ def release_some(keyspace: Keyspace) -> bool:
             store.aborted.pop()
         return True
     freed = 0
+    while store.resident and freed < _PER_STEP:
+        freed += len(store.resident.pop())
+    if store.resident:
+        return True
     while keyspace.flushed and freed < _PER_STEP:
         freed += 1 + len(keyspace.flushed.pop())
     if len(keyspace.garbage) > _PER_STEP:
@@ -33,4 +37,7 @@ def release_some(keyspace: Keyspace) -> bool:
     while partitions and freed < _PER_STEP:
         freed += 1 + len(partitions.pop()) + len(keys.pop())
         del store.ranking.heaps[len(partitions) :]
+    if not partitions:  # these two refer back to the state, and would keep its trees on the disk
+        vars(store.catalog).clear()
+        vars(keyspace.disk_keys).clear()
     return bool(partitions)

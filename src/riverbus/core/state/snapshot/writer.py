@@ -2,12 +2,12 @@
 
     slice  := u32 payload_bytes, u64 xxh3_64(payload), payload          the payloads, joined, are a stream of records:
     record := u8 type, u32 bytes, ...                                   a record may span slices
-    stream := HEAD, SHARE?, TEARS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, END        `keyspace` is in records.py
+    stream := HEAD, archive, SHARE?, TEARS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, END
 
 A channel or key that is about to change, and is not written yet, is copied first. That is cheap: chunks never change,
 and blocks of pending entries are copied before they do. Partitions are written one by one, so neither the beginning nor
 any slice grows with the number of channels and keys, or with the size of a channel. HEAD has the totals, END a digest
-of all records.
+of all records. `keyspace` is in records.py. `archive` is in archive_records.py, and waits for a flush.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ from zlib import crc32
 
 from xxhash import xxh3_64_intdigest, xxh3_128
 
+from riverbus._native import Archive, Job
 from riverbus.core.rules import rules_to_bytes
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.snapshot.archive_records import Totals, archive_records
 from riverbus.core.state.snapshot.collection_records import ELEMENTS
 from riverbus.core.state.snapshot.records import FrozenKeyspace, records_of
 
@@ -82,13 +84,20 @@ def is_intact(framed: bytes) -> bool:
 class SnapshotWriter:
     """Gives the slices of the state as it was when this was made. Each channel and key is preserved before a change."""
 
-    def __init__(self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> None:
+    def __init__(
+        self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes, start: Callable[[Job], None]
+    ) -> None:
+        """`start` runs the job of the flush, at once or on another thread."""
         store = keyspace.store
         assert store.snapshot is None, "one snapshot at a time"
         assert not keyspace.flushed, "what is flushed goes first"
         self.applied_index = applied_index
         store.epoch += 1
         store.snapshot = self
+        store.catalog.begin_flush()
+        self.archive: Archive | None = None  # the trees that it names. Keep this for as long as the snapshot exists
+        self._start = start
+        self._totals = Totals.of(keyspace)
         self._store = store
         self._space = keyspace
         self._generation = store.generation
@@ -139,15 +148,23 @@ class SnapshotWriter:
 
     # --- called by the snapshot's keeper ------------------------------------------------------------------------------
 
+    @property
+    def is_waiting(self) -> bool:
+        """There is no slice until the job of the flush has run."""
+        return self._store.catalog.is_waiting
+
     def next_slice(self, bytes_max: int) -> bytes | None:
-        """The next slice, with at most `bytes_max` of payload; None after the last one."""
+        """The next slice, with at most `bytes_max` of payload; None after the last one.
+
+        b"" while the flush is under way. If that fails, this raises OSError, and `abort` must follow.
+        """
         parts: list[bytes | memoryview] = []
         room = bytes_max
-        records = 0
+        records, record = 0, None
         while room > 0:
             if not len(self._rest):
                 record = next(self._records, None) if records < RECORDS_PER_SLICE else None
-                if record is None:
+                if not record:
                     break
                 records += 1 if record[0] != RECORD_TOMBSTONES else TOMBSTONES_PER_RECORD // 8
                 if record[0] == ELEMENTS:
@@ -160,15 +177,17 @@ class SnapshotWriter:
             parts.append(self._rest[:room])
             self._rest = self._rest[room:]
             room -= len(parts[-1])
-        if not parts:
+        if not parts and record is None:
             self._end()
             return None
-        return frame(b"".join(parts))
+        return frame(b"".join(parts)) if parts else b""
 
     def abort(self) -> None:
         """Gives up the snapshot. Later entries free what it holds, a part each."""
         if self._store.snapshot is self:
             self._end()
+            self._store.catalog.abort_flush()
+            self.archive = None
             self._records = iter(())
             self._rest = memoryview(b"")
             self._pending = []
@@ -186,14 +205,19 @@ class SnapshotWriter:
 
     def _stream(self) -> Iterator[bytes]:
         digest, chunks = xxh3_128(), 0
-        for record in chain(self._stream_start(), self._stream_channels(), starmap(_record, self._stream_keyspace())):
+        pinned = yield from self._store.catalog.finish_flush(self._start)
+        keyspace = starmap(_record, self._stream_keyspace())
+        for record in chain(self._stream_start(pinned), self._stream_channels(), keyspace):
             digest.update(record)
             chunks += record[0] == RECORD_CHUNK
             yield record
         yield _record(RECORD_END, END.pack(self._tombstone_count, chunks, digest.digest()))
 
-    def _stream_start(self) -> Iterator[bytes]:
+    def _stream_start(self, pinned: list[tuple[bytes, bytes]]) -> Iterator[bytes]:
         yield _record(RECORD_HEAD, self._head)
+        if self._totals.stored_max:
+            self.archive = self._store.catalog.archive.frozen()
+            yield from starmap(_record, archive_records(self.archive.manifest, self._totals, pinned))
         if self._share:
             yield _record(RECORD_SHARE, SHARE.pack(self._share))
         since = self._tears.due_since

@@ -14,7 +14,8 @@ from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.lifetime import make_explicit, make_implicit, move
+from riverbus.core.state.keys.lifetime import empty_like, make_explicit, make_implicit, move
+from riverbus.limits import RELOADED_BYTES_MAX
 from riverbus.messages import XADD
 from riverbus.quoting import redis_word
 
@@ -34,11 +35,13 @@ def is_of_xadd(key: StreamKey, channel: Channel) -> bool:
 def separate(space: Keyspace, key: StreamKey, channel: Channel) -> None:
     """Gives a stream that is older than the rule a log of its own. Both logs keep the messages, in the same chunks."""
     store, log_name = space.store, APART_PREFIX + key.name
-    log = store.get(log_name) or store.create(log_name, space.time_ms)
+    log = empty_like(store, log_name, channel, space.time_ms)
     space.touch(key)
     store.preserve(channel)
-    store.preserve(log)
     make_explicit(store, log, space.time_ms)
+    if channel.is_on_disk:
+        _separate_on_disk(space, key, channel, log)
+        return
     empty = log.memory()
     move(store, channel.frozen(), log)
     store.charge(log.memory() - empty)
@@ -54,6 +57,20 @@ def separate(space: Keyspace, key: StreamKey, channel: Channel) -> None:
     channel.rule = store.window_for(channel.name)
     if channel.home is None:
         store.push(channel, channel.rule)
+    store.requeue(channel)
+
+
+def _separate_on_disk(space: Keyspace, key: StreamKey, channel: Channel, log: Channel) -> None:
+    """Two channels can't share rows. So the stream takes them, and the channel gets copies of the newest messages."""
+    store = space.store
+    move(store, channel, log)
+    log.stream = key
+    space.refile(key, 0, log.name)
+    make_implicit(store, channel, space.time_ms)
+    if not log.length or log.last_ms > space.time_ms:
+        return
+    store.open(channel.name, space.time_ms)
+    store.copy_newest(log, channel, channel.rule.count, min(channel.rule.bytes, RELOADED_BYTES_MAX))
     store.requeue(channel)
 
 

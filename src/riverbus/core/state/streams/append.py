@@ -18,7 +18,7 @@ from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.apart import is_of_xadd, note_mixed, separate
-from riverbus.core.state.streams.stream import COST_MAX, create
+from riverbus.core.state.streams.stream import COST_MAX, create, lack_of_room
 from riverbus.core.state.streams.trimming import trim
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
 
@@ -36,13 +36,18 @@ def open_channel(
     if store.may_have_apart:
         channel = _log_for(space, name, channel, kind)
     key = None if channel is None else channel.stream
-    if key is not None and (space.flushed or NO_EXPIRY < key.expire_ms <= space.time_ms):
+    if key is not None and (space.flushed or store.hidden or NO_EXPIRY < key.expire_ms <= space.time_ms):
         key = key if space.take(name) is key else None
     if key is None and kind != XADD:
+        if store.stored_bytes >= store.stored_max > 0:
+            on_disk = store.keeps_on_disk(name, False) if channel is None else channel.is_on_disk
+            if on_disk and (refusal := lack_of_room(space, name, channel, 0)) is not None:
+                return refusal
         return store.open(name, space.time_ms), ID_MIN
     converted = channel.memory() if key is None and channel is not None else 0
-    if not space.admits(COST_MAX + len(name) + 4 * count + body_bytes + converted):
-        return replies.OUT_OF_MEMORY
+    memory = COST_MAX + len(name) + 4 * count + body_bytes + converted
+    if (refusal := lack_of_room(space, name, channel, memory)) is not None:
+        return refusal
     if key is None or channel is None:
         created = create(space, name) if space.take(name) is None else replies.WRONG_TYPE
         if isinstance(created, ErrorReply):
@@ -96,7 +101,7 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
     store = space.store
     channel = store.get(name)
     key = None if channel is None else channel.stream
-    if key is None or space.flushed or NO_EXPIRY < key.expire_ms <= space.time_ms:
+    if key is None or space.flushed or store.hidden or NO_EXPIRY < key.expire_ms <= space.time_ms:
         if (found := space.take(name)) is not None and not isinstance(found, StreamKey):
             return replies.WRONG_TYPE
         if (key := found) is None and no_mkstream:
@@ -109,8 +114,10 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
             space.touch(key)
             key.producers.duplicates += 1
             return first.to_bytes()
-    if not space.admits(COST_MAX + len(name) + 4 + len(body)):
-        return replies.OUT_OF_MEMORY
+        if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
+            return replies.OUT_OF_MEMORY
+    if (refusal := lack_of_room(space, name, channel, COST_MAX + len(name) + 4 + len(body))) is not None:
+        return refusal
     floor = None
     if given is not None and (floor := _id_before(given, is_seq_auto, top := _top(space, channel))) is None:
         return replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from riverbus._native import Excerpt
 from riverbus.commands import BusAck
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
@@ -25,9 +26,10 @@ from riverbus.core.state.streams.groups import Place, find_group, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete, drop, is_referenced, unreferenced
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
-from riverbus.messages import ID_MAX, ID_MIN, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId, Reply
 
 LEFT_BEHIND_LOOKED_AT = 256  # a command without ids looks at so many messages
+DISK_CHUNK = 64, 2048  # replicas have a disk channel in different chunks, so at most these messages and bytes are one
 
 
 class Summary(NamedTuple):
@@ -68,7 +70,9 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
     cut_ms = store.tears.cut_ms(space.time_ms, window.age_ms)
     behind = channel.count_below(channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:
-        oldest = _summary_of(_next_chunk(channel)) if behind else Summary(*channel.oldest())
+        if channel.is_on_disk and not behind and not _may_drop(store, window, cut_ms, channel):
+            break
+        oldest = _oldest(channel, behind)
         last = oldest.last
         reason = _reason_to_drop(store, window, cut_ms, channel, oldest, behind)
         if reason is None or any(last > group.last_id for group in key.groups.values()):
@@ -77,7 +81,7 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
         if not behind and not any(next(group.pending.entries(first, last), None) for group in key.groups.values()):
             drop(space, channel, oldest.length)
         else:
-            ids = [id_ for piece in _next_chunk(channel) for id_ in piece.ids()]
+            ids = Excerpt(channel, channel.dropped_id, oldest.length, SEQ_MAX).ids()
             behind += len(ids) - len(delete(space, found, unreferenced(key, ids)))
             store.preserve(channel)
             channel.dropped_ms, channel.dropped_seq = last
@@ -90,11 +94,19 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
         space.event("t", "xtrim", key.name)
 
 
-def _next_chunk(channel: Channel) -> list[history.Piece]:
-    return list(history.chunk_from(channel, channel.dropped_id.next()))
+def _may_drop(store: Store, window: Window, cut_ms: int, channel: Channel) -> bool:
+    """False if the rule keeps even the first message, which is known without a read."""
+    return _reason_to_drop(store, window, cut_ms, channel, Summary(channel.first_id, 1, 0), 0) is not None
 
 
-def _summary_of(pieces: Sequence[history.Piece]) -> Summary:
+def _oldest(channel: Channel, behind: int) -> Summary:
+    """Of the oldest chunk above the dropped id."""
+    if channel.is_on_disk:
+        some = Excerpt(channel, channel.dropped_id, *DISK_CHUNK)
+        return Summary(some.last_id, len(some), some.bytes)
+    if not behind:
+        return Summary(*channel.oldest())
+    pieces = list(history.chunk_from(channel, channel.dropped_id.next()))
     return Summary(pieces[-1].last_id, sum(each.length for each in pieces), sum(each.body_bytes for each in pieces))
 
 
@@ -112,4 +124,6 @@ def _reason_to_drop(
     if channel.retained_bytes * (channel.length - behind) // channel.length - oldest.bytes >= window.bytes:
         return "bytes"
     # A full shard refuses new messages of streams, and nothing else makes room among them.
+    if channel.is_on_disk:
+        return "bytes" if store.stored_bytes > store.stored_max // 8 * 7 else None
     return "memory" if store.explicit_bytes > store.memory_max // 2 else None

@@ -1,7 +1,7 @@
 """Streams: how commands find and make one, as Redis 7.2 does; XSETID and XCFGSET.
 
 A stream consists of a key (`StreamKey`: groups, expiry and the like) and the channel of its `log_name` (the messages).
-What would exceed the shard's memory is refused, as only commands take messages out of a stream (trimming.py).
+What would exceed the shard's budget is refused, as only commands take messages out of a stream (trimming.py).
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.apart import note_mixed
+from riverbus.limits import RELOADED_BYTES_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, Reply
 
 # Memory that a run may take beyond its own bytes:
@@ -42,18 +43,36 @@ def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
     return tuple.__new__(Found, (key, channel))
 
 
+def lack_of_room(space: Keyspace, name: bytes, channel: Channel | None, memory: int) -> ErrorReply | None:
+    """The refusal of a write that makes a stream, or adds to one."""
+    store = space.store
+    if channel is not None and (channel.is_on_disk or channel.is_explicit):
+        on_disk = channel.is_on_disk
+    else:
+        on_disk = store.keeps_on_disk(name, True)
+    if not on_disk:
+        return None if space.admits(memory) else replies.OUT_OF_MEMORY
+    if store.stored_bytes < store.stored_max or space.is_admitted:
+        return None
+    store.disk_refusals += 1
+    return replies.STORED_FULL
+
+
 def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: bool = False) -> Found | ErrorReply:
     """Makes a stream of a name without a key. Unless it is apart, the channel's messages are its first entries."""
     store = space.store
-    name = name if is_shared else store.log_name(name)
-    channel = store.get(name)
-    if not space.admits(COST_MAX + len(name) + (channel.memory() if channel is not None else 0)):
-        return replies.OUT_OF_MEMORY
+    log_name, on_disk = name if is_shared else store.log_name(name), store.keeps_on_disk(name, True)
+    channel = store.get(log_name)
+    memory = COST_MAX + len(log_name) + (channel.memory() if channel is not None else 0)
+    if (refusal := lack_of_room(space, name, channel, memory)) is not None:
+        return refusal
     if channel is None:
-        channel = store.create(name, space.time_ms)
+        channel = store.create(log_name, space.time_ms, on_disk)
     store.preserve(channel)
     if channel.rule.is_retired:
         store.renew(channel)
+    if on_disk and not channel.is_on_disk:
+        channel = store.to_disk(channel)
     key = space.new_stream(channel)
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
@@ -77,6 +96,8 @@ def xsetid(space: Keyspace, command: XSetId) -> Reply:
             return replies.SETID_BELOW_TOP
         if command.entries_added is not None and channel.length > command.entries_added:
             return replies.SETID_ADDED_BELOW_LENGTH
+    if channel.stored() > RELOADED_BYTES_MAX and command.last_id < channel.last_id:
+        return replies.SETID_TOO_LARGE
     space.store.preserve(channel)
     space.touch(key)
     channel.last_ms, channel.last_seq = command.last_id

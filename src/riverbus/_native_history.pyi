@@ -1,0 +1,83 @@
+"""Types of native/src/history/. Import them from `riverbus._native`: this module does not exist at run time."""
+
+from pathlib import Path
+from typing import Any, final
+
+from riverbus._native import Channel
+from riverbus.core.state.channels.windows import Window
+from riverbus.core.state.snapshot.archive_records import Manifest
+
+class HistoryDamaged(OSError):
+    """A tree can't be read. The text names it."""
+
+class NotYet(Exception):
+    """A read would wait for the disk. `args[0]` is the `Job` that fetches what it needs next."""
+
+@final
+class Job:
+    has_run: bool
+    bytes_done: int
+    def run(self) -> None:
+        """On any thread, without the GIL. It raises nothing."""
+    def finish(self) -> Any:
+        """On the event loop, after `run`: lets the work take effect, or raises its OSError."""
+    def cancel(self) -> None: ...
+
+@final
+class Tree:
+    """It stays on its volume while anything refers to it."""
+
+    id: int
+    bytes: int
+    flushes: tuple[int, int]
+    def verify(self) -> Job: ...
+
+@final
+class Volume:
+    """New trees get ids from `first_id` on, which must be random."""
+
+    may_block: bool  # if not, a read that is not cached raises NotYet
+    blocking_reads: int
+    @staticmethod
+    def open(directory: Path, cache_bytes: int, first_id: int) -> Volume: ...
+    @staticmethod
+    def in_memory(first_id: int) -> Volume: ...
+    def reopened(self, first_id: int) -> Volume:
+        """The same trees, as a new process finds them."""
+    def ids(self) -> list[int]: ...
+    def collect(self) -> Job:
+        """Removes the trees that nothing refers to."""
+
+@final
+class Archive:
+    """Its reads raise NotYet and HistoryDamaged, and so does every read or trim of its channels."""
+
+    volume: Volume
+    manifest: Manifest
+    layers: list[Tree]  # of the catalog, the oldest first
+    segments: list[Tree]
+    cached_bytes: int
+    def __new__(cls, volume: Volume) -> Archive: ...
+    def open(self, manifest: Manifest) -> None: ...
+    def frozen(self) -> Archive:
+        """A copy that keeps the present trees."""
+    def limit_cache(self, size: int, /) -> None: ...
+    def record(self, name: bytes) -> bytes | None: ...
+    def records(self, start: int, stop: int) -> list[tuple[bytes, bytes]]:
+        """The names and records of some partitions."""
+    def expiries(self, first: bytes, count: int) -> list[bytes]:
+        """Each is a deadline, and the name of a key."""
+    def compact(self, trees: list[Tree]) -> Job:
+        """They must be adjacent layers, or adjacent segments."""
+
+@final
+class Flush:
+    def __new__(cls, archive: Archive, released: list[int]) -> Flush: ...
+    def add(self, channel: Channel, key: bytes, deadline: bytes) -> bytes:
+        """Returns the channel's record."""
+    def remove(self, name: bytes) -> None: ...
+    def job(self) -> Job: ...
+
+def catalog_partition(name: bytes) -> int: ...
+def channel_of_record(archive: Archive, name: bytes, record: bytes, rule: Window) -> tuple[Channel, bytes]:
+    """The channel, and the part of the record that has its key."""

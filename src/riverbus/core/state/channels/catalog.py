@@ -1,0 +1,231 @@
+"""The disk channels of a shard. Each has a record in the archive, and some are resident: they have objects in memory.
+
+Which ones are resident differs among replicas, and must never affect a result. A resident channel takes precedence over
+its record, and `None` stands for a name that has no disk channel. A name stays resident while it is dirty (changed
+since the last flush began), while that flush runs, and while it is pinned (its key has groups or producers).
+
+A flush is the first part of a snapshot. It captures each dirty channel before that changes again, or else in steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from itertools import islice
+from typing import TYPE_CHECKING, Protocol
+
+from riverbus._native import Archive, Channel, Flush, Job, catalog_partition, channel_of_record
+from riverbus.core.slots import PARTITIONS
+
+if TYPE_CHECKING:
+    from riverbus.core.state.channels.store import Store
+
+NAME_COST = 120  # memory of a resident name, beside its bytes
+RESIDENT_COST = 700  # memory of a resident channel's key and disk state
+_CAPTURES_PER_STEP = 256
+
+Names = dict[bytes, None]  # a set in a fixed order, so that the simulator can replay a run
+
+
+class Keys(Protocol):
+    """The part of a record that belongs to the keyspace (keys/disk_keys.py)."""
+
+    def encode(self, channel: Channel) -> tuple[bytes, bytes]: ...
+
+    def decode(self, channel: Channel, data: bytes) -> None: ...
+
+    def on_loaded(self, channel: Channel) -> None: ...
+
+    def on_evicted(self, channel: Channel) -> None: ...
+
+
+class Catalog:
+    keys: Keys
+
+    def __init__(self, store: Store, archive: Archive) -> None:
+        self._store = store
+        self.archive = archive
+        self.channels = 0  # resident or not
+        self.dirty: Names = {}
+        self.pinned: Names = {}
+        self._flush: _Flush | None = None
+        self._released: list[int] = []  # dead numbers that no flush has written yet
+        self._hand = 0  # the partition from which channels are evicted next
+
+    def _table(self, name: bytes) -> dict[bytes, Channel | None]:
+        if (resident := self._store.resident) is None:
+            resident = self._store.resident = [{} for _ in range(PARTITIONS)]
+        return resident[catalog_partition(name)]
+
+    def _put(self, name: bytes, channel: Channel | None) -> None:
+        table = self._table(name)
+        self._store.resident_bytes += _cost(name, channel) - (_cost(name, table[name]) if name in table else 0)
+        table[name] = channel
+
+    def peek(self, name: bytes) -> Channel | None:
+        """The channel, if it is resident."""
+        return self._table(name).get(name)
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    def mark(self, name: bytes) -> None:
+        """Must be called before a channel or its key changes."""
+        if self._flush is not None and name in self._flush.waiting:
+            self._capture(self._flush, name)
+        self.dirty[name] = None
+
+    def add(self, channel: Channel) -> None:
+        """Makes a disk channel of one that the store does not count as memory."""
+        store = self._store
+        self.mark(channel.name)
+        channel.set_archive(self.archive)
+        channel.wipes = store.wipes
+        self._put(channel.name, channel)
+        self.channels += 1
+        store.stored_bytes += channel.stored()
+        if channel.length:
+            store.disk_messages += channel.length
+            store.disk_bytes += channel.retained_bytes
+            store.unflushed_bytes += channel.retained_bytes
+
+    def remove(self, channel: Channel) -> None:
+        """The reverse of `add`, for an empty channel."""
+        self.mark(channel.name)
+        self._put(channel.name, None)
+        self.channels -= 1
+        self._store.stored_bytes -= channel.stored()
+        channel.set_archive(None)
+
+    # --- residency ----------------------------------------------------------------------------------------------------
+
+    def _decode(self, name: bytes, record: bytes) -> Channel:
+        channel, key = channel_of_record(self.archive, name, record, self._store.window_for(name))
+        if key:
+            self.keys.decode(channel, key)
+        return channel
+
+    def adopt(self, name: bytes, record: bytes) -> Channel:
+        self._put(name, channel := self._decode(name, record))
+        return channel
+
+    def load(self, name: bytes) -> Channel | None:
+        """Makes a name resident. Raises NotYet, HistoryDamaged."""
+        if (record := self.archive.record(name)) is None:
+            self._put(name, None)
+            return None
+        self._store.absent -= 1
+        self.keys.on_loaded(channel := self.adopt(name, record))
+        return channel
+
+    def scan(self, start: int, stop: int) -> Iterator[Channel]:
+        """The channels of some partitions. Those that are not resident are copies, which must not be changed."""
+        store = self._store
+        records = self.archive.records(start, stop) if store.absent else []
+        records = [record for record in records if record[0] not in self._table(record[0])]
+        yield from [each for table in (store.resident or [])[start:stop] for each in table.values() if each is not None]
+        for name, record in records:
+            yield self._decode(name, record)
+
+    def evict(self, bytes_max: int, steps: int) -> None:
+        """Frees what the archive has, while more than `bytes_max` is resident. Never call it within an entry."""
+        store, flushing = self._store, () if self._flush is None else self._flush.names
+        for _ in range(PARTITIONS):
+            if store.resident is None or store.resident_bytes <= bytes_max or steps <= 0:
+                return
+            self._hand = (self._hand + 1) % PARTITIONS
+            if not (table := store.resident[self._hand]):
+                continue
+            steps -= len(table)
+            kept = store.resident[self._hand] = {}
+            for name, channel in table.items():
+                if name in self.dirty or name in flushing or name in self.pinned:
+                    kept[name] = channel
+            for name, channel in table.items():
+                if name not in kept:
+                    store.resident_bytes -= _cost(name, channel)
+                    if channel is not None:
+                        store.absent += 1
+                        self.keys.on_evicted(channel)
+                elif channel is not None:
+                    store.unload(channel)
+
+    # --- flushing -----------------------------------------------------------------------------------------------------
+
+    @property
+    def unflushed_bytes(self) -> int:
+        """About the memory that the next flush would let go."""
+        store = self._store
+        return min(store.resident_bytes, store.unflushed_bytes + (NAME_COST + RESIDENT_COST) * len(self.dirty))
+
+    @property
+    def is_waiting(self) -> bool:
+        """The job of a flush is running."""
+        return self._flush is not None and self._flush.job is not None and not self._flush.job.has_run
+
+    def begin_flush(self) -> None:
+        store = self._store
+        self._released += store.take_released()
+        self._flush = _Flush(Flush(self.archive, self._released), self.dirty, self.pinned.copy(), store.unflushed_bytes)
+        self.dirty, store.unflushed_bytes = {}, 0
+
+    def _capture(self, flush: _Flush, name: bytes) -> None:
+        del flush.waiting[name]
+        if (channel := self.peek(name)) is None:
+            flush.batch.remove(name)
+            return
+        record = flush.batch.add(channel, *self.keys.encode(channel))
+        if name in flush.pinned:
+            flush.pinned_records.append((name, record))
+
+    def finish_flush(self, start: Callable[[Job], None]) -> Generator[bytes, None, list[tuple[bytes, bytes]]]:
+        """Yields b"" after each step. Returns the records of the pinned channels. Raises OSError."""
+        flush = self._flush
+        assert flush is not None
+        names = iter(list(flush.waiting))
+        while some := list(islice(names, _CAPTURES_PER_STEP)):
+            for name in some:
+                if name in flush.waiting:
+                    self._capture(flush, name)
+            yield b""
+        if flush.names or flush.pinned:
+            flush.job = flush.batch.job()
+            start(flush.job)
+            while not flush.job.has_run:
+                yield b""
+            flush.job.finish()
+        self._flush, self._released = None, []
+        return flush.pinned_records
+
+    def abort_flush(self) -> None:
+        """The next flush has to write all that this one had."""
+        flush, self._flush = self._flush, None
+        if flush is not None:
+            self.dirty |= flush.names
+            self._store.unflushed_bytes += flush.bytes
+            if flush.job is not None:
+                flush.job.cancel()
+
+    def invariants(self, channels: list[Channel]) -> None:
+        store = self._store
+        resident = {name: channel for table in store.resident or () for name, channel in table.items()}
+        assert len(channels) == self.channels == store.absent + sum(each is not None for each in resident.values())
+        assert sum(channel.stored() for channel in channels) == store.stored_bytes
+        assert sum(channel.length for channel in channels) == store.disk_messages
+        assert sum(channel.retained_bytes for channel in channels) == store.disk_bytes
+        assert sum(map(_cost, resident, resident.values())) == store.resident_bytes
+        assert self.dirty.keys() | self.pinned.keys() <= resident.keys()
+        assert all(channel.name in self.dirty for channel in channels if channel.epoch == store.epoch)
+
+
+class _Flush:
+    def __init__(self, batch: Flush, names: Names, pinned: Names, size: int) -> None:
+        self.batch = batch
+        self.names = names
+        self.pinned = pinned
+        self.bytes = size
+        self.waiting = names | pinned  # not captured yet
+        self.pinned_records: list[tuple[bytes, bytes]] = []
+        self.job: Job | None = None
+
+
+def _cost(name: bytes, channel: Channel | None) -> int:
+    return NAME_COST + (len(name) if channel is None else RESIDENT_COST + channel.resident_memory())

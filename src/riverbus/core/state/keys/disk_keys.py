@@ -1,0 +1,115 @@
+"""The keys that are stored in the catalog, with their channels: those of disk streams without groups and producers.
+
+They are in no partition of the keyspace, and count as no memory. The resident ones have places in the heap of expiries.
+The others are loaded when they are due, by an index in the catalog, so keys expire in the same order on every replica.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import NamedTuple
+
+import msgspec
+
+from riverbus.commands import APART_PREFIX
+from riverbus.core.rules import UNLIMITED
+from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.store import Store
+from riverbus.core.state.idempotency.producers import Producers
+from riverbus.core.state.keys.expiries import Expiries, Find
+from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, StreamKey
+from riverbus.messages import MessageId
+
+_DEADLINE = Struct(">QQ")  # how often FLUSHALL had run, and when the key expires
+_NEVER = (UNLIMITED, b"")
+_ROWS_PER_READ = 256
+
+
+class _Record(NamedTuple):
+    version: int
+    flushes: int
+    idmp: tuple[int, int, int, int]
+    expire_ms: int
+    max_deleted: MessageId
+    node_base: int
+    floor: MessageId
+    is_channel: bool | None
+    revision: int
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(_Record).decode
+
+
+class DiskKeys:
+    def __init__(self, store: Store, expiries: Expiries, find_resident: Find) -> None:
+        self._store = store
+        self._expiries = expiries
+        self._find_resident = find_resident
+        self.absent_expiring = 0  # keys that expire, and are not resident
+        self.next_due = _NEVER  # no such key has an earlier (time, name)
+
+    def of(self, channel: Channel | None) -> StreamKey | None:
+        key = None if channel is None else channel.stream
+        return key if key is not None and key.is_cataloged and key.flushes == self._store.flushes else None
+
+    def find(self, name: bytes) -> StreamKey | None:
+        store = self._store
+        key = self.of(store.get(name))
+        return self.of(store.get(APART_PREFIX + name)) if key is None and store.may_have_apart else key
+
+    def peek(self, name: bytes) -> StreamKey | None:
+        peek = self._store.catalog.peek
+        return self.of(peek(name)) or self.of(peek(APART_PREFIX + name))
+
+    # --- for the catalog ----------------------------------------------------------------------------------------------
+
+    def encode(self, channel: Channel) -> tuple[bytes, bytes]:
+        """The key's part of the record, and its deadline."""
+        if (key := channel.stream) is None or not key.is_cataloged:
+            return b"", b""
+        producers = key.producers
+        idmp = producers.duration_s, producers.size, producers.added, producers.duplicates
+        rest = key.max_deleted, key.node_base, key.floor, key.is_channel, key.revision
+        deadline = b"" if key.expire_ms == NO_EXPIRY else _DEADLINE.pack(key.flushes, key.expire_ms)
+        return _encode((key.version, key.flushes, idmp, key.expire_ms, *rest)), deadline
+
+    def decode(self, channel: Channel, data: bytes) -> None:
+        version, flushes, idmp, expire_ms, *rest = _decode(data)
+        name = channel.name.removeprefix(APART_PREFIX)
+        memory = KEY_COST + STREAM_COST + len(name)
+        key = StreamKey(name, channel.epoch, version, flushes, {}, Producers(*idmp), memory, expire_ms, expire_ms)
+        key.max_deleted, key.node_base, key.floor, key.is_channel, key.revision = rest  # type: ignore[assignment]
+        key.log_name, key.is_on_disk, key.is_cataloged, channel.stream = channel.name, True, True, key
+
+    def on_loaded(self, channel: Channel) -> None:
+        if (key := self.of(channel)) is not None and key.expire_ms != NO_EXPIRY:
+            self.absent_expiring -= 1
+            self._expiries.enter(key)
+
+    def on_evicted(self, channel: Channel) -> None:
+        if (key := self.of(channel)) is not None and key.expire_ms != NO_EXPIRY:
+            self.absent_expiring += 1
+            self.next_due = min(self.next_due, (key.expire_ms, key.name))
+            self._expiries.leave(self._find_resident)
+
+    # --- expiry -------------------------------------------------------------------------------------------------------
+
+    def reset(self, absent_expiring: int) -> None:
+        self.absent_expiring = absent_expiring
+        self.next_due = (0, b"") if absent_expiring else _NEVER
+
+    def load_due(self, time_ms: int, count: int) -> None:
+        """Makes sure that the first `count` keys that have expired are resident. It may be repeated after NotYet."""
+        store = self._store
+        while self.absent_expiring:
+            first = _DEADLINE.pack(store.flushes, self.next_due[0]) + self.next_due[1]
+            rows = store.catalog.archive.expiries(first, _ROWS_PER_READ)
+            assert rows, "every key that expires is in the index"
+            for row in rows:
+                due_ms, name = self.next_due = _DEADLINE.unpack_from(row)[1], row[_DEADLINE.size :]
+                if due_ms > time_ms or not count:
+                    return
+                count -= (key := self.find(name)) is not None and key.expire_ms == due_ms
+                self.next_due = due_ms, name + b"\0"
+        self.next_due = _NEVER

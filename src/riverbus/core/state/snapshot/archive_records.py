@@ -1,0 +1,85 @@
+"""The records of a snapshot that describe history on disk: ARCHIVE, PINNED*. A shard without a disk budget has none.
+
+ARCHIVE names the trees, and has the totals of the channels in them. PINNED is the catalog's record of a stream whose
+key is in the snapshot. So a snapshot is read without a look into any tree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
+from riverbus.core.state.keys.keyspace import Keyspace
+
+ARCHIVE, PINNED = 8, 9
+
+Trees = list[tuple[int, tuple[int, int]]]
+Manifest = tuple[int, int, Trees, Trees]
+
+
+class Totals(NamedTuple):
+    stored_max: int
+    stored_bytes: int
+    channels: int
+    messages: int
+    bytes: int
+    hidden: int
+    keys: int  # those in the catalog
+    expiring: int  # of all keys, like `others`
+    others: dict[int, tuple[int, int]]
+    flushes: int
+    wipes: int
+    may_have_apart: bool
+    past_cuts: tuple[PastCut, ...]
+
+    @classmethod
+    def of(cls, space: Keyspace) -> Totals:
+        store = space.store
+        channels = store.catalog.channels, store.disk_messages, store.disk_bytes, store.hidden
+        keys = space.cataloged, space.expiring_count, dict(sorted(space.others.items()))
+        rules = store.flushes, store.wipes, store.may_have_apart, store.past_cuts.changes
+        return cls(store.stored_max, store.stored_bytes, *channels, *keys, *rules)
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_archive = msgspec.msgpack.Decoder(tuple[Manifest, Totals]).decode
+_decode_pinned = msgspec.msgpack.Decoder(tuple[bytes, bytes]).decode
+
+
+def archive_records(
+    manifest: Manifest, totals: Totals, pinned: list[tuple[bytes, bytes]]
+) -> Iterator[tuple[int, bytes]]:
+    yield ARCHIVE, _encode((manifest, totals))
+    while pinned:
+        yield PINNED, _encode(pinned.pop())
+
+
+class ArchiveRestore:
+    """Raises ValueError."""
+
+    def __init__(self, space: Keyspace, payload: bytes) -> None:
+        self._space = space
+        self.manifest, self._totals = _decode_archive(payload)
+        store, totals = space.store, self._totals
+        store.stored_max, store.stored_bytes, store.hidden = totals.stored_max, totals.stored_bytes, totals.hidden
+        store.channels = store.catalog.channels = totals.channels
+        store.messages = store.disk_messages = totals.messages
+        store.bytes = store.disk_bytes = totals.bytes
+        space.count = space.cataloged = totals.keys
+        store.flushes, store.wipes, store.past_cuts = totals.flushes, totals.wipes, PastCuts(totals.past_cuts)
+        store.may_have_apart |= totals.may_have_apart
+
+    def take_pinned(self, payload: bytes) -> Channel:
+        return self._space.store.catalog.adopt(*_decode_pinned(payload))
+
+    def finish(self) -> None:
+        """Opens the trees. Raises HistoryDamaged."""
+        space, catalog = self._space, self._space.store.catalog
+        catalog.archive.open(self.manifest)
+        space.store.absent = catalog.channels - len(catalog.pinned)
+        space.others = self._totals.others
+        space.disk_keys.reset(self._totals.expiring - space.expiring_count)
