@@ -26,6 +26,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<archive::Archive>()?;
     module.add_class::<flush::Flush>()?;
     module.add_class::<job::Job>()?;
+    module.add_class::<memory::SimTrees>()?;
     module.add_class::<volume::Tree>()?;
     module.add_class::<volume::Volume>()?;
     module.add("HistoryDamaged", module.py().get_type::<HistoryDamaged>())?;

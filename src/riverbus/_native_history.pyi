@@ -71,6 +71,22 @@ class Archive:
         """They must be adjacent layers, or adjacent segments."""
 
 @final
+class SimTrees:
+    """The trees on a simulated disk."""
+
+    def volume(self, first_id: int) -> Volume:
+        """As a new process finds them."""
+    def ids(self) -> list[int]: ...
+    def fail_writes(self, errno: int | None, after: int) -> None:
+        """So many more trees can be written. None ends the failure."""
+    def rot(self, tree: int, seed: int) -> None:
+        """Damages a tree from some row on."""
+    def inspect(self, is_on: bool) -> None:
+        """Meanwhile reads pass by the cache, are not counted, and meet no damage."""
+    def contents(self) -> bytes:
+        """The values of all rows."""
+
+@final
 class Flush:
     def __new__(cls, archive: Archive, released: list[int]) -> Flush: ...
     def add(self, channel: Channel, key: bytes, deadline: bytes) -> bytes:

@@ -41,6 +41,10 @@ pub trait Medium: Send + Sync {
     fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>>;
     fn ids(&self) -> PyResult<Vec<u64>>;
     fn remove(&self, id: u64) -> PyResult<()>;
+    /// The simulator's checkers are reading, which must leave no trace.
+    fn is_inspected(&self) -> bool {
+        false
+    }
 }
 
 /// Empty while its tree is being written or removed.
@@ -77,7 +81,7 @@ impl Tree {
 }
 
 pub struct Shared {
-    medium: Arc<dyn Medium>,
+    pub medium: Arc<dyn Medium>,
     claims: Mutex<HashMap<u64, Weak<Claim>>>,
     next_id: AtomicU64,
     pub may_block: AtomicBool,
@@ -89,7 +93,7 @@ pub struct Shared {
 pub struct Volume(pub Arc<Shared>);
 
 impl Volume {
-    fn on(medium: Arc<dyn Medium>, first_id: u64) -> Volume {
+    pub fn on(medium: Arc<dyn Medium>, first_id: u64) -> Volume {
         let (claims, next_id) = (Mutex::default(), first_id.into());
         Volume(Arc::new(Shared { medium, claims, next_id, may_block: true.into(), blocking_reads: 0.into() }))
     }
