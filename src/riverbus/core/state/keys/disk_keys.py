@@ -70,7 +70,7 @@ class DiskKeys:
             return b"", b""
         producers = key.producers
         idmp = producers.duration_s, producers.size, producers.added, producers.duplicates
-        rest = key.max_deleted, key.node_base, key.floor, key.is_channel, key.revision
+        rest = key.max_deleted, key.node_base, key.floor, key.is_channel, max(key.revision, key.version)
         deadline = b"" if key.expire_ms == NO_EXPIRY else _DEADLINE.pack(key.flushes, key.expire_ms)
         return _encode((key.version, key.flushes, idmp, key.expire_ms, *rest)), deadline
 
