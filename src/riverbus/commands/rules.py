@@ -13,6 +13,7 @@ from riverbus.commands.facts import ON_DISK, STREAMS_APART, Order, command
 
 DURABILITIES = get_args(Durability)
 STREAM_MODES = ("shared", "apart")
+STORAGE_CLASSES = ("memory", "disk")
 
 
 @command("bus.rule|get", Order.READ)
@@ -50,6 +51,15 @@ class RuleSetStreams(NamedTuple):
     streams: Annotated[str, STREAM_MODES]
 
 
+@command("bus.rule|set", Order.WRITE, log=209, level=ON_DISK, frees_space=True)
+class RuleSetStorage(NamedTuple):
+    """BUS.RULE SET with STORAGE. `streams` is empty if that option was not given."""
+
+    rule: RuleSet
+    streams: Annotated[str, ("", *STREAM_MODES)]
+    storage: Annotated[str, STORAGE_CLASSES]
+
+
 @command("bus.rule|del", Order.WRITE, log=91, frees_space=True)
 class RuleDel(NamedTuple):
     """BUS.RULE DEL, on shard 0. Reply: 1, or 0 if there was no rule with this pattern."""
@@ -77,6 +87,8 @@ class StoredShare(NamedTuple):
     """How much a shard may keep on disk from now on, in bytes. Before the first one, all history is in memory."""
 
     size: Count
+    budget: Count = 0  # of all shards together; 0: the same as `size`
+    is_first: bool = False  # it has no effect if the shard has a share: a new leader may not have applied that yet
 
 
 @command("", log=208, level=ON_DISK, frees_space=True)

@@ -17,6 +17,7 @@ class Storage:
     def __init__(self, volume: Volume | None = None, stored_bytes: int = 0) -> None:
         self.volume = volume or Volume.in_memory(0)
         self.stored_bytes = stored_bytes  # what this node can keep on disk
+        self.stored_setting = 0  # its `limits.stored`
         self.cache_bytes = limits.CACHE_BYTES_DEFAULT
 
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:

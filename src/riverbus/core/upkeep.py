@@ -125,7 +125,10 @@ class Upkeep:
             self._maybe_raise_level(shard)
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
-            if (stored := self._settings.storage.stored_bytes) and self._settings.members.roster.level >= ON_DISK:
+            storage = self._settings.storage
+            if (
+                stored := storage.stored_setting or storage.stored_bytes
+            ) and self._settings.members.roster.level >= ON_DISK:
                 self._write(shard, StoredShare(stored // len(self._shards)))
 
     def _look_who_led(self, shard: Shard) -> None:

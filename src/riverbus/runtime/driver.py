@@ -30,7 +30,7 @@ from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import Sleep, capacity_of, client_memory_of
+from riverbus.runtime.config.machine import Sleep, cache_of, capacity_of, client_memory_of
 from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.log import open_log
@@ -91,7 +91,8 @@ class Driver:
         snapshots = self._snapshot_store = SnapshotStore(self.loop, data, limits.SNAPSHOT_BYTES_PER_S)
         snapshots.on_written = self._on_snapshot_written
         self._opened.callback(snapshots.close)
-        self.storage = DiskStorage(data, self.take)
+        self.storage = DiskStorage(data, self.take, cache_of(self.config))
+        self.storage.stored_setting = self.config.limits.stored
         self._opened.callback(self.storage.close)
         return identity, log, snapshots
 

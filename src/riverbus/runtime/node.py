@@ -329,6 +329,7 @@ class Node(Driver):
         reloaded = Reloaded(changed(self.config, config), changed(config, new))
         self.config = config
         self.turn.enter()
+        self.storage.stored_setting = config.limits.stored
         self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret), capacity_of(config))
         self.engine.registry.users.is_stale = True
         self._configure_clients(self.engine, self.clients)

@@ -58,11 +58,18 @@ def test_the_memory_is_the_lower_of_the_machine_and_the_group(monkeypatch):
     assert found[0] == found[1] > found[2] == MIB
 
 
-@pytest.mark.parametrize(("memory", "retained"), [(256 * MIB, 16 * MIB), (512 * MIB, 96 * MIB), (64 * GIB, 4 * GIB)])
+@pytest.mark.parametrize(("memory", "retained"), [(256 * MIB, 16 * MIB), (512 * MIB, 80 * MIB), (64 * GIB, 4 * GIB)])
 def test_the_default_budget_fits_the_memory(monkeypatch, memory, retained):
     monkeypatch.setattr(machine, "memory_bytes", lambda: memory)
     assert machine.capacity_of(Config()) == (retained, True)
     assert machine.memory_warnings(Config()) == {}
+
+
+@pytest.mark.parametrize(("memory", "cache"), [(512 * MIB, 32 * MIB), (64 * GIB, 256 * MIB)])
+def test_the_default_cache_fits_the_memory(monkeypatch, memory, cache):
+    monkeypatch.setattr(machine, "memory_bytes", lambda: memory)
+    assert machine.cache_of(Config()) == cache
+    assert machine.cache_of(Config(file={"limits": {"cache": "1MiB"}})) == MIB
 
 
 @pytest.mark.parametrize(
@@ -71,6 +78,7 @@ def test_the_default_budget_fits_the_memory(monkeypatch, memory, retained):
         ({"limits": {"retained": "4GiB"}}, "limits.retained (4GiB)"),
         ({"limits": {"retained": "400MiB"}}, "limits.retained (400MiB)"),
         ({"limits": {"client_memory": "1GiB"}}, "limits.client_memory (1GiB)"),
+        ({"limits": {"cache": "512MiB"}}, "limits.cache (512MiB)"),
         ({"journal": {"size": "512MiB"}}, "journal.size (512MiB)"),
     ],
 )

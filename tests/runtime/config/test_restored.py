@@ -13,9 +13,9 @@ from riverbus.runtime.config.restored import completed, guards_of
 from riverbus.runtime.disk.legacy import LEGACY_NAME, Legacy, write_legacy
 from tests.kit.processes import node, riverbus
 
-NARROW = {"match": "a.b", "history": {"count": 90_000}, "streams": "shared"}
+NARROW = {"match": "a.b", "history": {"count": 90_000}, "streams": "shared", "storage": "memory"}
 WIDE = {"match": "a.*", "history": {"age": "30d"}}
-OLD = {"history": {"count": 20_000, "age": "7d", "streams": "apart"}, "channel": [NARROW, WIDE]}
+OLD = {"history": {"count": 20_000, "age": "7d", "streams": "apart", "storage": "disk"}, "channel": [NARROW, WIDE]}
 GUARDED = {
     "user": [{"password": "pw"}],
     "tls": {"ca": "ca.pem"},

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet, RuleSetStreams
+from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet, RuleSetStorage, RuleSetStreams
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.queries import LatestRules
 from riverbus.core.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-def change(session: Session, command: RuleSet | RuleSetStreams | RuleDel) -> Reply:
+def change(session: Session, command: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel) -> Reply:
     def plan() -> Plan:
         results = yield {RULES_SHARD: command}
         others = [shard for shard in session.backend.view.shards if shard != RULES_SHARD]
@@ -66,4 +66,5 @@ def _shown(rule: ChannelRule, source: str) -> Reply:
         b"payload": rule.payload,
         b"source": source.encode(),
         **({b"streams": rule.streams.encode()} if rule.streams else {}),
+        **({b"storage": rule.storage.encode()} if rule.storage else {}),
     }

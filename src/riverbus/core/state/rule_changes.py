@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from riverbus.commands import MemoryShare, RuleDel, RulesCopy, RuleSet, RuleSetStreams
+from riverbus.commands import MemoryShare, RuleDel, RulesCopy, RuleSet, RuleSetStorage, RuleSetStreams
 from riverbus.core.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import RULES_MAX
@@ -16,11 +16,13 @@ from riverbus.messages import OK, ErrorReply, Reply
 _FULL = ErrorReply(f"ERR there are {RULES_MAX} rules already: delete some with BUS.RULE DEL")
 
 
-def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams) -> Reply:
+def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams | RuleSetStorage) -> Reply:
     """Replaces the rule with the same pattern in its place. A new rule comes after the other commanded ones."""
     rules = space.store.latest_rules
-    streams: str | msgspec.UnsetType = msgspec.UNSET
-    if isinstance(command, RuleSetStreams):
+    streams = storage = ""
+    if isinstance(command, RuleSetStorage):
+        command, streams, storage = command
+    elif isinstance(command, RuleSetStreams):
         command, streams = command
     given = {
         "count": command.messages,
@@ -33,7 +35,13 @@ def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams) -> Reply:
     try:
         match = command.pattern.decode()
         kept = {"count": rules.default.count, "age_ms": rules.default.age_ms, "bytes": rules.default.bytes}
-        rule = ChannelRule(match=match, durability=command.durability, streams=streams, **{**kept, **changes})
+        rule = ChannelRule(
+            match=match,
+            durability=command.durability,
+            streams=streams or msgspec.UNSET,
+            storage=storage or msgspec.UNSET,
+            **{**kept, **changes},
+        )
     except ValueError as error:
         return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
     known = [each.match for each in rules.commanded]

@@ -14,7 +14,10 @@ from riverbus.messages import OK, Reply
 
 
 def stored_share(space: Keyspace, command: StoredShare) -> Reply:
-    space.store.stored_max = max(1, command.size)
+    store = space.store
+    if not (command.is_first and store.stored_max):
+        store.stored_max = max(1, command.size)
+        store.stored_budget = command.budget or store.stored_max
     return OK
 
 

@@ -32,6 +32,7 @@ def rules_of(config: Config, shards: int) -> Rules:
             window_ms=channel.window,
             payload=channel.payload,
             streams=channel.streams or UNSET,
+            storage=channel.storage or UNSET,
         )
         for channel in config.channel
     )
@@ -51,6 +52,7 @@ def rules_of(config: Config, shards: int) -> Rules:
             age_ms=default.age,
             bytes=default.bytes,
             streams=APART if default.streams == APART else UNSET,
+            storage=default.storage or UNSET,
         ),
         shard_bytes_max=max(1, _budget_of(config) // shards),
     )
@@ -60,8 +62,13 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     """Settings that should be equal on all nodes, by name. `secret` is the cluster's."""
     secret = forms_of(secret)[0]
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
+    # An older release does not state these three, and has the same configuration as long as they are not set.
     if config.history.streams != APART:
-        del stated["history.streams"]  # an older release, which does not state it, has the same configuration
+        del stated["history.streams"]
+    if config.history.storage is None:
+        del stated["history.storage"]
+    if config.limits.stored:
+        stated["limits.stored"] = format_bytes(config.limits.stored)
     stated["limits.retained"] = format_bytes(_budget_of(config))
     for number, channel in enumerate(config.channel, 1):
         rest = channel.model_dump_json(exclude={"match"}, exclude_defaults=True)

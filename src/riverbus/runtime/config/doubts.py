@@ -28,6 +28,8 @@ def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]
 def _small_sizes(config: Config) -> Iterator[str]:
     sizes = [
         ("limits.retained", config.limits.retained, _NODE_BYTES_MIN),
+        ("limits.stored", config.limits.stored, _NODE_BYTES_MIN),
+        ("limits.cache", config.limits.cache, _NODE_BYTES_MIN),
         ("limits.client_memory", config.limits.client_memory, _NODE_BYTES_MIN),
         ("limits.disk_reserve", config.limits.disk_reserve, _NODE_BYTES_MIN),
         ("limits.snapshot_log", config.limits.snapshot_log, _NODE_BYTES_MIN),

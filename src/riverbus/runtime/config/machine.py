@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 _PROCESS_BYTES = 128 * MIB  # the interpreter with its modules, and the log's cache
 _COPIES = 2  # a snapshot holds on to what is dropped while it is written, and a received one is loaded beside the state
 _RETAINED_PART_MIN = 16  # even the smallest machine gives this part of its memory to data
+_CACHE_PART = 16  # the default cache takes at most this part of the memory
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 
 
@@ -27,10 +28,15 @@ def client_memory_of(config: Config) -> int:
     return max(limits.HOLDINGS_BYTES_MIN, min(limits.HOLDINGS_BYTES_DEFAULT, memory_bytes() // 4))
 
 
+def cache_of(config: Config) -> int:
+    """limits.cache. If that is 0, a part of the memory, but at most CACHE_BYTES_DEFAULT."""
+    return config.limits.cache or min(limits.CACHE_BYTES_DEFAULT, memory_bytes() // _CACHE_PART)
+
+
 def capacity_of(config: Config) -> Capacity:
     """How much this node can retain beside its other budgets."""
     memory = memory_bytes()
-    left = memory - _PROCESS_BYTES - config.journal.size - client_memory_of(config)
+    left = memory - _PROCESS_BYTES - config.journal.size - client_memory_of(config) - cache_of(config)
     fitting = max(left // _COPIES // MIB * MIB, memory // _RETAINED_PART_MIN)
     return Capacity(min(fitting, limits.NODE_RETAINED_BYTES_DEFAULT), not config.limits.retained)
 
@@ -43,12 +49,13 @@ def retained_of(config: Config) -> int:
 def memory_warnings(config: Config) -> dict[str, str]:
     """A warning, by subject, if the settings need more memory than there is."""
     memory, retained = memory_bytes(), retained_of(config)
-    needed = _PROCESS_BYTES + _COPIES * retained + config.limits.client_memory + config.journal.size
+    needed = _PROCESS_BYTES + _COPIES * retained + config.limits.client_memory + config.journal.size + cache_of(config)
     if needed <= memory:
         return {}
     sizes = {
         "limits.retained": retained,
         "limits.client_memory": config.limits.client_memory,
+        "limits.cache": config.limits.cache,
         "journal.size": config.journal.size,
     }
     named = " or ".join(f"{name} ({format_bytes(size)})" for name, size in sizes.items() if size)

@@ -79,12 +79,15 @@ def _limits_of(rule: ChannelRule) -> dict[str, int]:
     return {"count": rule.count, "age": rule.age_ms, "bytes": rule.bytes}
 
 
+def _choices_of(rule: ChannelRule | Channel) -> dict[str, str]:
+    return {key: word for key, word in (("streams", rule.streams), ("storage", rule.storage)) if word}
+
+
 def _with_history(config: Config, legacy: Legacy) -> Config:
     history = config.history
     omitted = {key: old for key, old in _limits_of(legacy.history).items() if key not in history.model_fields_set}
     more: dict[str, int | str] = {key: old for key, old in omitted.items() if old > getattr(history, key)}
-    if legacy.history.streams and "streams" not in history.model_fields_set:
-        more["streams"] = legacy.history.streams
+    more |= {key: old for key, old in _choices_of(legacy.history).items() if key not in history.model_fields_set}
     return config.model_copy(update={"history": history.model_copy(update=more)})
 
 
@@ -101,9 +104,9 @@ def _with_channels(config: Config, legacy: Legacy) -> Config:
             index = matches.index(rule.match)
             history = channels[index].history
             history = history.model_copy(update=more | history.model_dump(exclude_none=True))
-            kept = {"history": history, "streams": channels[index].streams or rule.streams or None}
+            kept = {"history": history, **_choices_of(rule), **_choices_of(channels[index])}
             channels[index], at = channels[index].model_copy(update=kept), min(at, index)
-        elif rule.match not in of_apps and (more or rule.streams or at < len(channels)):
+        elif rule.match not in of_apps and (more or _choices_of(rule) or at < len(channels)):
             history = ChannelHistory().model_copy(update=more)
-            channels.insert(at, Channel(match=rule.match, history=history, streams=rule.streams or None))
+            channels.insert(at, Channel(match=rule.match, history=history).model_copy(update=_choices_of(rule)))
     return config.model_copy(update={"channel": tuple(channels)})

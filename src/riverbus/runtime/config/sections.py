@@ -13,7 +13,7 @@ from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_val
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
-from riverbus.core.rules import APART, DURABILITIES, QUORUM, SHARED
+from riverbus.core.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.units import (
     Address,
@@ -170,22 +170,28 @@ class Peer(Section):
     tls: Tls = Tls()
 
 
-def _streams(value: Any) -> Any:
-    value = parse_choice(value)
-    if value not in (SHARED, APART):
-        raise ValueError(f"choose {SHARED} or {APART}")
-    return value
+def _one_of(*words: str) -> BeforeValidator:
+    def parse(value: Any) -> Any:
+        if (word := parse_choice(value)) not in words:
+            raise ValueError(f"choose {', '.join(words[:-1])} or {words[-1]}")
+        return word
+
+    return BeforeValidator(parse)
 
 
-Streams = Annotated[str, BeforeValidator(_streams)]
+Streams = Annotated[str, _one_of(SHARED, APART)]
+StorageClass = Annotated[str, _one_of(MEMORY, DISK)]
 
 
 class History(Section):
     count: Count = Field(default=limits.HISTORY_COUNT_DEFAULT, description="how many messages a channel keeps")
     age: Milliseconds = Field(default=limits.HISTORY_AGE_MS_DEFAULT, description="how long a channel keeps a message")
-    bytes: Bytes = Field(default=limits.HISTORY_BYTES_DEFAULT, description="memory for the messages of a channel")
+    bytes: Bytes = Field(default=limits.HISTORY_BYTES_DEFAULT, description="space for the messages of a channel")
     streams: Streams = Field(
         default=SHARED, description="a stream and a channel of one name: shared (one log), or apart as in Redis"
+    )
+    storage: StorageClass | None = Field(
+        default=None, description="memory or disk; default: streams are on disk, and other channels in memory"
     )
 
 
@@ -197,20 +203,14 @@ class ChannelHistory(Section):
     bytes: Bytes | None = None
 
 
-def _durability(value: Any) -> Any:
-    value = parse_choice(value)
-    if value not in DURABILITIES:
-        raise ValueError(f"choose {', '.join(DURABILITIES[:-1])} or {DURABILITIES[-1]}")
-    return value
-
-
 class Channel(Section):
     """A channel rule. Rules that were set by BUS.RULE come first."""
 
     match: str = Field(min_length=1)
     history: ChannelHistory = ChannelHistory()
-    durability: Annotated[str, BeforeValidator(_durability)] = QUORUM
+    durability: Annotated[str, _one_of(*DURABILITIES)] = QUORUM
     streams: Streams | None = None
+    storage: StorageClass | None = None
     window: Annotated[
         int,
         BeforeValidator(parse_duration),
@@ -223,8 +223,12 @@ class Channel(Section):
 
 class Limits(Section):
     retained: Bytes = Field(
-        default=0, description="memory for history, keys and streams; 0: what fits the smallest voter, at most 4GiB"
+        default=0,
+        description="memory for keys, and for history that is not on disk; 0: what fits the smallest voter, at most "
+        "4GiB",
     )
+    stored: Bytes = Field(default=0, description="space for history on disk; 0: half of the smallest voter's disk")
+    cache: Bytes = Field(default=0, description="memory for history on disk; 0: 256MiB, less on a small machine")
     client_memory: Bytes = Field(
         default=0,
         description="memory for clients' unfinished commands and unread output; 0: 1GiB, less on a small machine",

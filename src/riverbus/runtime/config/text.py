@@ -25,6 +25,7 @@ _TAIL = """\
 # history = { count = 1000000, age = "1h", bytes = "1GiB" }
 # payload = "64KiB"      # the largest message
 # window = "10m"         # how long the keys of publishes are remembered
+# storage = "disk"       # or "memory"; the default is that of [history]
 # streams = "apart"      # a stream of such a name has a log of its own; the default is that of [history]
 # [[channel]]
 # match = "cursors.*"

@@ -22,10 +22,11 @@ def open_volume(data: Path, cache_bytes: int = limits.CACHE_BYTES_DEFAULT) -> Vo
 
 
 class DiskStorage(Storage):
-    def __init__(self, data: Path, take: Callable[[Callable[[], None]], object]) -> None:
+    def __init__(self, data: Path, take: Callable[[Callable[[], None]], object], cache_bytes: int) -> None:
         """`take` calls a function within a turn."""
         make_directory(data / FOLDER)
-        super().__init__(open_volume(data), shutil.disk_usage(data).total // 2)
+        super().__init__(open_volume(data, cache_bytes), shutil.disk_usage(data).total // 2)
+        self.cache_bytes = cache_bytes
         self._take = take
         self._threads: dict[Lane, FileThread] = {}
         self._jobs: set[Job] = set()

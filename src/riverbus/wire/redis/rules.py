@@ -10,12 +10,14 @@ from typing import NamedTuple
 
 from riverbus.commands import (
     DURABILITIES,
+    STORAGE_CLASSES,
     STREAM_MODES,
     BusRuleGet,
     BusRuleList,
     Command,
     RuleDel,
     RuleSet,
+    RuleSetStorage,
     RuleSetStreams,
 )
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
@@ -44,7 +46,7 @@ _SIZES = _Units("b kib mib gib kb mb gb", lambda text: parse_bytes(text.upper())
 
 
 def parse_set(args: list[bytes]) -> Command:
-    """BUS.RULE SET pattern [COUNT n] [AGE t] [BYTES n] [DURABILITY d] [WINDOW t] [PAYLOAD n] [STREAMS s]"""
+    """BUS.RULE SET pattern [COUNT n] [AGE t] [BYTES n] [DURABILITY d] [WINDOW t] [PAYLOAD n] [STREAMS s] [STORAGE s]"""
     given = dict(options_of(args[3:], _OPTIONS))
     if len(args) != 3 + 2 * len(given):  # an option is repeated
         raise CommandError(SYNTAX_ERROR)
@@ -57,10 +59,13 @@ def parse_set(args: list[bytes]) -> Command:
         window_ms=_amount(given, b"WINDOW", _TIMES, PUBLISH_WINDOW_MS_MIN, PUBLISH_WINDOW_MS_MAX),
         payload=_amount(given, b"PAYLOAD", _SIZES, 0, MESSAGE_BYTES_MAX),
     )
-    return RuleSetStreams(rule, _choice("streams", given[b"STREAMS"], STREAM_MODES)) if b"STREAMS" in given else rule
+    streams = _choice("streams", given[b"STREAMS"], STREAM_MODES) if b"STREAMS" in given else ""
+    if b"STORAGE" in given:
+        return RuleSetStorage(rule, streams, _choice("storage", given[b"STORAGE"], STORAGE_CLASSES))
+    return RuleSetStreams(rule, streams) if streams else rule
 
 
-_OPTIONS = (b"COUNT", b"AGE", b"BYTES", b"DURABILITY", b"WINDOW", b"PAYLOAD", b"STREAMS")
+_OPTIONS = (b"COUNT", b"AGE", b"BYTES", b"DURABILITY", b"WINDOW", b"PAYLOAD", b"STREAMS", b"STORAGE")
 
 
 def parse_del(args: list[bytes]) -> Command:
@@ -116,7 +121,7 @@ RULES = container(_bus("bus.rule", -2, "", NO_CONTAINER, "0.1.0", "", "What hold
     _bus("bus.rule|set", -3, "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
          "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
          "<pattern> [COUNT <n>] [AGE <time>] [BYTES <size>] [DURABILITY quorum|memory|none] [WINDOW <time>] "
-         "[PAYLOAD <size>] [STREAMS shared|apart]"),
+         "[PAYLOAD <size>] [STREAMS shared|apart] [STORAGE memory|disk]"),
     _bus("bus.rule|del", 3, "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
          "Delete the rule that was set for exactly this pattern.", "<pattern>"),
     _bus("bus.rule|get", 3, "admin noscript", parse_get, "0.1.0", "O(N) over the rules",

@@ -64,6 +64,7 @@ class Store(ChannelStore):
         self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
         self.past_cuts = PastCuts()
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
+        self.stored_budget = 0  # what all shards together may keep on disk; `stored_max` is this one's share
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.partitions: list[dict[bytes, Channel]] = [{} for _ in range(PARTITIONS)]
         self.ranking = Ranking(self.partitions)
