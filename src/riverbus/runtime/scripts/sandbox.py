@@ -25,7 +25,7 @@ from msgspec import msgpack
 from riverbus.runtime.scripts.statements import wrap_statements
 
 SIZE = Struct(">I")  # before each frame, which is a msgpack array of messages
-FLUSH_S = 0.01  # a request waits so long at most for slow scripts after it
+FLUSH_S = 0.0005  # requests go out after so long, and the node serves them while further scripts run
 TIMER_SLACK_S = 0.01  # the timer may be so late, and then need not be set for each step
 ENDS = {b"d", b"x"}  # the last request of a script
 BITS = 32  # the size of a number in the library `bit`
