@@ -105,7 +105,7 @@ class Engine:
         self.members = settings.members
         self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
         self.query, self.view = self.local.query, self.local.view
-        self.registry = Registry(self, HANDLERS, self.local)
+        self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
         self.registry.topics.add("groups", Groups(self, self.local).tell)
         self.edge = Edge(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout

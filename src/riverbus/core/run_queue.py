@@ -4,20 +4,26 @@ A task is a generator that yields what its last step cost (steps.py). Tasks take
 turn. New tasks go before those that were preempted, as sparse flows do in FQ-CoDel (RFC 8290), but can't starve them.
 
 A short command never enters the queue. It runs when it arrives, if `left` is above 0, and is charged to it.
+A task that waits for the disk (cold_reads.py) is parked: it is out of the queue until its page is there.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 
 from riverbus import limits
+from riverbus.core.cold_reads import ColdReads, Fetch, Wake
 from riverbus.core.steps import Task
+from riverbus.core.storage import Storage
 
 
 class RunQueue:
     """`left` is what remains of the running task's quantum. Outside of tasks, it is the budget for the turn's input."""
 
-    def __init__(self) -> None:
+    def __init__(self, reads: ColdReads | None = None) -> None:
+        self.reads = reads or Storage().reads
+        self.awaited: Fetch | None = None  # by the task that `advance` ran last, until `park` is called
         self.left = limits.TURN_BUDGET_US
         self.new: deque[Task[None]] = deque()
         self.preempted: deque[Task[None]] = deque()
@@ -32,21 +38,30 @@ class RunQueue:
     def advance(self, task: Task[None]) -> bool:
         """Runs a task for one quantum, now. True if it has ended."""
         rest, self.left = self.left - limits.QUANTUM_US, limits.QUANTUM_US
-        has_ended = True
+        has_ended, awaited = True, None
         for cost in task:
             self.left -= cost
+            if type(cost) is Fetch and self.reads.parks(cost, None):
+                has_ended, awaited = False, cost
+                break
             if self.left <= 0:
                 has_ended = False
                 break
         self.left += rest
+        self.awaited = awaited
         return has_ended
+
+    def park(self, wake: Wake) -> bool:
+        """Call it after `advance`. True if that task waits for the disk: then `wake` is called when it can go on."""
+        fetch, self.awaited = self.awaited, None
+        return fetch is not None and self.reads.parks(fetch, wake)
 
     def run(self) -> bool:
         """Runs tasks for one budget. True if some remain."""
         self.left = limits.TURN_BUDGET_US
         for tasks, count in ((self.new, len(self.new)), (self.preempted, len(self.preempted))):
             for _ in range(count):
-                if not self.advance(task := tasks.popleft()):
+                if not self.advance(task := tasks.popleft()) and not self.park(partial(self.add, task)):
                     self.preempted.append(task)
                 if self.left <= 0:
                     break

@@ -7,6 +7,7 @@ from typing import Literal
 
 from riverbus import limits
 from riverbus._native import Job, Volume
+from riverbus.core.cold_reads import ColdReads
 
 Lane = Literal["read", "flush", "layers", "segments"]  # a job never waits for one of another lane
 
@@ -19,6 +20,7 @@ class Storage:
         self.stored_bytes = stored_bytes  # what this node can keep on disk
         self.stored_setting = 0  # its `limits.stored`
         self.cache_bytes = limits.CACHE_BYTES_DEFAULT
+        self.reads = ColdReads(self.volume, lambda job, done: self.run(job, "read", done))
 
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
         """Runs the job, and then calls `done` within a turn, perhaps before this returns."""

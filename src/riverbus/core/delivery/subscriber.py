@@ -11,6 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
+from riverbus.core.cold_reads import ColdReads
 from riverbus.core.counters import REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
@@ -35,12 +36,13 @@ SPACES = ("channel", "pattern", "shard", "bus")
 class Delivery:
     """The state that a node's subscribers share. It knows which of them have work or output at the end of the turn."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, reads: ColdReads | None = None) -> None:
         self.backend = backend
         self.counters = Counters()
         self.dirty: list[Subscriber] = []  # these have output, or a new state; see Subscriber.take_output
         self.receivers: deque[Subscriber] = deque()  # these have messages to write; one publish may add any number
-        self.queue = RunQueue()
+        self.queue = RunQueue(reads)
+        self.reads = self.queue.reads
         self.blocked = BlockedReads(self.queue)
         self.scripts = KnownScripts()
         self.topics = Topics()

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
+from riverbus.core.cold_reads import ColdReads
 from riverbus.core.counters import CLIENTS_MEMORY
 from riverbus.core.delivery import census
 from riverbus.core.delivery.durable.names import DurableNames
@@ -48,8 +49,14 @@ class Registry(Delivery):
     session_type = Session
     is_sentinel = False  # it serves the Sentinel port (core/handlers/sentinel_port.py)
 
-    def __init__(self, backend: Backend, handlers: Mapping[type, Handler], replicas: object = None) -> None:
-        super().__init__(backend)
+    def __init__(
+        self,
+        backend: Backend,
+        handlers: Mapping[type, Handler],
+        replicas: object = None,
+        reads: ColdReads | None = None,
+    ) -> None:
+        super().__init__(backend, reads)
         self.handlers = handlers  # core/handlers/table.py
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
         self.settings = NodeSettings()
