@@ -108,8 +108,7 @@ async def test_a_harmful_script_fails_alone(process, text, why):
 @pytest.mark.full
 async def test_a_script_catches_no_memory_error_that_others_cause(process):
     text = f"""local s = ('x'):rep(1000):rep(1000)
-        local is_ok, large = pcall(function() return ARGV[1]{" .. s" * 12} end)
-        local _ = {GET} return tostring(is_ok)"""
+        local is_ok, large = pcall(function() return ARGV[1]{" .. s" * 12} end) {GET} return tostring(is_ok)"""
     callers = [Caller(process, text, b"%d" % number) for number in range(7)]
     assert await results(*callers) == ["true"] * 7
     assert any(caller.script.is_exclusive for caller in callers)
@@ -140,45 +139,3 @@ async def test_an_interpreter_that_hangs_is_given_up_and_the_next_script_runs(pr
     assert "did not go on" in (await results(Caller(process, "return 1")))[0]
     monkeypatch.undo()
     assert await results(Caller(process, "return 1")) == [":1"]
-
-
-BAD = "redis.call('get', 'bad')"
-
-
-@pytest.mark.parametrize("is_delayed", [False, True])
-async def test_pipelined_commands_act_like_awaited_ones(process, is_delayed):
-    async def outcome(text, is_exclusive):
-        def call(command, answer):
-            reply = ErrorReply("ERR bad") if command.key == b"bad" else command.key
-            keys.append(command.key)
-            asyncio.get_running_loop().call_soon(answer, reply) if is_delayed else answer(reply)
-
-        caller, keys = Caller(process, text), []
-        caller.call, caller.script.is_exclusive = call, is_exclusive
-        return await results(caller), keys
-
-    for text in [
-        f"{GET}\n{BAD}\n{GET} return 1",
-        f"local function f()\n{BAD} end\nf() return {GET}",
-        f"{BAD} error('later')",
-        f"{GET} error('later')",
-        f"while true do {BAD} end",
-        "for i = 1, 100 do redis.call('get', i) end",
-        f"local function f() {BAD} {GET} end pcall(f) xpcall(f, tostring) return 1",
-        f"redis.pcall('get', 'bad') {GET} redis.call('get', {{}})",
-        f"local t = {{1; {GET}}} return t[2] .. -- then\n{GET}",
-        f'return redis.sha1hex [=[ ]] {GET} ]=] .. redis.sha1hex "\\" {GET} (" --[[\n) ]]',
-        f"{GET}:len() if {GET} then return\n{GET} end",
-        f"local function call(a) {GET} end call(1) local __as_statement = 1 {GET}",
-        f"local n local redis = {{call = function() n = 7 end}} {GET} return n",
-        f"redis.call = nil {GET}",
-    ]:
-        assert await outcome(text, False) == await outcome(text, True), text
-    caught = f"local function f() {BAD} end pcall(string.gsub, 'a', 'a', f) return 1"
-    assert await outcome(caught, False) == ([":1"], [b"bad"])
-
-
-async def test_a_discarded_reply_costs_no_round_trip(process):
-    caller = Caller(process, f"local rcall = redis.call {GET}; if true then rcall('get', 'k') end return 1")
-    assert await results(caller) == [":1"]
-    assert (caller.script.calls, caller.script.pipelined) == (0, 2)

@@ -20,7 +20,6 @@ class Script(msgspec.Struct, gc=False):
     is_exclusive: bool = False  # no other script may run meanwhile
     is_suspect: bool = False  # SCRIPT KILL found it among others, and aborts it unless it now ends quickly
     calls: int = 0  # answered so far
-    pipelined: int = 0  # calls since the last answer
 
 
 class Caller(Protocol):

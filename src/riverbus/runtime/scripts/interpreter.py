@@ -49,8 +49,7 @@ _SLICE_S = 0.002  # the commands of scripts get so much of one turn
 _WAIT_MS, _WAIT_FOR_MAX = 1, 4  # so few scripts usually answer in less time than another turn would take
 _CONCURRENT_MAX = 256
 
-# A script's number, its pipelined commands (each begins with its line), and a request as sandbox.lua describes it.
-_Request = tuple[int, list[list[bytes]], list[bytes]]
+_Request = tuple[int, list[bytes]]  # a script's number, and a request as sandbox.lua describes it
 _decode = msgpack.Decoder(list[_Request]).decode
 
 
@@ -228,12 +227,10 @@ class ScriptProcess(asyncio.SubprocessProtocol):
     def _serve(self) -> None:
         end = monotonic() + _SLICE_S
         while self._requests:
-            number, pipelined, words = request = self._requests.popleft()
+            number, words = self._requests.popleft()
+            kind = words.pop(0)
             script, caller = self._running[number]
-            if pipelined:
-                line, *words = pipelined.pop(0)
-                caller.call(command_in_script(words, script.is_read_only), partial(self._on_pipelined, request, line))
-            elif (encode := self._encoders.get(kind := words.pop(0))) is not None:
+            if (encode := self._encoders.get(kind)) is not None:
                 caller.call(command_in_script(words, script.is_read_only), partial(self._answer, number, encode))
             elif kind == b"a":
                 asked = command_to_check(words)
@@ -251,25 +248,12 @@ class ScriptProcess(asyncio.SubprocessProtocol):
                 self._loop.call_soon(self._want_exchange)
                 return
 
-    def _on_pipelined(self, request: _Request, line: bytes, reply: Reply) -> None:
-        if (number := request[0]) in self._running:
-            script = self._running[number][0]
-            if isinstance(reply, ErrorReply):
-                failure = {"error": self._encoders[b"c"](reply), "digest": script.digest, "line": line}
-                self._outgoing.append((number, failure, SCRIPT_CPU_S))
-            else:
-                script.pipelined += 1
-                self._requests.appendleft(request)
-            if not self._is_exchange_due:
-                self._want_exchange()
-
     def _answer(self, number: int, encode: Callable[[Reply], bytes], reply: Reply) -> None:
         if number in self._running:
             script = self._running[number][0]
-            calls, script.pipelined = script.pipelined + 1, 0
-            script.calls += calls
+            script.calls += 1
             is_granted = script.calls <= SCRIPT_WORK_MAX and not script.is_suspect
             granted_s = SCRIPT_CALL_CPU_S if is_granted else -SCRIPT_CALL_CPU_S  # so that endless commands end soon
-            self._outgoing.append((number, reply if type(reply) is int else encode(reply), calls * granted_s))
+            self._outgoing.append((number, reply if type(reply) is int else encode(reply), granted_s))
             if not self._is_exchange_due:
                 self._want_exchange()

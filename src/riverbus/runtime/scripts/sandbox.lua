@@ -1,7 +1,7 @@
 -- What a script sees. It gets `exchange`, which sends the node a request and waits for the reply, `sha1hex`, `rand48`,
 -- and the libraries of cjson.lua and libraries.lua. A script reaches none of them: it has copies of harmless functions.
 --
--- This returns `start`, `continue` and `fail`. Each runs one script up to its next request, which is one of:
+-- This returns `start` and `continue`. Each runs one script up to its next request, which is one of:
 --   "c" or "C", arguments   a command, to be answered in RESP2 or RESP3, or with a number
 --   "a", arguments          may the user run this command?
 --   "d", RESP               the script has ended with this reply
@@ -9,21 +9,16 @@
 --
 -- Concurrent scripts are coroutines. Lua 5.1 can't yield from a metamethod or a callback of `gsub`, and all scripts share
 -- one heap. So a script that calls a command there, has coroutines of its own or lacks memory runs exclusively instead.
---
--- A concurrent script does not wait for a `redis.call` whose result it discards and whose error it can't catch.
--- `pipeline` sends such a command with the next request. If it fails, the node drops all that follows, and calls `fail`.
 
-local exchange, pipeline, wrap_statements, sha1hex, rand48, new_cjson, bit, struct, cmsgpack = ...
+local exchange, sha1hex, rand48, new_cjson, bit, struct, cmsgpack = ...
 local assert, error, ipairs, next, pairs, pcall, select = assert, error, ipairs, next, pairs, pcall, select
 local setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall = setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local concat, floor, ceil, modf = table.concat, math.floor, math.ceil, math.modf
 local compile, collect, frame = loadstring, collectgarbage, debug.getinfo
 local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
-local running = coroutine.running
 
 local NO_MEMORY, NO_YIELD = "not enough memory", "attempt to yield across metamethod/C-call boundary"
-local PIPELINE_BYTES, COMMAND_BYTES = 65536, 2048 -- the room before each request, and what a command takes at least
 local job -- the state of the running script: see `start`
 
 -- --- RESP ------------------------------------------------------------------------------------------------------------
@@ -179,23 +174,17 @@ end
 -- --- redis -----------------------------------------------------------------------------------------------------------
 
 -- Returns a function that sends its arguments to the node. It has no helpers, as each would copy the arguments again.
-local function requester(raises, kind, is_discarded)
+local function requester(raises, kind)
   return function(...)
-    local count, arguments, size, reply = select("#", ...), { ... }, COMMAND_BYTES, nil
+    local count, arguments, reply = select("#", ...), { ... }, nil
     if count == 0 then reply = "-ERR Please specify at least one argument for this redis lib call\r\n" end
     for index = 1, count do
       local given = type(arguments[index])
-      if given == "string" then
-        size = size + #arguments[index]
-      elseif given == "number" then
+      if given == "number" then
         arguments[index] = number_text(arguments[index])
-      else
+      elseif given ~= "string" then
         reply = "-ERR Lua redis lib command arguments must be strings or integers\r\n"
       end
-    end
-    if is_discarded and not reply and size <= job.room and running() == job.thread and not job.may_catch then
-      job.room = job.room - size
-      return pipeline(number_text(frame(2, "l").currentline), unpack(arguments))
     end
     reply = reply or (job.thread and yield or exchange)(kind or job.protocol == 3 and "C" or "c", unpack(arguments))
     if type(reply) == "number" then return reply end
@@ -210,15 +199,6 @@ redis.REPL_NONE, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_AOF, redis.REP
 redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.2.0", 0x00070200
 
 redis.call, redis.pcall = requester(true), requester(false)
-
-local discarding_call = requester(true, nil, true)
-
--- What a statement calls in place of `callee`.
-local function as_statement(callee)
-  if callee == redis.call then return discarding_call end
-  if type(callee) ~= "function" then job.needs_exclusive = true end -- only the original text gives the right error
-  return callee
-end
 
 local check_rights = requester(true, "a")
 function redis.acl_check_cmd(...) return check_rights(...) == 1 end
@@ -306,7 +286,6 @@ local function protected(action, ...)
   if not job.thread then return pcall(action, ...) end
   local is_lua, thread = pcall(create, action)
   if is_lua then return relay(thread, resume(thread, ...)) end
-  job.may_catch = true
   return relay(nil, pcall(action, ...))
 end
 
@@ -375,26 +354,18 @@ end
 
 local compiled, compiled_count = {}, 0
 
-local WRAPPER = "__as_statement"
-
--- A factory makes closures, so that each run of the script has its own environment.
-local function compile_factory(body, prelude)
-  return compile(prelude .. "return function(...) " .. body .. "\nend", "@user_script")
-end
-
--- Returns the factories for exclusive and for concurrent runs.
+-- Returns a factory of closures, so that each run of the script has its own environment.
 local function compile_script(script)
   if compiled[script] then return compiled[script] end
   if byte(script) == 27 then return nil, "a script is text, and no bytecode" end
   local body = gsub(script, "^#![^\n]*", "", 1)
-  local chunk, problem = compile(body, "@user_script") -- so the body can't close its factory's function
-  if chunk then chunk, problem = compile_factory(body, "") end
-  if not chunk then return nil, problem end
-  local wrapped = find(body, WRAPPER, 1, true) and body or wrap_statements(body, WRAPPER)
-  local concurrent = wrapped ~= body and compile_factory(wrapped, "local " .. WRAPPER .. " = ... ")
-  if compiled_count >= 500 then compiled, compiled_count = {}, 0 end
-  compiled[script], compiled_count = { exclusive = chunk, concurrent = concurrent or chunk }, compiled_count + 1
-  return compiled[script]
+  local chunk, problem = compile(body, "@user_script") -- so the body can't close the function below
+  if chunk then chunk, problem = compile("return function(...) " .. body .. "\nend", "@user_script") end
+  if chunk then
+    if compiled_count >= 500 then compiled, compiled_count = {}, 0 end
+    compiled[script], compiled_count = chunk, compiled_count + 1
+  end
+  return chunk, problem
 end
 
 -- Ends this process, so that the node discards the script's writes. After any other error they count, as in Redis.
@@ -442,30 +413,22 @@ end
 
 local function continue(number, ...)
   job = suspended[number]
-  job.room = PIPELINE_BYTES
   return after_step(resume(job.thread, ...))
-end
-
--- Ends a script at a pipelined command, however far it has run since.
-local function fail(number, reply, digest, line)
-  job = { number = number, digest = digest }
-  return finish("d", reply_of(false, { text = read(reply, 1).err, line = line }))
 end
 
 -- Without `keys`, the script is only compiled.
 local function start(number, script, digest, client_protocol, is_exclusive, keys, arguments)
-  local factories, problem = compile_script(script)
-  if not factories then
+  local factory, problem = compile_script(script)
+  if not factory then
     if problem == NO_MEMORY then error(problem, 0) end
     return "d", "-ERR Error compiling script (new function): " .. one_line(problem) .. "\r\n"
   end
   if not keys then return "d", "+OK\r\n" end
-  local factory = is_exclusive and factories.exclusive or factories.concurrent
-  local body = setfenv(factory(as_statement), environment(keys, arguments))
+  local body = setfenv(factory(), environment(keys, arguments))
   job = { number = number, script = script, digest = digest, client_protocol = client_protocol, protocol = 2 }
   if is_exclusive then return finish("d", reply_of(xpcall(body, explained))) end
   suspended[number], job.thread = job, create(body)
   return continue(number)
 end
 
-return start, continue, fail
+return start, continue

@@ -1,7 +1,7 @@
 """The process in which a node's scripts run: a Lua that can do nothing but ask its node, by standard input and output.
 
 The kernel ends it when a script takes too long, whatever it is doing: then the node starts another one. It imports
-little of Riverbus, so that it starts quickly. sandbox.lua says what a script sees, with cjson.lua and libraries.lua.
+nothing of Riverbus, so that it starts quickly. sandbox.lua says what a script sees, with cjson.lua and libraries.lua.
 """
 
 from __future__ import annotations
@@ -21,8 +21,6 @@ from typing import Any, cast
 
 from lupa.lua51 import LuaRuntime
 from msgspec import msgpack
-
-from riverbus.runtime.scripts.statements import wrap_statements
 
 SIZE = Struct(">I")  # before each frame, which is a msgpack array of messages
 FLUSH_S = 0.0005  # requests go out after so long, and the node serves them while further scripts run
@@ -91,11 +89,7 @@ def receive() -> Any:
 
 
 class Sandbox:
-    """A message from the node has a script's number, a body, and more CPU time.
-
-    The body is the script, the reply to its request, or the failure of a pipelined command. The node gets back the
-    number, the commands that the script has pipelined since, and its next request.
-    """
+    """A message from the node has a script's number, the script or the reply to its request, and more CPU time."""
 
     def __init__(self, memory_bytes: int) -> None:
         lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
@@ -103,10 +97,7 @@ class Sandbox:
         libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(to_bytes, of_bytes, bitwise)
         new_cjson = lua.compile(here.with_name("cjson.lua").read_bytes())()
         program = lua.compile(here.with_suffix(".lua").read_bytes())
-        self._pipelined: list[tuple[bytes, ...]] = []
-        self._start, self._continue, self._fail = program(
-            self._exchange, self._pipeline, wrap_statements, sha1hex, rand48, new_cjson, *libraries
-        )
+        self._start, self._continue = program(self._exchange, sha1hex, rand48, new_cjson, *libraries)
         self._table = lua.table
         self._left_s: dict[int, float] = {}  # processor time, by suspended script
         self._number = 0  # of the script that started last
@@ -126,21 +117,18 @@ class Sandbox:
             if type(message) is list:
                 self._number, inputs = number, message.pop()
                 request = self._start(number, *message, *starmap(self._table, inputs))
-            elif type(message) is dict:
-                request = self._fail(number, message["error"], message["digest"], message["line"])
             else:
                 request = self._continue(number, message)
             now = self._checked_time()
             if request[0] not in ENDS:
                 self._left_s[number] = self._deadline - now
-            requests.append((number, self._pipelined, request))
-            self._pipelined = []
+            requests.append((number, request))
         signal.setitimer(signal.ITIMER_PROF, 0)
         send(requests)
 
     def _set_timer(self, now: float) -> float:
         alarm = self._deadline + TIMER_SLACK_S / 2
-        signal.setitimer(signal.ITIMER_PROF, max(alarm - now, TIMER_SLACK_S / 2))
+        signal.setitimer(signal.ITIMER_PROF, alarm - now)
         return alarm
 
     def _checked_time(self) -> float:
@@ -149,12 +137,9 @@ class Sandbox:
             signal.raise_signal(signal.SIGPROF)
         return now
 
-    def _pipeline(self, *words: bytes) -> None:
-        self._pipelined.append(words)
-
     def _exchange(self, *request: bytes) -> object:
         """The request of a script that runs exclusively."""
-        send([(self._number, (), request)])
+        send([(self._number, request)])
         [(_, reply, granted_s)] = receive()
         self._deadline += granted_s
         self._set_timer(self._checked_time())
