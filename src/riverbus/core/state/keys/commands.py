@@ -201,7 +201,9 @@ def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
     while size and number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
         partition = space.partition(number)
         looked_at += 1 + len(partition)
-        for key in filter(None, map(space.find, sorted(key.name for key in space.of(command.database, partition)))):
+        for name in sorted(key.name for key in space.of(command.database, partition)):
+            key = space.find(name)
+            assert key is not None
             space.remove(key)
             space.changes.append(("g", "del", key.name))
         number += 1
