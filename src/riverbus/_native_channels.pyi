@@ -1,6 +1,6 @@
 """Types of native/src/channel/. Import them from `riverbus._native`: this module does not exist at run time."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias, final
 
 from riverbus._native import Archive, Run
@@ -119,6 +119,8 @@ class Retention:
     count: int
     bytes: int
     is_retired: bool
+    def is_overrun(self, count: int, size: int, /) -> bool:
+        """Would an append trim a disk channel that has so much?"""
 
 @final
 class Cut:
@@ -138,6 +140,8 @@ class ChannelStore:
 
     def get(self, name: bytes) -> Channel | None:
         """Calls `load` for a name that may be a disk channel, and is not resident."""
+    def survey(self, names: Iterable[bytes]) -> tuple[list[bytes], dict[bytes, Channel]]:
+        """The names that `get` would load, and the resident channels that have cold messages."""
     def copy_newest(self, source: Channel, target: Channel, count: int, size: int, /) -> None:
         """Fills an empty channel with the newest messages of another one, within both bounds."""
     def unload(self, channel: Channel) -> None:

@@ -62,6 +62,12 @@ class Archive:
     def frozen(self) -> Archive:
         """A copy that keeps the present trees."""
     def limit_cache(self, size: int, /) -> None: ...
+    def enlarge_cache(self, size: int, /) -> None:
+        """Until the next call, the cache may exceed its limit by so much."""
+    def begin_probe(self) -> None:
+        """From now on a read that is not cached is noted, and raises NotYet without a job."""
+    def end_probe(self, names: list[bytes] = ..., pages_ahead: int = 0, bytes_max: int = 0) -> Job | None:
+        """The job caches what was noted. It returns the records of the names, or None if a flush has come between."""
     def record(self, name: bytes) -> bytes | None: ...
     def records(self, start: int, stop: int) -> list[tuple[bytes, bytes]]:
         """The names and records of some partitions."""

@@ -281,7 +281,7 @@ class FakeNode(LoneNode):
         """The shard jumps to another state, as by a snapshot. The log stays, so `restart` would undo it."""
         replica = self.engine.shards[shard].replica
         machine.applied_index = replica.applied_index
-        old, replica.machine = replica.machine, machine
+        old = replica.replace_machine(machine)
         self.engine.on_rewound(replica, old)
 
     def connect(self, version: int = 2, name: str = "client") -> FakeClient:

@@ -36,6 +36,10 @@ impl Retention {
     fn new(_of_subclass: &Bound<'_, PyTuple>) -> Retention {
         Retention::default()
     }
+
+    fn is_overrun(&self, count: u64, bytes: u64) -> bool {
+        count > with_slack(self.count) || bytes > with_slack(self.bytes)
+    }
 }
 
 #[pyclass(get_all, set_all, module = "riverbus._native")]
@@ -136,17 +140,27 @@ impl ChannelStore {
 
     fn get<'py>(store: &Bound<'py, Self>, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, Channel>>> {
         let (py, this) = (store.py(), store.borrow());
-        let look = |all: &Py<PyList>, at: usize| all.bind(py).get_item(at)?.cast::<PyDict>()?.get_item(name);
-        let at = crc32fast::hash(name.as_bytes()) as usize % this.partitions.bind(py).len().max(1);
-        let mut found = look(&this.partitions, at)?;
-        if let (None, Some(resident)) = (&found, &this.resident) {
-            found = look(resident, catalog_partition(name.as_bytes()).into())?;
-        }
+        let mut found = this.known(name)?;
         if found.is_none() && this.absent > 0 {
             drop(this);
             found = Some(store.call_method1(pyo3::intern!(py, "load"), (name,))?);
         }
         Ok(found.filter(|it| !it.is_none()).map(Bound::cast_into).transpose()?)
+    }
+
+    fn survey<'py>(&self, names: &Bound<'py, PyAny>) -> PyResult<(Bound<'py, PyList>, Bound<'py, PyDict>)> {
+        let (unknown, cold) = (PyList::empty(names.py()), PyDict::new(names.py()));
+        for name in names.try_iter()? {
+            let name = name?.cast_into()?;
+            match self.known(&name)? {
+                None if self.absent > 0 => unknown.append(name)?,
+                Some(found) if found.cast::<Channel>().is_ok_and(|it| it.borrow().cold().is_some()) => {
+                    cold.set_item(name, found)?
+                }
+                _ => {}
+            }
+        }
+        Ok((unknown, cold))
     }
 
     fn take_released(&mut self) -> Vec<u64> {
@@ -266,6 +280,17 @@ impl ChannelStore {
 }
 
 impl ChannelStore {
+    /// The channel if it is in memory, or Python's None if the name is known to have none.
+    fn known<'py>(&self, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let py = name.py();
+        let look = |all: &Py<PyList>, at: usize| all.bind(py).get_item(at)?.cast::<PyDict>()?.get_item(name);
+        let at = crc32fast::hash(name.as_bytes()) as usize % self.partitions.bind(py).len().max(1);
+        match (look(&self.partitions, at)?, &self.resident) {
+            (None, Some(resident)) => look(resident, catalog_partition(name.as_bytes()).into()),
+            (found, _) => Ok(found),
+        }
+    }
+
     /// Returns the first id, or the refusal of `open`.
     pub fn open_and_append<'py>(
         store: &Bound<'py, Self>,
@@ -337,8 +362,8 @@ impl ChannelStore {
         }
         let taken = channel.push(py, &piece)?;
         self.count(channel, piece.count.into(), piece.body_bytes.into(), taken as i64);
-        let with_slack = |most: u64| most.saturating_add(if channel.is_on_disk() { most / SLACK_PART } else { 0 });
-        if channel.length > with_slack(count_max) || channel.retained_bytes > with_slack(bytes_max) {
+        let bound = |most| if channel.is_on_disk() { with_slack(most) } else { most };
+        if channel.length > bound(count_max) || channel.retained_bytes > bound(bytes_max) {
             self.trim(py, channel, piece.count.into(), piece.body_bytes.into())?;
         }
         Ok(first)
@@ -381,6 +406,10 @@ impl ChannelStore {
         self.memory_bytes += memory;
         self.explicit_bytes += if channel.is_explicit { memory } else { 0 };
     }
+}
+
+fn with_slack(most: u64) -> u64 {
+    most.saturating_add(most / SLACK_PART)
 }
 
 /// The first of `count` consecutive ids above the given one, and not before `time_ms`. None if no ids are left.

@@ -1,15 +1,17 @@
 //! The Python class `Archive`: what one state machine has on disk. Every read of it goes through `Archive::read`.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
-use crate::history::cache::Cache;
-use crate::history::job::Job;
-use crate::history::rows::{catalog_partition, name_in, record_key, EXPIRY};
-use crate::history::version::{Page, Request, Version};
+use crate::history::cache::{cost, Cache};
+use crate::history::job::{Job, Progress};
+use crate::history::rows::{after, catalog_partition, name_in, record_key, EXPIRY};
+use crate::history::version::{Extent, Page, Request, Version};
 use crate::history::volume::{Tree, Volume};
 use crate::history::{compaction, NotYet};
 
@@ -22,6 +24,8 @@ pub struct State {
     pub version: Arc<Version>,
     pub last_number: u64,
     cache: Cache,
+    /// During a probe: what was asked for, and is not cached.
+    missed: Option<BTreeSet<Request>>,
 }
 
 #[pyclass(frozen, from_py_object, module = "riverbus._native")]
@@ -56,6 +60,10 @@ impl Archive {
         if let Some(page) = self.state().cache.get(version.flushes, &request) {
             return Ok(page);
         }
+        if let Some(missed) = &mut self.state().missed {
+            missed.insert(request);
+            return Err(NotYet::new_err(()));
+        }
         if !self.volume.0.may_block.load(Relaxed) {
             return Err(NotYet::new_err((self.fetch(vec![request]),)));
         }
@@ -77,11 +85,37 @@ impl Archive {
     }
 }
 
+/// The requests for messages share `pages_ahead` further pages.
+fn read_ahead(
+    version: &Version,
+    requests: BTreeSet<Request>,
+    pages_ahead: usize,
+    mut room: usize,
+    progress: &Progress,
+) -> PyResult<Vec<(Request, Page)>> {
+    let (mut pages, ahead) = (Vec::new(), pages_ahead / requests.len().max(1));
+    for mut next in requests.into_iter().map(Some) {
+        for _ in 0..=ahead {
+            let Some(request) = next.take().filter(|_| room > 0) else { break };
+            let page = version.answer(&request)?;
+            if let Request::Messages { extent, reverse: false } = request {
+                let first = after(page.last).filter(|first| *first <= extent.last);
+                next = first.map(|first| Request::Messages { extent: Extent { first, ..extent }, reverse: false });
+            }
+            let bytes = cost(&page);
+            progress.add(bytes)?;
+            room = room.saturating_sub(bytes);
+            pages.push((request, page));
+        }
+    }
+    Ok(pages)
+}
+
 #[pymethods]
 impl Archive {
     #[new]
     fn new(volume: Volume) -> Archive {
-        let state = State { version: Arc::default(), last_number: 0, cache: Cache::default() };
+        let state = State { version: Arc::default(), last_number: 0, cache: Cache::default(), missed: None };
         Archive { volume, state: Arc::new(state.into()), pinned: None }
     }
 
@@ -123,6 +157,34 @@ impl Archive {
 
     fn limit_cache(&self, bytes: usize) {
         self.state().cache.bytes_max = bytes;
+    }
+
+    fn enlarge_cache(&self, bytes: usize) {
+        self.state().cache.enlarge(bytes);
+    }
+
+    fn begin_probe(&self) {
+        self.state().missed = Some(BTreeSet::new());
+    }
+
+    #[pyo3(signature = (names = Vec::new(), pages_ahead = 0, bytes_max = 0))]
+    fn end_probe(&self, names: Vec<PyBackedBytes>, pages_ahead: usize, bytes_max: usize) -> Option<Job> {
+        let missed = self.state().missed.take().filter(|missed| !missed.is_empty() || !names.is_empty())?;
+        let keys: Vec<_> = names.iter().map(|name| record_key(catalog_partition(name), name)).collect();
+        let (archive, version) = (self.clone(), self.version());
+        let flushes = version.flushes;
+        let work = move |progress: &Progress| {
+            let records = keys.iter().map(|key| Ok(version.get(key)?.map(|record| record.to_vec())));
+            let records: Vec<_> = records.collect::<PyResult<_>>()?;
+            Ok((records, read_ahead(&version, missed, pages_ahead, bytes_max, progress)?))
+        };
+        Some(Job::new(work, move |(records, pages)| {
+            let mut state = archive.state();
+            for (request, page) in pages {
+                state.cache.insert(flushes, request, Arc::new(page));
+            }
+            (state.version.flushes == flushes).then_some(records)
+        }))
     }
 
     fn record<'py>(&self, py: Python<'py>, name: &[u8]) -> PyResult<Option<Bytes<'py>>> {

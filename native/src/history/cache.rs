@@ -26,6 +26,12 @@ pub struct Cache {
     order: VecDeque<(Key, usize)>,
     pub bytes: usize,
     pub bytes_max: usize,
+    /// Room beyond `bytes_max`, for the pages of an entry that waits to be applied.
+    extra_bytes: usize,
+}
+
+pub fn cost(page: &Page) -> usize {
+    PAGE_COST + page.rows.iter().map(|(key, value)| ROW_COST + key.len() + value.len()).sum::<usize>()
 }
 
 impl Cache {
@@ -39,14 +45,22 @@ impl Cache {
         (page.first <= id && *read_at <= flushes).then(|| page.clone()) // a newer version may have more holes
     }
 
-    pub fn insert(&mut self, flushes: u64, request: Request, page: Arc<Page>) {
-        let rows: usize = page.rows.iter().map(|(key, value)| ROW_COST + key.len() + value.len()).sum();
-        let bytes = PAGE_COST + rows + if let Request::Key(key) = &request { 2 * key.len() } else { 0 };
-        while self.bytes + bytes > self.bytes_max {
+    pub fn enlarge(&mut self, extra_bytes: usize) {
+        self.extra_bytes = extra_bytes;
+        self.make_room(0, 1);
+    }
+
+    fn make_room(&mut self, bytes: usize, pages_min: usize) {
+        while self.order.len() > pages_min && self.bytes + bytes > self.bytes_max + self.extra_bytes {
             let Some((oldest, freed)) = self.order.pop_front() else { break };
             self.pages.remove(&oldest);
             self.bytes -= freed;
         }
+    }
+
+    pub fn insert(&mut self, flushes: u64, request: Request, page: Arc<Page>) {
+        let bytes = cost(&page) + if let Request::Key(key) = &request { 2 * key.len() } else { 0 };
+        self.make_room(bytes, 0);
         let key = match request {
             Request::Messages { extent, .. } => {
                 let [first, last] = [page.first, page.last].map(|id| Key::Messages(extent.number, extent.edition, id));

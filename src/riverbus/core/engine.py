@@ -149,6 +149,7 @@ class Engine:
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
         self.registry.topics.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
+        self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
@@ -172,6 +173,7 @@ class Engine:
         self.regrouping.on_tick(now, self.flushed_batch, self.completed_batch)
         self.leaving.on_tick(now)
         self.rows.on_tick(now)
+        self._cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
         self.registry.look()
         self.count_watcher.look()
         self._touch()
@@ -318,6 +320,8 @@ class Engine:
             self.links.flush()  # before the log: a round waits for the other nodes' disks
         if not (self._in_memory and self._flush_delay.holds(self.replicas.groups.in_batch(self.flushed_batch + 1))):
             self.flushed_batch = self.log.flush()
+        for replica in self._cold:
+            replica.prefetcher.look_ahead()
         if self._has_relayed:
             self._send_relayed()
         if full := self.view.full_shards:
@@ -344,9 +348,12 @@ class Engine:
     def may_apply(self, shard: int) -> bool:
         if self._apply_room > 0:
             return True
+        self.apply_later(shard)
+        return False
+
+    def apply_later(self, shard: int) -> None:
         self._unapplied[shard] = None
         self._touch()
-        return False
 
     def wants_events(self) -> bool:
         return self.registry.applied.wants_events

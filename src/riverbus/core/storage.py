@@ -9,7 +9,7 @@ from riverbus import limits
 from riverbus._native import Job, Volume
 from riverbus.core.cold_reads import ColdReads
 
-Lane = Literal["read", "flush", "layers", "segments"]  # a job never waits for one of another lane
+Lane = Literal["apply", "read", "flush", "layers", "segments"]  # a job never waits for one of another lane
 
 
 class Storage:

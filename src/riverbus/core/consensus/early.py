@@ -51,7 +51,7 @@ class EarlyApplier:
             self.may_flush_wait = False
             return
         self.may_flush_wait = self._read_fit(replica.machine.applied_index + len(fit)) and not is_hurried
-        while fit and fit[0][0] <= held and replica.may_apply_early:
+        while fit and fit[0][0] <= held and replica.may_apply_early and replica.prefetcher.is_ready(*fit[0]):
             replica.apply_early(*fit.popleft())
 
     def _read_fit(self, after: int) -> bool:

@@ -20,6 +20,7 @@ from typing import NamedTuple, Protocol, cast
 from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.core.consensus.members import Electorate
+from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.ports import Links
 from riverbus.core.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry
@@ -54,6 +55,10 @@ class Host(Batches, Protocol):
 
     def may_apply(self, shard: int) -> bool:
         """Is there room for an entry in this turn? If not, `apply_rest` is called in the next one."""
+        ...
+
+    def apply_later(self, shard: int) -> None:
+        """Has `apply_rest` called at the end of a turn."""
         ...
 
     def wants_events(self) -> bool: ...
@@ -121,6 +126,7 @@ class Replica:
         host: Host,
         take_restored: Callable[[int], StateMachine],
         state_at: Callable[[int], StateMachine],
+        new_prefetcher: Callable[[StateMachine], Prefetcher],
     ) -> None:
         """`state_at` builds the state after a committed entry from the disk."""
         self.state_at = state_at
@@ -128,6 +134,8 @@ class Replica:
         self.node = node
         self.raft = raft
         self.machine = machine
+        self.prefetcher = new_prefetcher(machine)
+        self._new_prefetcher = new_prefetcher
         self.role = 0
         self.is_leader = False
         self.term = 0
@@ -280,6 +288,7 @@ class Replica:
 
     def apply_rest(self) -> None:
         self._apply([])
+        self.prefetcher.look_ahead()
         self.advance()
 
     # --- what Raft has ready ------------------------------------------------------------------------------------------
@@ -316,7 +325,11 @@ class Replica:
             self._committed_bytes += len(entry[3])
         # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
         while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
-            index, term, kind, data = committed.popleft()
+            index, term, kind, data = committed[0]
+            is_ready = self.early or kind == ENTRY_CONF_CHANGE or self.prefetcher.is_ready(index, data)
+            if not is_ready and self._committed_bytes <= limits.UNAPPLIED_BYTES_MAX:
+                break
+            committed.popleft()
             self._committed_bytes -= len(data)
             assert index == self.applied_index + 1, f"shard {self.shard}: {index} follows {self.applied_index}"
             self.applied_index, self.applied_term = index, term
@@ -334,7 +347,7 @@ class Replica:
             if self.early:
                 host.on_committed(self, index, self.early.popleft().applied)
             else:
-                host.on_applied(self, index, self.machine.apply(index, data, self._host.wants_events()))
+                host.on_applied(self, index, self.prefetcher.apply(index, data, self._host.wants_events()))
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
@@ -348,20 +361,25 @@ class Replica:
 
     def apply_early(self, index: int, data: bytes) -> None:
         before = self.machine.running_hash
-        applied = self.machine.apply(index, data, self._host.wants_events())
+        applied = self.prefetcher.apply(index, data, self._host.wants_events())
         self.early.append(_new(Early, (self.term, applied, before)))
         self._host.on_applied(self, index, applied)
 
+    def replace_machine(self, machine: StateMachine) -> StateMachine:
+        """Returns the old one."""
+        old, self.machine, self.prefetcher = self.machine, machine, self._new_prefetcher(machine)
+        return old
+
     def _rewind(self, index: int) -> None:
         """The early entries are lost: a majority has lost its memory. This takes as long as a start."""
-        old, self.machine = self.machine, self.state_at(index)
+        old = self.replace_machine(self.state_at(index))
         assert self.machine.running_hash == self.early[0].hash_before, "the disk gives the state that there was"
         self.early.clear()
         self._host.on_rewound(self, old)
 
     def _install(self, index: int) -> None:
         """Raft took a snapshot. Its state was restored before, and is the replica's state from now on."""
-        old, self.machine = self.machine, self._take_restored(index)
+        old = self.replace_machine(self._take_restored(index))
         self.hashes.clear()  # they are of the old state
         self.early.clear()
         self._committed.clear()  # the snapshot has these entries

@@ -152,7 +152,10 @@ class Route:
             estimate.ahead += [each for queued in self._queue for each in queued.commands]
             self._estimate_until = write
         estimate.work = estimate.stored_work = 0
-        estimate.add(write.commands)
+        if not (catalog := self._replica.machine.catalog).has_cold:
+            estimate.add(write.commands)
+        elif not catalog.guess(estimate.add, write.commands):  # it takes cold messages, of any size
+            return max(estimate.work - estimate.stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
         excess = max(0, estimate.stored_work - limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
         return max(0, estimate.work - excess - len(write.commands))
 

@@ -16,6 +16,7 @@ from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.early import EarlyApplier
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
+from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
 from riverbus.core.consensus.route import Audience, Route
@@ -175,6 +176,7 @@ def open_shard(
         max_uncommitted_size=limits.RAFT_UNCOMMITTED_BYTES_MAX,
         max_committed_size_per_ready=limits.RAFT_COMMITTED_BYTES_PER_READY,
     )
+    prefetch = partial(settings.storage.run, lane="apply", done=lambda: host.apply_later(number))
     replica = Replica(
         number,
         settings.node,
@@ -184,6 +186,7 @@ def open_shard(
         host,
         lambda index: install.take_restored(index),
         partial(_state_at, number, log, snapshots, volume),
+        partial(Prefetcher, number, log, prefetch),
     )
     install = SnapshotInstall(replica, snapshots, Rules(), links.send)
     flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))

@@ -31,7 +31,7 @@ from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
-from riverbus.core.state.entries import decode_entry
+from riverbus.core.state.entries import Entry, decode_entry
 from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -70,16 +70,17 @@ class StateMachine:
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, data: bytes, wants_events: bool = False) -> AppliedEntry:
+    def apply(self, index: int, data: bytes, wants_events: bool = False, entry: Entry | None = None) -> AppliedEntry:
         """Raises DamagedEntry or UnknownEntry: then nothing was applied, and the node must stop.
 
         `data` is empty in the entries that Raft itself makes. Keyspace events are recorded only on demand.
+        `entry` is `data`, if that is decoded already. After HistoryDamaged the state is unusable.
         """
         assert index > self.applied_index, f"entry {index} after {self.applied_index}"
         if not data:
             self.applied_index = index
             return AppliedEntry(self.time_ms, [])
-        entry = decode_entry(data)
+        entry = entry or decode_entry(data)
         store, keyspace = self._store, self.keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
         generation, flushes, memory_before = store.generation, store.flushes, store.memory_bytes
@@ -388,6 +389,7 @@ class StateMachine:
         """The state that `Restore` has read."""
         machine = cls.__new__(cls)
         machine._store, machine.keyspace = keyspace.store, keyspace
+        machine.catalog.has_cold = machine.catalog.channels > 0
         machine.applied_index = applied_index
         machine.time_ms = time_ms
         machine.running_hash = running_hash

@@ -9,11 +9,11 @@ A flush is the first part of a snapshot. It captures each dirty channel before t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
-from itertools import islice
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Container, Generator, Iterator
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, Protocol
 
-from riverbus._native import Archive, Channel, Flush, Job, catalog_partition, channel_of_record
+from riverbus._native import Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
 from riverbus.core.slots import PARTITIONS
 
 if TYPE_CHECKING:
@@ -23,7 +23,8 @@ NAME_COST = 120  # memory of a resident name, beside its bytes
 RESIDENT_COST = 700  # memory of a resident channel's key and disk state
 _CAPTURES_PER_STEP = 256
 
-Names = dict[bytes, None]  # a set in a fixed order, so that the simulator can replay a run
+# A set in a fixed order, so that the simulator can replay a run. In a flush, True marks the names that are captured.
+Names = dict[bytes, bool | None]
 
 
 class Keys(Protocol):
@@ -47,6 +48,9 @@ class Catalog:
         self.channels = 0  # resident or not
         self.dirty: Names = {}
         self.pinned: Names = {}
+        self.has_cold = False  # something has left memory, so reads may need the archive
+        self._is_guessing = False
+        self._held: Container[bytes] = ()
         self._flush: _Flush | None = None
         self._released: list[int] = []  # dead numbers that no flush has written yet
         self._hand = 0  # the partition from which channels are evicted next
@@ -69,7 +73,7 @@ class Catalog:
 
     def mark(self, name: bytes) -> None:
         """Must be called before a channel or its key changes."""
-        if self._flush is not None and name in self._flush.waiting:
+        if self._flush is not None:
             self._capture(self._flush, name)
         self.dirty[name] = None
 
@@ -109,7 +113,34 @@ class Catalog:
 
     def load(self, name: bytes) -> Channel | None:
         """Makes a name resident. Raises NotYet, HistoryDamaged."""
-        if (record := self.archive.record(name)) is None:
+        return None if self._is_guessing else self._take_record(name, self.archive.record(name))
+
+    def take_records(self, records: dict[bytes, bytes | None]) -> None:
+        """Like `load`, for what was read since the last flush ended."""
+        unknown, _ = self._store.survey(records)
+        for name in unknown:
+            self._take_record(name, records[name])
+
+    def hold(self, names: Container[bytes], page_bytes: int) -> None:
+        """Until the next call these names are not evicted, and the cache has more room for pages."""
+        self._held = names
+        self.archive.enlarge_cache(page_bytes)
+
+    def guess(self, look: Callable[[Any], object], argument: Any) -> bool:
+        """Calls `look` as if only resident channels existed. False if it has ended at messages that are not cached."""
+        self._is_guessing = True
+        self.archive.begin_probe()
+        try:
+            look(argument)
+        except NotYet:
+            return False
+        finally:
+            self._is_guessing = False
+            self.archive.end_probe()
+        return True
+
+    def _take_record(self, name: bytes, record: bytes | None) -> Channel | None:
+        if record is None:
             self._put(name, None)
             return None
         self._store.absent -= 1
@@ -135,9 +166,10 @@ class Catalog:
             if not (table := store.resident[self._hand]):
                 continue
             steps -= len(table)
+            self.has_cold = True
             kept = store.resident[self._hand] = {}
             for name, channel in table.items():
-                if name in self.dirty or name in flushing or name in self.pinned:
+                if name in self.dirty or name in flushing or name in self.pinned or name in self._held:
                     kept[name] = channel
             for name, channel in table.items():
                 if name not in kept:
@@ -168,23 +200,26 @@ class Catalog:
         self.dirty, store.unflushed_bytes = {}, 0
 
     def _capture(self, flush: _Flush, name: bytes) -> None:
-        del flush.waiting[name]
+        is_dirty, is_pinned = name in flush.names, name in flush.pinned
+        names = flush.names if is_dirty else flush.pinned
+        if not (is_dirty or is_pinned) or names[name]:
+            return
+        names[name] = True
         if (channel := self.peek(name)) is None:
             flush.batch.remove(name)
             return
         record = flush.batch.add(channel, *self.keys.encode(channel))
-        if name in flush.pinned:
+        if is_pinned:
             flush.pinned_records.append((name, record))
 
     def finish_flush(self, start: Callable[[Job], None]) -> Generator[bytes, None, list[tuple[bytes, bytes]]]:
         """Yields b"" after each step. Returns the records of the pinned channels. Raises OSError."""
         flush = self._flush
         assert flush is not None
-        names = iter(list(flush.waiting))
+        names = chain(flush.names, flush.pinned)
         while some := list(islice(names, _CAPTURES_PER_STEP)):
             for name in some:
-                if name in flush.waiting:
-                    self._capture(flush, name)
+                self._capture(flush, name)
             yield b""
         if flush.names or flush.pinned:
             flush.job = flush.batch.job()
@@ -199,7 +234,7 @@ class Catalog:
         """The next flush has to write all that this one had."""
         flush, self._flush = self._flush, None
         if flush is not None:
-            self.dirty |= flush.names
+            self.dirty |= dict.fromkeys(flush.names)
             self._store.unflushed_bytes += flush.bytes
             if flush.job is not None:
                 flush.job.cancel()
@@ -222,7 +257,6 @@ class _Flush:
         self.names = names
         self.pinned = pinned
         self.bytes = size
-        self.waiting = names | pinned  # not captured yet
         self.pinned_records: list[tuple[bytes, bytes]] = []
         self.job: Job | None = None
 

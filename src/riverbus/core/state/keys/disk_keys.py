@@ -6,11 +6,14 @@ The others are loaded when they are due, by an index in the catalog, so keys exp
 
 from __future__ import annotations
 
+from collections.abc import Container, Iterator
+from contextlib import suppress
 from struct import Struct
 from typing import NamedTuple
 
 import msgspec
 
+from riverbus._native import NotYet
 from riverbus.commands import APART_PREFIX
 from riverbus.core.rules import UNLIMITED
 from riverbus.core.state.channels.channel import Channel
@@ -99,17 +102,33 @@ class DiskKeys:
         self.absent_expiring = absent_expiring
         self.next_due = (0, b"") if absent_expiring else _NEVER
 
-    def load_due(self, time_ms: int, count: int) -> None:
-        """Makes sure that the first `count` keys that have expired are resident. It may be repeated after NotYet."""
+    def _index(self) -> Iterator[tuple[int, bytes]]:
+        """The deadlines from `next_due` on. That of a resident name may be out of date."""
         store = self._store
+        first = _DEADLINE.pack(store.flushes, self.next_due[0]) + self.next_due[1]
         while self.absent_expiring:
-            first = _DEADLINE.pack(store.flushes, self.next_due[0]) + self.next_due[1]
             rows = store.catalog.archive.expiries(first, _ROWS_PER_READ)
-            assert rows, "every key that expires is in the index"
-            for row in rows:
-                due_ms, name = self.next_due = _DEADLINE.unpack_from(row)[1], row[_DEADLINE.size :]
+            yield from [(_DEADLINE.unpack_from(row)[1], row[_DEADLINE.size :]) for row in rows]
+            if len(rows) < _ROWS_PER_READ:
+                return
+            first = rows[-1] + b"\0"
+
+    def load_due(self, time_ms: int, count: int) -> None:
+        """Makes sure that the first `count` keys that have expired are resident."""
+        for due_ms, name in self._index():
+            if due_ms > time_ms or not count:
+                self.next_due = due_ms, name
+                return
+            count -= (key := self.find(name)) is not None and key.expire_ms == due_ms
+        assert not self.absent_expiring, "every key that expires is in the index"
+        self.next_due = _NEVER
+
+    def due_names(self, time_ms: int, count: int, changing: Container[bytes]) -> Iterator[bytes]:
+        """The names that `load_due` may look at once some keys have changed, as far as the index is cached."""
+        with suppress(NotYet):
+            for due_ms, name in self._index():
                 if due_ms > time_ms or not count:
                     return
-                count -= (key := self.find(name)) is not None and key.expire_ms == due_ms
-                self.next_due = due_ms, name + b"\0"
-        self.next_due = _NEVER
+                yield name
+                key, (unknown, _) = self.peek(name), self._store.survey((name,))
+                count -= name not in changing and (bool(unknown) if key is None else key.expire_ms == due_ms)

@@ -341,7 +341,7 @@ def _xreadgroup_work(estimate: Estimate, command: XReadGroup) -> int:
     for name, after in zip(command.keys, command.after, strict=False):
         stream = estimate.expect(name)
         if after is not None or command.claim_ms is not None:
-            work += _copy_work(estimate, stream, _candidates(stream, command, after), most, READ_GROUP_BYTES_MAX)
+            work += _copy_work(estimate, stream, candidates(stream, command, after), most, READ_GROUP_BYTES_MAX)
             continue
         channel, group, coming = stream.channel, stream.groups.get(command.group), stream.coming
         size = min(coming.size, most * coming.largest)
@@ -368,7 +368,7 @@ def _claim_work(estimate: Estimate, command: XClaim | XAutoClaim) -> int:
     stream = estimate.expect(command.key)
     if isinstance(command, XClaim):
         return _copy_work(estimate, stream, command.ids, len(command.ids), stream.size)
-    return _copy_work(estimate, stream, _candidates(stream, command, None), command.limit, READ_GROUP_BYTES_MAX)
+    return _copy_work(estimate, stream, candidates(stream, command, None), command.limit, READ_GROUP_BYTES_MAX)
 
 
 def _copy_work(estimate: Estimate, stream: Expected, ids: Sequence[MessageId], most: int, bytes_max: int) -> int:
@@ -386,7 +386,7 @@ def measure(channel: Channel | None, ids: Sequence[MessageId]) -> tuple[list[int
     return sizes, [field_count(each.body) if each and each.kind == XADD else 0 for each in entries]
 
 
-def _candidates(stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
+def candidates(stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
     """The ids of which the command takes some. Any entry may be idle by the time that it is applied."""
     group, most = stream.groups.get(command.group), command.limit or READ_GROUP_PENDING_MAX
     if stream.channel is None or after == ID_MAX:
@@ -426,7 +426,7 @@ def _of_few_fields(keyspace_of: KeyspaceOf, command: Any, among: int) -> tuple[A
     estimate, looked_up = Estimate(keyspace_of), 0
     for name, after in zip_longest(keys_of(command), getattr(command, "after", ())):
         stream = estimate.expect(name)
-        _, fields = measure(stream.channel, _candidates(stream, command, after))
+        _, fields = measure(stream.channel, candidates(stream, command, after))
         most = _fitting(sorted(fields, reverse=True), limits.COPIED_FIELDS_MAX // among)
         command = command._replace(limit=min(command.limit, most))
         looked_up += len(fields)

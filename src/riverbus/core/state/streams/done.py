@@ -47,8 +47,23 @@ def bus_ack(space: Keyspace, command: BusAck) -> Reply:
     if _has_left_behind(found.channel):
         _look_behind(space, found, command.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
-        _drop_done(space, found, len(command.ids) + ACK_MORE_CHUNKS if command.ids else ACK_CHUNKS_WITHOUT_IDS)
+        _drop_done(space, found, _chunks_max(command))
     return count
+
+
+def _chunks_max(command: BusAck) -> int:
+    return len(command.ids) + ACK_MORE_CHUNKS if command.ids else ACK_CHUNKS_WITHOUT_IDS
+
+
+def read_done(store: Store, channel: Channel, command: BusAck, time_ms: int) -> None:
+    """Reads about what the command will read of a disk channel."""
+    window = store.window_for(command.key)
+    if _has_left_behind(channel):
+        history.read_range(channel, -1, ID_MIN, channel.dropped_id, LEFT_BEHIND_LOOKED_AT)
+    elif not channel.length or not _may_drop(store, window, store.tears.cut_ms(time_ms, window.age_ms), channel):
+        return
+    chunks, (count, size) = _chunks_max(command) + 1, DISK_CHUNK
+    Excerpt(channel, channel.dropped_id, chunks * count, chunks * max(size, channel.retained_bytes // channel.length))
 
 
 def _has_left_behind(channel: Channel) -> bool:

@@ -1,0 +1,126 @@
+"""Fetches what a replica's entries will read from the archive, so that the event loop does not wait for the disk.
+
+It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
+applied it probes again (state/probing.py). If something is missing then, the entry waits, and what it has is kept from
+eviction. One job runs at a time. A job that fails is ignored: if the entry needs that read, it fails there too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from riverbus import limits
+from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
+from riverbus.core.results import AppliedEntry
+from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.probing import Fetch, Use, probe, uses_of
+
+_PAGES_AHEAD = 3  # in one job. It doubles with each of an entry's first jobs
+_DOUBLINGS_MAX = 4
+
+
+class _Decoded(NamedTuple):
+    data: bytes
+    entry: Entry
+    uses: list[Use]
+
+
+class Prefetcher:
+    """Of one state machine. `start` runs a job, and has the replica go on after it."""
+
+    def __init__(self, shard: int, log: Log, start: Callable[[Job], None], machine: StateMachine) -> None:
+        self._shard = shard
+        self._log = log
+        self._start = start
+        self._machine = machine
+        self._catalog = machine.catalog
+        self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
+        self._step = range(0)  # the entries of the last look ahead
+        self._again: list[Use] = []  # theirs, to be probed for pages once their records are there
+        self._fetch: Fetch | None = None
+        self._is_waiting = False  # the next entry
+        self._jobs = self._bytes = 0  # that it has waited for
+
+    def look_ahead(self) -> None:
+        """Takes the next entries, once the replica has come to those that it took last."""
+        if self._is_waiting or not self._catalog.has_cold or not self._finish():
+            return
+        applied, uses, self._again = self._machine.applied_index, self._again, []
+        if uses and applied + 1 < self._step.stop:
+            self._begin(probe(self._machine.keyspace, uses, None, _PAGES_AHEAD))
+        if self._fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
+            self._begin(fetch := probe(self._machine.keyspace, uses, None, _PAGES_AHEAD))
+            self._again = uses if fetch is not None and fetch.unknown else []
+
+    def _read_step(self, applied: int) -> list[Use]:
+        uses: list[Use] = []
+        first, size = max(applied + 1, self._step.stop), 0
+        for index in range(first, self._log.last_index(self._shard) + 1)[: limits.APPLIED_PER_TURN]:
+            _, kind, data = self._log.entry(self._shard, index)
+            if kind == ENTRY_NORMAL and (decoded := self._decode(index, data)) is not None:
+                uses += decoded.uses
+            self._step, size = range(first, index + 1), size + len(data)
+            if len(uses) >= limits.APPLIED_PER_TURN or size >= limits.ENTRY_BYTES_TARGET:
+                break
+        return uses
+
+    def _decode(self, index: int, data: bytes) -> _Decoded | None:
+        if (known := self._decoded.get(index)) is None or known.data != data:
+            try:
+                entry = decode_entry(data)
+            except (DamagedEntry, UnknownEntry):
+                return None  # it is Raft's own, or stops the node if it is committed
+            known = self._decoded[index] = _Decoded(data, entry, uses_of(entry))
+        return known
+
+    def _begin(self, fetch: Fetch | None) -> None:
+        self._fetch = fetch
+        if fetch is not None:
+            self._start(fetch.job)
+
+    def _finish(self) -> bool:
+        """False while a job runs."""
+        if (fetch := self._fetch) is not None and fetch.job.has_run:
+            self._fetch = None
+            self._bytes += fetch.job.bytes_done if self._jobs else 0
+            try:
+                fetch.finish(self._machine.keyspace)
+            except OSError:
+                self._jobs = self._jobs and limits.PREFETCH_JOBS_MAX
+        return self._fetch is None
+
+    def is_ready(self, index: int, data: bytes) -> bool:
+        """May the next entry be applied? If not, a job runs."""
+        if not self._catalog.has_cold or (decoded := self._decode(index, data)) is None:
+            return True
+        if not self._finish() and self._is_waiting:
+            return False
+        if self._jobs >= limits.PREFETCH_JOBS_MAX or self._bytes >= limits.PREFETCH_BYTES_MAX:
+            return True
+        time_ms = max(self._machine.time_ms, decoded.entry.time_ms)
+        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, _PAGES_AHEAD << min(self._jobs, _DOUBLINGS_MAX))
+        if fetch is None:
+            return True
+        self._is_waiting = True
+        self._catalog.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
+        if self._fetch is None:
+            self._jobs += 1
+            self._begin(fetch)
+        return False
+
+    def apply(self, index: int, data: bytes, wants_events: bool) -> AppliedEntry:
+        """Whatever is missing now is read at once."""
+        known = self._decoded.pop(index, None)
+        entry = known.entry if known is not None and known.data == data else None
+        try:
+            applied = self._machine.apply(index, data, wants_events, entry)
+        except OSError as error:
+            raise HistoryDamaged(f"entry {index} of shard {self._shard} cannot be applied: {error}") from error
+        if self._is_waiting:
+            self._is_waiting, self._jobs, self._bytes = False, 0, 0
+            self._catalog.hold((), 0)
+        if known is not None:
+            self.look_ahead()
+        return applied

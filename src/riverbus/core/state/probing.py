@@ -1,0 +1,234 @@
+"""Guesses what entries will read from the archive, and makes one job that fetches it.
+
+A probe does the reads of each command without its changes: it trims and deletes in copies. It can't look beyond a miss,
+so it is repeated after the job. It knows the state before the entries, and follows only their appends, trims and group
+reads. A wrong guess costs a blocking read, and never changes a result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+from riverbus import commands, limits
+from riverbus._native import Channel, ChannelStore, Excerpt, Job, NotYet, Run
+from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, touched_by
+from riverbus.core.state.channels.history import read_ids, read_range
+from riverbus.core.state.channels.windows import Window
+from riverbus.core.state.entries import Entry
+from riverbus.core.state.execute import query
+from riverbus.core.state.keys.estimate import ByType, Estimate
+from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
+from riverbus.core.state.streams.deliveries import candidates
+from riverbus.core.state.streams.done import read_done
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
+
+Use = tuple[bytes, Any]  # a name, and an operation on it
+
+_NAMES_OF: dict[type, Callable[[Any], Iterable[bytes]]] = {kind: facts.keys_of for kind, facts in FACTS.items()}
+_NAMES_OF[commands.Move] = touched_by
+_NAMES_OF[commands.Sweep] = lambda it: it.names
+_NAMES_OF[commands.DurableOpen] = lambda it: [target.name for target in it.targets]
+
+
+def uses_of(entry: Entry) -> list[Use]:
+    return _uses([op for batch in entry.batches for op in batch.ops])
+
+
+def _uses(ops: Sequence[Any]) -> list[Use]:
+    uses: list[Use] = []
+    for op in ops:
+        if (kind := type(op)) is Run:
+            uses.append((op.channel, op))
+        elif kind is Transaction:
+            uses += [(name, op) for name, _ in (*op.watched, *op.stamps)]
+            uses += _uses(op.commands)
+        elif kind is commands.PublishRuns:
+            uses += _uses(
+                [commands.PublishRun(name, b"", 0, run) for name, run in zip(op.channels, op.runs, strict=False)]
+            )
+        elif kind in _NAMES_OF:
+            for name in _NAMES_OF[kind](op):
+                uses.append((name, op))
+    return uses
+
+
+class Fetch(NamedTuple):
+    job: Job
+    unknown: list[bytes]  # the job returns their records
+    needed: dict[bytes, Any]  # all names that have to be resident
+
+    def finish(self, space: Keyspace) -> None:
+        """Raises OSError."""
+        if (records := self.job.finish()) is not None:
+            space.store.catalog.take_records(dict(zip(self.unknown, records, strict=True)))
+
+
+def probe(space: Keyspace, uses: list[Use], time_ms: int | None, pages_ahead: int) -> Fetch | None:
+    """None if nothing is missing. With `time_ms`, it includes the keys that expire at the end of an entry."""
+    store, needed, unknown = space.store, dict(uses), list[bytes]()
+    store.catalog.archive.begin_probe()
+    try:
+        if time_ms is not None and space.disk_keys.next_due[0] <= time_ms:
+            needed |= dict.fromkeys(space.disk_keys.due_names(time_ms, EXPIRE_STEPS, needed))
+        if store.may_have_apart:
+            needed |= {APART_PREFIX + name: None for name in needed}
+        unknown, cold = store.survey(needed)
+        if cold:
+            _Probe(space, time_ms or space.time_ms).run(uses, cold)
+    finally:
+        job = store.catalog.archive.end_probe(unknown, pages_ahead, limits.PREFETCH_BYTES_MAX)
+    return None if job is None else Fetch(job, unknown, needed)
+
+
+class _Probe:
+    def __init__(self, space: Keyspace, time_ms: int) -> None:
+        self.space = space
+        self.time_ms = time_ms
+        self.scratch = ChannelStore()  # changes the copies
+        self.added: dict[bytes, tuple[int, int]] = {}  # by log: messages and bytes, which its copy does not get
+        self.positions: dict[tuple[bytes, bytes], MessageId] = {}  # by log and group
+        self.last_query: object = None
+        self._copies: dict[bytes, Channel] = {}
+
+    def run(self, uses: list[Use], cold: dict[bytes, Channel]) -> None:
+        if self.space.store.may_have_apart:
+            uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
+        for name, op in uses:
+            if name in cold and (read := _READS.get(type(op))) is not None:
+                try:
+                    read(self, op, self._copies.get(name) or cold[name])
+                except NotYet:
+                    del cold[name]
+
+    def copy(self, channel: Channel) -> Channel:
+        if (copy := self._copies.get(channel.name)) is None:
+            copy = self._copies[channel.name] = channel.frozen()
+            copy.stream = channel.stream
+        return copy
+
+    def add(self, channel: Channel, count: int, size: int) -> None:
+        before = self.added.get(channel.name, (0, 0))
+        count, size = self.added[channel.name] = before[0] + count, before[1] + size
+        if not channel.is_explicit:
+            window = self.space.store.window_for(channel.name)
+            if window.is_overrun(channel.length + count, channel.retained_bytes + size):
+                self.apply_rule(channel)
+
+    def apply_rule(self, channel: Channel) -> None:
+        copy, (count, size) = self.copy(channel), self.added.get(channel.name, (0, 0))
+        window = copy.rule = Window(self.space.store.window_for(channel.name).rule, 0)
+        window.count, window.bytes = max(1, window.count - count), max(1, window.bytes - size)
+        self.scratch.trim(copy, copy.length, copy.retained_bytes)
+
+    def trim(self, channel: Channel, how: Trim) -> None:
+        if (key := channel.stream) is None:
+            return
+        added, _ = self.added.get(channel.name, (0, 0))
+        if how.maxlen is not None:
+            if channel.length + added <= how.maxlen:
+                return
+            how = Trim(max(0, how.maxlen - added), *how[1:])
+        if count := channel.count_to_trim(how, key.node_base, True):
+            if how.references != "keepref" and key.groups:
+                Excerpt(channel, ID_MIN, max(count, how.limit or 0) + 1, limits.PREFETCH_BYTES_MAX)
+            self.scratch.drop_messages(self.copy(channel), min(count, channel.length - bool(added)))
+
+
+_READS: ByType[Callable[[_Probe, Any, Channel], None]] = ByType()
+
+
+@_READS.register
+def _run(probe: _Probe, run: Run, channel: Channel) -> None:
+    probe.add(channel, run.count, run.body_bytes)
+
+
+@_READS.register
+def _publish(probe: _Probe, command: commands.Publish | commands.PublishRun, channel: Channel) -> None:
+    probe.add(channel, len(command.payloads), sum(map(len, command.payloads)))
+
+
+@_READS.register
+def _publish_once(probe: _Probe, command: commands.PublishOnce, channel: Channel) -> None:
+    probe.add(channel, 1, len(command.payload))
+
+
+@_READS.register
+def _xadd(probe: _Probe, command: commands.XAdd, channel: Channel) -> None:
+    probe.add(channel, 1, len(command.body))
+    if command.trim is not None:
+        probe.trim(channel, command.trim)
+
+
+@_READS.register
+def _xtrim(probe: _Probe, command: commands.XTrim, channel: Channel) -> None:
+    probe.trim(channel, command.trim)
+
+
+@_READS.register
+def _delete(
+    probe: _Probe, command: commands.XDel | commands.XDelEx | commands.XAckDel | commands.Erase, channel: Channel
+) -> None:
+    probe.scratch.delete(probe.copy(channel), command.ids)
+
+
+@_READS.register
+def _xsetid(probe: _Probe, command: commands.XSetId, channel: Channel) -> None:
+    read_range(channel, -1, ID_MIN, ID_MAX, 1, reverse=True)
+
+
+@_READS.register
+def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -> None:
+    if (key := channel.stream) is None or key.name not in command.keys:
+        return
+    after, place = command.after[command.keys.index(key.name)], (channel.name, command.group)
+    if after is not None or command.claim_ms is not None:
+        read_ids(channel, sorted(candidates(Estimate(lambda _: probe.space).expect(key.name), command, after)))
+    group = key.groups.get(command.group)
+    if after is None and (position := probe.positions.get(place, None if group is None else group.last_id)):
+        most = command.limit or limits.READ_GROUP_ENTRIES_MAX
+        if new := Excerpt(channel, position, most, limits.READ_GROUP_BYTES_MAX):
+            probe.positions[place] = new.last_id
+
+
+@_READS.register
+def _place_group(
+    probe: _Probe, command: commands.XGroupCreate | commands.ChannelGroupCreate | commands.XGroupSetId, channel: Channel
+) -> None:
+    probe.positions[channel.name, command.group] = command.after or ID_MAX
+
+
+@_READS.register
+def _xautoclaim(probe: _Probe, command: commands.XAutoClaim, channel: Channel) -> None:
+    if channel.stream is not None and (group := channel.stream.groups.get(command.group)) is not None:
+        most = min(max(command.limit, 1) * limits.ATTEMPTS_PER_CLAIM, limits.READ_GROUP_PENDING_MAX)
+        read_ids(channel, [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)])
+
+
+@_READS.register
+def _claim(probe: _Probe, command: commands.XClaim | commands.XNack, channel: Channel) -> None:
+    if type(command) is commands.XClaim or command.force:
+        read_ids(channel, sorted(command.ids))
+
+
+@_READS.register
+def _bus_ack(probe: _Probe, command: commands.BusAck, channel: Channel) -> None:
+    read_done(probe.space.store, channel, command, probe.time_ms)
+
+
+@_READS.register
+def _sweep(probe: _Probe, command: commands.Sweep, channel: Channel) -> None:
+    if not channel.is_explicit:
+        cut_ms = max(probe.space.store.cut_ms(channel, probe.time_ms), min(command.cut_ms, probe.time_ms))
+        probe.scratch.expire(probe.copy(channel), cut_ms)
+        probe.apply_rule(channel)
+
+
+@_READS.register
+def _query(
+    probe: _Probe, command: commands.XRange | commands.XRead | commands.XLen | commands.XInfoStream, channel: Channel
+) -> None:
+    if command is not probe.last_query:  # it may name many channels
+        probe.last_query = command
+        query(probe.space, command, probe.time_ms)

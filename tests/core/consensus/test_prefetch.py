@@ -1,0 +1,155 @@
+"""Entries wait for what they will read from the archive, and then are applied without a blocking read."""
+
+import random
+
+import pytest
+
+from riverbus import commands as c
+from riverbus import limits
+from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Volume
+from riverbus.core.consensus.prefetch import Prefetcher
+from riverbus.core.levels import LEVEL
+from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.state.machine import StateMachine
+from riverbus.messages import ID_MAX, ID_MIN, PUBLISH, XADD, MessageId
+from tests.core.state.shard import body, machine_at
+from tests.core.state.test_on_disk import PLENTY, entry_of, make_cold, replies_of, some_setting, some_write
+
+BODY = body(bytes(1000))
+RULES = Rules((ChannelRule("room", 400, 10**9, 10**9, storage="disk"), ChannelRule("apart", streams="apart")))
+IDS = tuple(MessageId(1, seq) for seq in (0, 150, 299))
+
+
+class Replicas:
+    """One has no cache, and evicts whenever it can. The other keeps everything. This is also their log."""
+
+    def __init__(self, volume=None):
+        self.volume = volume or Volume.in_memory(0)
+        self.machine, self.warm = StateMachine(RULES, volume=self.volume), machine_at(LEVEL, RULES)
+        self.machine.keyspace.level = LEVEL
+        self.log, self.jobs = [], []
+        self.prefetcher = Prefetcher(0, self, self.jobs.append, self.machine)
+        self.do(1, c.StoredShare(PLENTY))
+
+    def last_index(self, shard):
+        return len(self.log)
+
+    def entry(self, shard, index):
+        return 1, ENTRY_NORMAL, self.log[index - 1]
+
+    def do(self, at_ms, *nouns):
+        self.log.append(entry_of(at_ms, *nouns))
+        return self.apply_next()
+
+    def apply_next(self):
+        """Returns how often the entry had to wait."""
+        index, data, waits = self.machine.applied_index + 1, self.log[self.machine.applied_index], 0
+        while not self.prefetcher.is_ready(index, data):
+            self.jobs.pop().run()
+            self.machine.catalog.evict(0, PLENTY)
+            waits += 1
+        assert replies_of(self.prefetcher.apply(index, data, True)) == replies_of(self.warm.apply(index, data, True))
+        assert self.machine.running_hash == self.warm.running_hash
+        return waits
+
+
+def cold_replicas(volume=None):
+    both = Replicas(volume)
+    runs = [[name, XADD, [BODY] * 900] for name in (b"s", b"jobs", b"apart")]
+    both.do(1, *runs, [b"room", PUBLISH, [BODY] * 400], c.XGroupCreate(b"jobs", b"g", ID_MIN), read_jobs(None, 300))
+    make_cold(both.machine)
+    return both
+
+
+def read_jobs(after, count, **options):
+    return c.XReadGroup(b"g", b"me", (b"jobs",), (after,), count, **options)
+
+
+ENTRIES = {
+    "append": [[b"s", XADD, [BODY]]],
+    "new names": [[b"new", PUBLISH, [BODY]], c.XAdd(b"other", BODY)],
+    "apart": [c.XAdd(b"apart", BODY, trim=c.Trim(700))],
+    "capped appends": [c.XAdd(b"s", BODY, trim=c.Trim(900))] * 400,
+    "trims": [c.XTrim(b"s", c.Trim(minid=IDS[2])), c.XTrim(b"s", c.Trim(20, is_approximate=True))],
+    "trim with references": [c.XTrim(b"jobs", c.Trim(100, references="delref"))],
+    "rule": [[b"room", PUBLISH, [BODY] * 200]],
+    "numbered runs": [c.PublishRuns((b"room",), b"producer", 1, ((BODY,) * 200,))],
+    "sweep": [c.Sweep((b"room",), 1)],
+    "xdel": [c.XDel(b"s", IDS)],
+    "xackdel": [c.XAckDel(b"jobs", b"g", "keepref", IDS)],
+    "xsetid": [c.XSetId(b"s", MessageId(9, 9))],
+    "rename": [c.Rename(b"s", b"room")],
+    "group reads": [read_jobs(None, 100)] * 6,
+    "setid": [c.Transaction((), (c.XGroupSetId(b"jobs", b"g", ID_MIN), read_jobs(None, 9)))],
+    "own pending": [read_jobs(ID_MIN, 300)],
+    "claiming read": [read_jobs(None, 400, claim_ms=0)],
+    "xclaim": [c.XClaim(b"jobs", b"g", b"you", 0, IDS)],
+    "xautoclaim": [c.XAutoClaim(b"jobs", b"g", b"you", 0, ID_MIN, 30)],
+    "bus.ack": [c.BusAck(b"jobs", b"g", IDS)],
+    "read": [c.Transaction((), (c.XRange(b"s", ID_MIN, ID_MAX, 200, True),))],
+    "watch": [c.Transaction(((b"s", 0),), ())],
+}
+
+
+@pytest.mark.parametrize("name", ENTRIES)
+def test_an_entry_waits_and_does_not_block(name):
+    both = cold_replicas()
+    assert both.do(10**7, *ENTRIES[name])
+    assert both.volume.blocking_reads == 0
+    assert both.machine.catalog.archive.cached_bytes < 100_000
+
+
+def test_keys_that_expire_are_fetched_together():
+    both, names = Replicas(), [b"%03d" % number for number in range(600)]
+    both.do(1, *[each for name in names for each in (c.XAdd(name, BODY), c.Expire(name, 50, False))])
+    make_cold(both.machine)
+    assert all(both.do(99, c.XAdd(name, BODY)) <= 4 for name in names[:3])
+    assert (both.machine.key_count, both.volume.blocking_reads) == (3, 0)
+
+
+def test_one_job_serves_the_entries_that_are_not_committed_yet():
+    both = cold_replicas()
+    both.log += [entry_of(2, c.XAdd(name, BODY)) for name in (b"s", b"apart", b"new", b"lost")]
+    both.prefetcher.look_ahead()
+    both.jobs.pop().run()
+    both.log[-1] = entry_of(2, c.XAdd(b"of the next leader", BODY))
+    assert [both.apply_next() for _ in range(4)] == [0, 0, 0, 1]
+    assert both.volume.blocking_reads == 0
+
+
+def test_a_record_from_before_a_flush_is_not_used():
+    both = cold_replicas()
+    both.log += [entry_of(2, c.XAdd(b"s", BODY))] * 2
+    both.prefetcher.look_ahead()
+    both.prefetcher.apply(3, both.log[2], False)  # as a replica does that is far behind
+    both.warm.apply(3, both.log[2])
+    make_cold(both.machine)
+    assert both.apply_next() == 2
+    assert both.machine.length(b"s") == 902
+
+
+@pytest.mark.parametrize("limit", ["PREFETCH_JOBS_MAX", "PREFETCH_BYTES_MAX"])
+def test_an_entry_reads_at_once_what_exceeds_a_limit(monkeypatch, limit):
+    monkeypatch.setattr(limits, limit, 1)
+    both = cold_replicas()
+    assert both.do(2, read_jobs(None, 600)) == 1
+    assert both.volume.blocking_reads
+
+
+def test_a_failed_read_names_the_entry_and_the_file(tmp_path):
+    both = cold_replicas(Volume.open(tmp_path, 0, 0))
+    for file in filter(lambda path: path.is_file(), tmp_path.rglob("*")):
+        file.write_bytes(bytes(file.stat().st_size))
+    with pytest.raises(HistoryDamaged, match=f"entry 3 of shard 0 cannot be applied: .*{tmp_path}"):
+        both.do(2, c.XAdd(b"s", BODY))
+
+
+@pytest.mark.parametrize("seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))])
+def test_probes_change_nothing(seed):
+    both, dice = Replicas(), random.Random(seed)
+    for at_ms in range(10**6, 10**6 + 4000, 20):
+        settings = [some_setting(dice, at_ms)] * (dice.random() < 0.15)
+        both.do(at_ms, *settings, *(some_write(dice, both.warm) for _ in range(4)))
+        if dice.random() < 0.2 and not both.machine.is_flushing:
+            make_cold(both.machine)
+    both.machine.invariants()
