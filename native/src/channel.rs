@@ -8,6 +8,7 @@ mod cold;
 mod delete;
 mod disk;
 pub mod excerpt;
+pub mod mending;
 pub mod read;
 pub mod record;
 pub mod store;

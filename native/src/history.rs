@@ -7,8 +7,10 @@
 pub mod archive;
 mod cache;
 mod compaction;
+pub mod export;
 mod files;
 pub mod flush;
+mod import;
 pub mod job;
 mod memory;
 pub mod rows;
@@ -24,7 +26,10 @@ create_exception!(riverbus._native, NotYet, PyException);
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<archive::Archive>()?;
+    module.add_class::<export::Export>()?;
     module.add_class::<flush::Flush>()?;
+    module.add_class::<import::Import>()?;
+    module.add_class::<crate::channel::mending::Mending>()?;
     module.add_class::<job::Job>()?;
     module.add_class::<memory::SimTrees>()?;
     module.add_class::<volume::Tree>()?;

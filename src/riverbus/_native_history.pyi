@@ -1,5 +1,6 @@
 """Types of native/src/history/. Import them from `riverbus._native`: this module does not exist at run time."""
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, final
 
@@ -45,6 +46,8 @@ class Volume:
     def reopened(self, first_id: int) -> Volume:
         """The same trees, as a new process finds them."""
     def ids(self) -> list[int]: ...
+    def open_tree(self, id_: int, flushes: tuple[int, int], /) -> Tree:
+        """Raises HistoryDamaged."""
     def collect(self) -> Job:
         """Removes the trees that nothing refers to."""
 
@@ -91,6 +94,46 @@ class SimTrees:
         """Meanwhile reads pass by the cache, are not counted, and meet no damage."""
     def contents(self) -> bytes:
         """The values of all rows."""
+
+@final
+class Export:
+    """Blocks of rows, read on any thread. A block is empty if all its rows were left out. Raises HistoryDamaged."""
+
+    @staticmethod
+    def whole(tree: Tree) -> Export: ...
+    @staticmethod
+    def live_catalog(archive: Archive) -> Export:
+        """All layers as one. It has no holes, so it only goes with `live_messages`."""
+    @staticmethod
+    def live_messages(archive: Archive, segment: Tree) -> Export: ...
+    def __iter__(self) -> Export: ...
+    def __next__(self) -> bytes: ...
+
+@final
+class Import:
+    """Without a volume it only checks. Its attributes hold once it has got all live rows of an archive."""
+
+    counts: tuple[int, int, int]  # channels, messages, bytes
+    newest: tuple[int, int]
+    is_balanced: bool  # each channel has the rows that its record counts
+    def __new__(cls, volume: Volume | None) -> Import: ...
+    def tree(
+        self, is_segment: bool, flushes: tuple[int, int], blocks: Iterable[bytes], id_: int | None = None, /
+    ) -> Tree | None:
+        """Waits for the disk. None if there is no row. Raises ValueError for a bad one, and OSError."""
+
+@final
+class Mending:
+    has_damaged_layer: bool
+    def readable(self, is_segment: bool, tree: Tree) -> Export:
+        """Skips damage, and remembers where. Also skips the rows that a flush derives from records."""
+    def lose(self, is_segment: bool, flushes: tuple[int, int]) -> None:
+        """A tree can't be opened."""
+    def lacks_records(self, partition: int) -> bool: ...
+    def lost_ids(self, channel: Channel) -> list[tuple[tuple[int, int], tuple[int, int]]]:
+        """The ranges in which it may lack messages. Ask before `recount`."""
+    def recount(self, channel: Channel) -> None:
+        """Makes a channel without resident messages agree with its rows."""
 
 @final
 class Flush:

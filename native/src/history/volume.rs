@@ -118,8 +118,15 @@ impl Volume {
 
     /// None if it has got no row.
     pub fn write(&self, kind: Kind, flushes: (u64, u64), fill: Fill<'_>) -> PyResult<Option<Tree>> {
-        let (id, mut is_empty) = (self.0.next_id.fetch_add(1, Relaxed), true);
-        let claim = self.claim(id).map_err(|_| busy(id))?;
+        self.write_as(self.0.next_id.fetch_add(1, Relaxed), kind, flushes, fill)
+    }
+
+    /// An id stands for the same messages and records on every node. It replaces the remains of an earlier try.
+    pub fn write_as(&self, id: u64, kind: Kind, flushes: (u64, u64), fill: Fill<'_>) -> PyResult<Option<Tree>> {
+        let (claim, mut is_empty) = (self.claim(id).map_err(|_| busy(id))?, true);
+        if self.ids()?.contains(&id) {
+            self.0.medium.remove(id)?;
+        }
         let watched = |put: Put<'_>| {
             fill(&mut |key, value| {
                 is_empty = false;
@@ -179,6 +186,10 @@ impl Volume {
 
     fn ids(&self) -> PyResult<Vec<u64>> {
         self.0.medium.ids()
+    }
+
+    fn open_tree(&self, py: Python<'_>, id: u64, flushes: (u64, u64)) -> PyResult<Tree> {
+        py.detach(|| self.tree(id, flushes))
     }
 
     fn collect(&self) -> Job {

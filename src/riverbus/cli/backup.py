@@ -7,14 +7,16 @@ written under another name until it is whole, and none is ever replaced.
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from datetime import UTC, datetime
 from io import BytesIO
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
@@ -27,22 +29,55 @@ from riverbus.limits import SNAPSHOT_SYNC_BYTES
 from riverbus.quoting import shell_word
 
 if TYPE_CHECKING:
-    from riverbus.core.state.backup import Header
+    from riverbus.core.state.backup import BackupReader, Header
     from riverbus.runtime.disk.salvage import Salvage
 
 _HEED_SIGNALS_S = 1.0
 _STALL_S = 600.0  # a node may first have to write a large snapshot
+_PROGRESS_S = 5.0
 _MIB = 1 << 20
 _NICENESS = 10  # a node on the same machine goes first
 
 backup_commands = typer.Typer(help="Take a backup of a running cluster, or check one.", no_args_is_help=True)
 File = Annotated[str, typer.Argument(metavar="FILE", help="A file, or - for a pipe.")]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Progress = Annotated[
+    bool | None,
+    typer.Option("--progress/--no-progress", help="Show progress on standard error. Default: if that is a terminal."),
+]
+
+
+class _Meter:
+    """Prints a line after the first MiB, and then one every few seconds."""
+
+    def __init__(self, verb: str, is_wanted: bool | None, total: int = 0) -> None:
+        self._verb = verb
+        self._total = total
+        self._done = 0
+        self._next_at = 0.0 if (sys.stderr.isatty() if is_wanted is None else is_wanted) else math.inf
+
+    def add(self, size: int, shard: int | None = None, shards: int = 0) -> None:
+        self._done += size
+        if self._done >= _MIB and (now := time.monotonic()) >= self._next_at:
+            self._next_at = now + _PROGRESS_S
+            total = f" of {self._total // _MIB}" if self._total else ""
+            place = "" if shard is None else f", {shard} of {shards} shards done"
+            output.errors.print(f"{self._verb} {self._done // _MIB}{total} MiB{place}")
+
+
+class _Metered:
+    def __init__(self, source: BinaryIO, meter: _Meter) -> None:
+        self._source = source
+        self._meter = meter
+
+    def read(self, size: int) -> bytes:
+        self._meter.add(len(data := self._source.read(size)))
+        return data
 
 
 @backup_commands.command()
 @asks_cluster
-def save(cluster: Cluster, file: File, json: Json = False) -> None:
+def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = None) -> None:
     """Take a backup of the whole cluster from one node, while it runs. Keep the file secret: it holds all messages."""
     from riverbus.core.state.backup import BackupReader
     from riverbus.runtime.disk.files import new_file
@@ -57,10 +92,7 @@ def save(cluster: Cluster, file: File, json: Json = False) -> None:
             opened, chunks = _begin(cluster)
             with opened:
                 reader = BackupReader(_Copied(chunks, target, file != "-"))
-                rows = [
-                    {"shard": section.shard, "entry": section.index, "bytes": sum(map(len, slices))}
-                    for section, slices in reader.sections()
-                ]
+                rows = list(_sizes(reader, _Meter("saved", progress)))
             target.flush()
     except BrokenPipeError:
         output.give_up_stdout()
@@ -70,6 +102,16 @@ def save(cluster: Cluster, file: File, json: Json = False) -> None:
     seconds = time.monotonic() - begun_at
     speed = f"{reader.bytes / _MIB:.1f} MiB in {seconds:.1f} s, {reader.bytes / _MIB / seconds:.1f} MiB/s"
     _tell(json, f"{file}: {speed}", rows, file=file, bytes=reader.bytes, seconds=seconds)
+
+
+def _sizes(reader: BackupReader, meter: _Meter) -> Iterator[dict[str, int]]:
+    """Reads the whole backup. Yields a row for each shard."""
+    for section, slices in reader.sections():
+        size = 0
+        for part in chain(slices, chain.from_iterable(reader.trees())):
+            size += len(part)
+            meter.add(len(part), section.shard, reader.header.shards)
+        yield {"shard": section.shard, "entry": section.index, "bytes": size}
 
 
 class _Copied:
@@ -117,15 +159,15 @@ def _begin(cluster: Cluster) -> tuple[ExitStack, Iterator[bytes]]:
 
 
 @backup_commands.command()
-def verify(file: File, json: Json = False) -> None:
+def verify(file: File, json: Json = False, progress: Progress = None) -> None:
     """Build the state of each shard from a backup, one after the other, and show what is in it."""
-    from riverbus.core.state.backup import BackupReader, states
-    from riverbus.runtime.disk.restore import row_of
+    from riverbus.core.state.backup import BackupReader
+    from riverbus.runtime.disk.restore import verify as check
 
     os.nice(_NICENESS)
-    with _source(file) as source:
+    with _source(file, "checked", progress) as source:
         reader = BackupReader(source)
-        rows = [row_of(section, machine)._asdict() for section, machine in states(reader)]
+        rows = [row._asdict() for row in check(reader)]
     _tell_of(file, reader.header, rows, json)
 
 
@@ -138,6 +180,7 @@ def restore(
         Path | None,
         typer.Option(envvar="RIVERBUS_CONFIG", help="The old cluster's TOML file, for the printed command."),
     ] = None,
+    progress: Progress = None,
 ) -> None:
     """Make a new cluster from a backup: the data directory of its first node, which you start afterwards."""
     from riverbus._native import LogError
@@ -147,7 +190,7 @@ def restore(
     _clean_up_when_ended()
     os.umask(0o077)  # a library creates the log's files, with the mode that the process allows
     try:
-        with _source(file) as source:
+        with _source(file, "restored", progress) as source:
             header, rows = make_directory(source, data, node_id)
     except (IdentityError, LogError) as error:
         output.fail(str(error))
@@ -179,6 +222,7 @@ def salvage(
     yes: Annotated[
         int | None, typer.Option(metavar="N", help="Go on without a question if so many voters are missing.")
     ] = None,
+    progress: Progress = None,
 ) -> None:
     """Make a backup of what is left when most nodes of a cluster are gone for ever.
 
@@ -197,7 +241,8 @@ def salvage(
             _tell_missing(salvaged)
             if yes is not None:
                 _check(salvaged, yes)
-            salvaged.write(file)
+            meter = _Meter("processed", progress)
+            salvaged.write(file, lambda size: meter.add(size, len(salvaged.found), salvaged.shards))
             _tell_found(salvaged)
             if yes is None:
                 question = f"To go on, type the number of missing voters ({len(salvaged.missing)})"
@@ -248,8 +293,10 @@ def _clean_up_when_ended() -> None:
     atexit.register(signal.setitimer, signal.ITIMER_REAL, 0)  # before Python forgets what to do at a tick
 
 
-def _source(file: str) -> AbstractContextManager[BinaryIO]:
-    return nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")
+@contextmanager
+def _source(file: str, verb: str, progress: bool | None) -> Iterator[_Metered]:
+    with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as source:
+        yield _Metered(source, _Meter(verb, progress, 0 if file == "-" else os.fstat(source.fileno()).st_size))
 
 
 def _tell_of(file: str, header: Header, rows: Sequence[Mapping[str, object]], json: bool) -> None:

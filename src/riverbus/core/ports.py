@@ -128,7 +128,7 @@ class Snapshots(Protocol):
     def delete(self, shard: int, index: int) -> None: ...
 
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes] | None:
-        """Copy a peer's snapshot over the bulk connection, resumed where a try ended; then `done` on the loop.
+        """Copy a peer's snapshot with the trees that it names, resumed where a try ended; then `done` on the loop.
 
         It may return the slices as they arrive: b"" while the next one is not there. They end only after `done`.
         """

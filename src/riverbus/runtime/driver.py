@@ -94,6 +94,7 @@ class Driver:
         self.storage = DiskStorage(data, self.take, cache_of(self.config))
         self.storage.stored_setting = self.config.limits.stored
         self._opened.callback(self.storage.close)
+        snapshots.volume = self.storage.volume
         return identity, log, snapshots
 
     def _open_engine(

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from riverbus.core.consensus.shard import begin_group
 from riverbus.core.state.backup import BackupReader, BackupWriter, Header, Section, slices_of, sound, states
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.snapshot.trees import archive_of, live_rows
 from riverbus.messages import BusError, MessageId
 from riverbus.sim.checkers import TWIN, Event
 from riverbus.sim.disk import SimSnapshots
@@ -51,7 +52,8 @@ def save(node: SimNode, done: Callable[[Saved], None]) -> None:
         if failure is None:
             section = engine.shards[number].section
             try:
-                writer.write(file, section, sound(snapshots.read(number, section.index), number))
+                slices = list(sound(snapshots.read(number, section.index), number))
+                writer.write(file, section, slices, live_rows(archive_of(slices, engine.settings.storage.volume)))
             except OSError:
                 return  # the node's disk is damaged
             take(number + 1)

@@ -13,8 +13,9 @@ from itertools import islice
 from random import Random
 from typing import TYPE_CHECKING
 
-from riverbus._native import Log
+from riverbus._native import Export, HistoryDamaged, Import, Log, Tree
 from riverbus.core.roster import Roster
+from riverbus.core.state.snapshot.trees import archive_of, trees_in
 from riverbus.sim.clock import Clock
 from riverbus.sim.identity import SimIdentity
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 SECTOR_BYTES = 512
 FAST_S = (0.0001, 0.002)
 _COMMIT_S = 0.005
+_TREES_KEPT_S = 1.0
 _FETCH_S = (0.01, 0.5)
 
 
@@ -161,10 +163,28 @@ class SimSnapshots:
                 outcome = "not found"
             elif node.disk.is_full:
                 outcome = "no space left on device"
-            else:
+            elif (outcome := self._copy_trees(source, slices)) is None:
                 node.disk.snapshots[shard, index] = list(slices)
-                outcome = None
             node.while_running(lambda: tell(outcome))
 
         node.clock.after(node.random.uniform(*_FETCH_S), finish)
         return arriving()
+
+    def _copy_trees(self, source: SimNode, slices: list[bytes]) -> str | None:
+        """As runtime/peers/tree_intake.py does. Returns why it failed."""
+        node, held = self._node, list[Tree | None]()
+        if source.engine is None or node.engine is None:
+            return "the peer is starting"
+        volume = node.engine.settings.storage.volume
+        try:
+            for is_segment, tree in trees_in(archive_of(slices, source.engine.settings.storage.volume)):
+                try:
+                    held.append(volume.open_tree(tree.id, tree.flushes))
+                except HistoryDamaged:
+                    held.append(Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id))
+        except OSError as error:
+            return str(error)
+        finally:
+            if held:
+                node.clock.after(_TREES_KEPT_S, held.clear)
+        return None

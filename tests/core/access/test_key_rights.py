@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.state.backup import Section, slices_of, state_of
+from riverbus.core.state.backup import Section, read_shard, slices_of
 from riverbus.wire.redis.table import ROWS, command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of
 from tests.core.handlers.test_scripts import call, with_scripts
@@ -119,7 +119,9 @@ def test_a_stream_remembers_how_it_began(story, needs_key):
     node = FakeNode()
     prepared(node, story)
     [machine] = node.machines
-    assert state_of(Section(0, machine.applied_index, 1), slices_of(machine)).is_xadd_stream(b"s") is needs_key
+    assert (
+        read_shard(Section(0, machine.applied_index, 1), slices_of(machine)).machine.is_xadd_stream(b"s") is needs_key
+    )
     assert isinstance(ask(user(node, "&* +@pubsub"), "PUBLISH s m"), Exception) is needs_key
 
 

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from riverbus._native import Volume
 from riverbus.core.consensus import snapshot_install
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.rules import Rules
@@ -38,7 +39,9 @@ class Follower:
         self.file: list[bytes] | None = None
         self.installed: StateMachine | None = None
         self.done: Callable[[str | None], None]
-        self.install = SnapshotInstall(cast(Any, self), cast(Any, self), Rules(), lambda _, it: self.said.append(it))
+        self.install = SnapshotInstall(
+            cast(Any, self), cast(Any, self), Volume.in_memory(0), lambda _, it: self.said.append(it)
+        )
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(snapshot_install, "Raft", SimpleNamespace(peek_snapshot=lambda _: (INDEX,)))
             self.install.on_raft_snapshot(1, b"a message")

@@ -76,7 +76,7 @@ def test_parts_that_are_missing_or_exchanged_are_found_though_each_is_sound() ->
 
 def test_a_node_that_could_not_go_on_says_why() -> None:
     writer = BackupWriter()
-    data = writer.begin(Header(CLUSTER, "0.1.0", 2, 0)) + writer.section(Section(0, 9, 1)) + writer.end_section()
+    data = writer.begin(Header(CLUSTER, "0.1.0", 2, 0)) + next(writer.shard(Section(0, 9, 1), ()))
     with pytest.raises(BadBackup, match="could not finish this backup: the disk is full"):
         read(data + writer.end("the disk is full"))
 
@@ -89,7 +89,7 @@ def test_other_files_and_newer_formats_are_named() -> None:
         read(MAGIC + FRAME.pack(len(payload), xxh3_64_intdigest(payload)) + payload)
     writer = BackupWriter()
     with pytest.raises(BadBackup, match=r"level 99 is in force, .* install Riverbus 7.0"):
-        read(writer.begin(Header(CLUSTER, "7.0", 1, 0)) + writer.section(Section(0, 9, 1, 99)))
+        read(writer.begin(Header(CLUSTER, "7.0", 1, 0)) + next(writer.shard(Section(0, 9, 1, 99), ())))
     for wrong in ({"cluster": "\x1b[2J"}, {"release": "1\n2"}, {"begun_ms": 10**18}, {"begun_ms": -1}):
         header = msgspec.structs.replace(Header(CLUSTER, "0.1.0", 1, 0), **wrong)
         with pytest.raises(BadBackup, match="not as it should be"):

@@ -13,6 +13,7 @@ from riverbus.core.rules import Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, slices_of
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.snapshot.trees import live_rows
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import START_MS
 from tests.core.state.traffic import RULES, some_entry
@@ -44,7 +45,8 @@ def backup_of(machines: Sequence[StateMachine], voters: tuple[int, ...] = (), sa
     writer = BackupWriter()
     file.write(writer.begin(Header(CLUSTER, "0.1.0", len(machines), START_MS, 1, voters, salvaged)))
     for shard, machine in enumerate(machines):
-        writer.write(file, Section(shard, machine.applied_index, TERM), slices_of(machine))
+        rows = live_rows(machine.catalog.archive)
+        writer.write(file, Section(shard, machine.applied_index, TERM), slices_of(machine), rows)
     file.write(writer.end())
     return file.getvalue()
 

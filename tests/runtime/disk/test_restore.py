@@ -13,7 +13,7 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus.core.consensus.snapshot_keeper import read_descriptor
 from riverbus.core.rules import Rules
-from riverbus.core.state.backup import BackupReader, BadBackup, Section, slices_of, state_of, states
+from riverbus.core.state.backup import BackupReader, BadBackup, Section, read_shard, slices_of, states
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.writer import FRAME
@@ -56,6 +56,7 @@ def test_a_node_opens_the_new_directory_with_the_same_state_and_another_identity
     assert identity.cluster_id != CLUSTER
     assert not any(path.stat().st_mode & OTHERS for path in data.rglob("*"))
     assert sorted(path.name for path in data.iterdir()) == [
+        "history",
         "identity.json",
         "lock",
         "log",
@@ -108,7 +109,7 @@ def test_an_edited_backup_with_right_checksums_is_refused_where_a_number_can_not
     payload = framed[FRAME.size :].replace(encoded((300, 5)), encoded((300, -1)))
     edited = FRAME.pack(len(payload), xxh3_64_intdigest(payload)) + payload
     with pytest.raises(BadBackup, match="shard 0 is damaged"):
-        state_of(Section(0, machine.applied_index, TERM), [edited])
+        read_shard(Section(0, machine.applied_index, TERM), [edited])
 
 
 def test_no_node_starts_in_a_restore_that_was_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -33,6 +33,7 @@ from riverbus.wire.peers.frame_nouns import (
     BulkOffer,
     BulkRequest,
     BulkStart,
+    BulkTree,
     Founded,
     Frame,
     Hello,
@@ -106,6 +107,7 @@ bulk_frames = st.one_of(
     st.builds(BulkOffer, u64, st.binary(min_size=16, max_size=16)),
     st.builds(BulkMissing, reasons),
     st.builds(BulkStart, u64),
+    st.builds(BulkTree, u64, st.booleans(), u64, u64, u64),
     st.builds(BulkChunk, u64, u64, data),
 )
 conversations = st.one_of(

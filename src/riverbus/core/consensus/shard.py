@@ -188,7 +188,7 @@ def open_shard(
         partial(_state_at, number, log, snapshots, volume),
         partial(Prefetcher, number, log, prefetch),
     )
-    install = SnapshotInstall(replica, snapshots, Rules(), links.send)
+    install = SnapshotInstall(replica, snapshots, volume, links.send)
     flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))
     keeper = SnapshotKeeper(replica, log, snapshots, settings.snapshot_log_bytes, settings.snapshot_log_s, flush)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)

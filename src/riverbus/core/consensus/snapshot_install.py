@@ -1,9 +1,9 @@
 """How a replica that is too far behind gets the shard's state from its leader.
 
 Raft's snapshot message only describes the snapshot. Its data is fetched over a connection of its own. A new state is
-built from it as it arrives, one slice a turn, while the old one still serves. When the state is whole and the file is
-on disk, Raft is given the message, and `Replica` takes the new state. Raft's own records are written in the same batch
-of the log.
+built from it as it arrives, one slice a turn, while the old one still serves. When the state is whole, and the file and
+its trees are on disk, Raft is given the message, and `Replica` takes the new state. Raft's own records are written in
+the same batch of the log.
 
 The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
 """
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from riverbus._native import BadMessage, Raft
+from riverbus._native import BadMessage, Raft, Volume
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import Snapshots
 from riverbus.core.rules import Rules
@@ -25,12 +25,10 @@ from riverbus.peer_messages import PeerMessage, SnapshotStatus
 class SnapshotInstall:
     """Of one replica. At most one snapshot is under way."""
 
-    def __init__(
-        self, replica: Replica, snapshots: Snapshots, initial_rules: Rules, say: Callable[[int, PeerMessage], None]
-    ):
+    def __init__(self, replica: Replica, snapshots: Snapshots, volume: Volume, say: Callable[[int, PeerMessage], None]):
         self._replica = replica
         self._snapshots = snapshots
-        self._initial_rules = initial_rules
+        self._volume = volume
         self._say = say
         self._message: bytes | None = None
         self._leader = 0
@@ -127,7 +125,7 @@ class SnapshotInstall:
         return restored
 
     def _begin_restore(self, slices: Iterator[bytes]) -> None:
-        self._restore, self._slices = Restore(self._initial_rules), slices
+        self._restore, self._slices = Restore(Rules(), self._volume), slices
         self.has_work = True
 
     def _give_up_restore(self) -> None:

@@ -1,32 +1,37 @@
 """The file format of a backup, and the states of the shards in it. Nothing here needs a running node.
 
     file  := MAGIC, frame(Header), shard*, frame(End)                    little endian
-    shard := frame(Section), slice*, empty frame                         the shards in order, from 0 on
+    shard := frame(Section), slice*, empty frame, tree*                  the shards in order, from 0 on
+    tree  := frame(Rows), frame(block)*, empty frame                     from level 9 on: see snapshot/trees.py
     frame := u32 length, u64 xxh3_64 of the payload, payload             a slice of a snapshot is framed in the same way
 
-Header, Section and End are JSON, so that a later version can still say what a file is. `End` has a digest of all bytes
-before it, and a file that was cut short has no End. A node that can't go on writes an End that says why. The reader
-trusts nothing, and holds one slice in memory.
+Header, Section, Rows and End are JSON, so that a later version can still say what a file is. `End` has a digest of all
+bytes before it, and a file that was cut short has no End. A node that can't go on writes an End that says why. The
+reader trusts nothing, and holds one frame in memory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Annotated, Any, BinaryIO, Protocol
+from collections.abc import Generator, Iterable, Iterator
+from typing import Annotated, Any, BinaryIO, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta
 from xxhash import xxh3_128
 
+from riverbus._native import Volume
 from riverbus.core.levels import fault_of
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import DamagedSnapshot, restore_all
+from riverbus.core.state.restore import DamagedSnapshot, fed_with
+from riverbus.core.state.snapshot.trees import LiveRows, import_live_rows, trees_in
 from riverbus.core.state.snapshot.writer import FRAME, frame, is_intact
 from riverbus.limits import PEER_FRAME_BYTES_MAX, SHARDS_MAX, SNAPSHOT_CHUNK_BYTES
+from riverbus.messages import ID_MIN, MessageId
 
 MAGIC = b"RBBACKUP"
 FORMAT = 1
 _EMPTY = frame(b"")
+_Size = Annotated[int, Meta(ge=0, lt=2**62)]
 
 
 class BadBackup(ValueError):
@@ -43,6 +48,7 @@ class Header(msgspec.Struct, frozen=True):
     salvaged: tuple[int, ...] = ()
     format: int = FORMAT
     guards: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # see runtime/disk/legacy.py
+    disk_bytes: _Size | msgspec.UnsetType = msgspec.UNSET  # see `disk_bytes_of`; a salvage has it in each Section
 
     @property
     def known_guards(self) -> tuple[str, ...] | None:
@@ -60,6 +66,11 @@ class Section(msgspec.Struct, frozen=True, tag="shard"):
     term: Annotated[int, Meta(ge=0, lt=2**62)]  # 0: not known, as only a snapshot was salvaged
     level: int = 1  # a release must know this level to read the shard (core/levels.py)
     missing: int = 0  # entries before that one, which a salvage could not read
+    disk_bytes: _Size | msgspec.UnsetType = msgspec.UNSET
+
+
+class Rows(msgspec.Struct, frozen=True, tag="rows"):
+    """The rows of the shard's next tree follow."""
 
 
 class End(msgspec.Struct, frozen=True, tag="end"):
@@ -78,34 +89,39 @@ class BackupWriter:
     def __init__(self) -> None:
         self.bytes = 0
         self._digest = xxh3_128()
+        self._is_in_list = False
 
     def begin(self, header: Header) -> bytes:
-        return self.slices(MAGIC + _framed(header))
+        return self._counted(MAGIC + _framed(header))
 
-    def section(self, section: Section) -> bytes:
-        return self.slices(_framed(section))
+    def shard(self, section: Section, slices: Iterable[bytes], rows: LiveRows = ()) -> Generator[bytes, None, None]:
+        """Some parts are empty. It raises the OSError of its sources, after which `end` may follow."""
+        yield from self._list(section, slices)
+        for blocks in rows:
+            yield from self._list(Rows(), (block and frame(block) for block in blocks))
 
-    def slices(self, framed: bytes) -> bytes:
-        """Takes any part of a shard's slices."""
-        self._digest.update(framed)
-        self.bytes += len(framed)
-        return framed
-
-    def end_section(self) -> bytes:
-        return self.slices(_EMPTY)
+    def write(self, file: BinaryIO, section: Section, slices: Iterable[bytes], rows: LiveRows = ()) -> None:
+        """Write a whole shard."""
+        file.writelines(self.shard(section, slices, rows))
 
     def end(self, failure: str = "") -> bytes:
-        return _framed(End(self.bytes, self._digest.hexdigest(), failure))
+        closing = self._counted(_EMPTY if self._is_in_list else b"")
+        return closing + _framed(End(self.bytes, self._digest.hexdigest(), failure))
 
-    def write(self, file: BinaryIO, section: Section, slices: Iterable[bytes]) -> None:
-        """Write a whole shard."""
-        file.write(self.section(section))
-        for framed in slices:
-            file.write(self.slices(framed))
-        file.write(self.end_section())
+    def _list(self, head: Section | Rows, frames: Iterable[bytes]) -> Iterator[bytes]:
+        self._is_in_list = True
+        yield self._counted(_framed(head))
+        yield from map(self._counted, frames)
+        self._is_in_list = False
+        yield self._counted(_EMPTY)
+
+    def _counted(self, data: bytes) -> bytes:
+        self._digest.update(data)
+        self.bytes += len(data)
+        return data
 
 
-def _framed(part: Header | Section | End) -> bytes:
+def _framed(part: Header | Section | Rows | End) -> bytes:
     return frame(msgspec.json.encode(part))
 
 
@@ -121,7 +137,7 @@ class BackupReader:
     def __init__(self, file: Readable) -> None:
         self._file = file
         self._digest = xxh3_128()
-        self._next: Section | End
+        self._next: Section | Rows | End
         self.bytes = 0
         if self._read(len(MAGIC)) != MAGIC:
             raise BadBackup("this is no backup of Riverbus")
@@ -146,10 +162,18 @@ class BackupReader:
             if fault := fault_of(section.level, f"Riverbus {self.header.release}"):
                 raise BadBackup(f"this release can't read the backup: {fault}")
             yield section, self._slices()
+            for blocks in self.trees():  # those that the caller has left
+                for _ in blocks:
+                    pass
         if self._next != self._expected:
             raise BadBackup("its parts do not belong together: the digest over all of them is wrong")
         if self._file.read(1):
             raise BadBackup(f"there is something behind its end, at byte {self.bytes}")
+
+    def trees(self) -> Iterator[Iterator[bytes]]:
+        """The blocks of each tree of the shard whose slices were just read."""
+        while isinstance(self._next, Rows):
+            yield (framed[FRAME.size :] for framed in self._slices())
 
     def _slices(self) -> Iterator[bytes]:
         while (framed := self._frame()) != _EMPTY:
@@ -158,7 +182,7 @@ class BackupReader:
 
     def _go_on(self) -> None:
         self._expected = End(self.bytes, self._digest.hexdigest())
-        self._next = _decode(self._payload(), Section | End)
+        self._next = _decode(self._payload(), Section | Rows | End)
         if isinstance(self._next, End) and self._next.failure:
             raise BadBackup(f"the node could not finish this backup: {self._next.failure}")
 
@@ -194,24 +218,42 @@ def _decode(payload: bytes, part: Any) -> Any:
 # --- states -----------------------------------------------------------------------------------------------------------
 
 
-def states(reader: BackupReader) -> Iterator[tuple[Section, StateMachine]]:
-    """The state of each shard, one after the other. Raises BadBackup, OSError."""
+class ReadShard(NamedTuple):
+    machine: StateMachine
+    newest_on_disk: MessageId  # the highest id of its disk channels
+
+
+def states(reader: BackupReader, volume: Volume | None = None) -> Iterator[tuple[Section, StateMachine]]:
+    """The state of each shard, one after the other. By default its trees are in memory. Raises BadBackup, OSError."""
     for section, slices in reader.sections():
-        machine = state_of(section, slices)
+        machine = read_shard(section, slices, reader.trees(), volume or Volume.in_memory(0)).machine
         yield section, machine
         while machine.release_some():
             pass
 
 
-def state_of(section: Section, slices: Iterable[bytes]) -> StateMachine:
-    """Raises BadBackup, OSError."""
+def read_shard(
+    section: Section, slices: Iterable[bytes], rows: LiveRows = (), volume: Volume | None = None
+) -> ReadShard:
+    """Without a volume the rows are only checked, and the state has just their totals. Raises BadBackup, OSError."""
     try:
-        machine = restore_all(slices)
+        restore = fed_with(slices, volume)
+        newest = ID_MIN if restore.archive is None else import_live_rows(restore.archive, rows, volume)
+        machine = restore.finish()
     except DamagedSnapshot as error:
         raise BadBackup(f"shard {section.shard} is damaged: {error}") from None
     if machine.applied_index != section.index:
         raise BadBackup(f"shard {section.shard} has the state of entry {machine.applied_index}, not {section.index}")
-    return machine
+    return ReadShard(machine, newest)
+
+
+def disk_bytes_of(*machines: StateMachine) -> int | msgspec.UnsetType:
+    """About what their trees take after a restore. Files also have dead rows, and the stored size is uncompressed."""
+    total = 0
+    for machine in machines:
+        file_bytes = sum(tree.bytes for _, tree in trees_in(machine.catalog.archive))
+        total += min(file_bytes, machine.keyspace.store.stored_bytes)
+    return total or msgspec.UNSET
 
 
 def slices_of(machine: StateMachine) -> Iterator[bytes]:

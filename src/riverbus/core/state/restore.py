@@ -248,10 +248,15 @@ class Restore:
 
 def restore_all(slices: Iterable[bytes], volume: Volume | None = None) -> StateMachine:
     """Reads a whole snapshot at once. Raises DamagedSnapshot."""
+    return fed_with(slices, volume).finish()
+
+
+def fed_with(slices: Iterable[bytes], volume: Volume | None) -> Restore:
+    """Like `restore_all`, but the trees may still come."""
     restore = Restore(Rules(), volume)
     for framed in slices:
         restore.feed(framed)
-    return restore.finish()
+    return restore
 
 
 def _end_of_record(data: bytearray | memoryview, at: int) -> int:
@@ -261,4 +266,4 @@ def _end_of_record(data: bytearray | memoryview, at: int) -> int:
     return header_end + size
 
 
-__all__ = ["DamagedSnapshot", "Restore", "restore_all"]
+__all__ = ["DamagedSnapshot", "Restore", "fed_with", "restore_all"]

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
+from traceback import clear_frames
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -43,6 +44,7 @@ class FileThread:
             try:
                 return job()
             except OSError as error:
+                clear_frames(error.__traceback__)  # they may hold files, and the error ends up in a reference cycle
                 return error
 
         def finish(result: T | OSError) -> None:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing
 from functools import partial
+from itertools import chain
 from typing import TypeVar
 
 import structlog
@@ -19,8 +20,9 @@ import structlog
 import riverbus
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.engine import Engine
-from riverbus.core.state.backup import BackupWriter, Header, Section, sound
-from riverbus.limits import BACKUP_BYTES_PER_S, BACKUP_WAIT_S
+from riverbus.core.state.backup import BackupWriter, Header, Section, disk_bytes_of, sound
+from riverbus.core.state.snapshot.trees import archive_of, live_rows
+from riverbus.limits import BACKUP_BYTES_PER_S, BACKUP_STALL_S, BACKUP_WAIT_S
 from riverbus.messages import BusError
 from riverbus.runtime.disk.snapshots import SnapshotStore
 
@@ -65,7 +67,8 @@ class OnlineBackup:
         writer, begun_at, outcome = BackupWriter(), self._loop.time(), "its reader has gone, or this node stops"
         shards = self._engine.shards
         try:
-            header = Header(self._cluster_id, riverbus.__version__, len(shards), time.time_ns() // 1_000_000)
+            now_ms, size = time.time_ns() // 1_000_000, disk_bytes_of(*(shard.replica.machine for shard in shards))
+            header = Header(self._cluster_id, riverbus.__version__, len(shards), now_ms, disk_bytes=size)
             yield writer.begin(header.with_guards(self._guards))
             for shard in shards:
                 async with aclosing(self._shard(shard, writer)) as parts:
@@ -86,38 +89,50 @@ class OnlineBackup:
                 log.info("a backup was made", bytes=writer.bytes, seconds=seconds)
 
     async def _shard(self, shard: Shard, writer: BackupWriter) -> AsyncGenerator[bytes, None]:
-        """Raises OSError, after a part that a reader can understand."""
-        section, slices, framed = await self._snapshot_of(shard)
-        yield writer.section(section)
-        try:
-            while framed:
-                yield writer.slices(framed)
-                framed = await self._next(slices)
-        except OSError:
-            yield writer.end_section()
-            raise
-        yield writer.end_section()
+        """Raises OSError."""
+        thread = self._snapshots.reader
+        parts, first = await self._snapshot_of(shard, writer)
+        data: bytes | None = first
+        stalled = asyncio.Event()
 
-    async def _snapshot_of(self, shard: Shard) -> tuple[Section, Iterator[bytes], bytes]:
-        """A state of this moment or later, and its first slice. Raises OSError."""
+        def give_up() -> None:
+            stalled.set()
+            thread.submit(parts.close)
+
+        try:
+            while data is not None:
+                timer = self._loop.call_later(BACKUP_STALL_S, give_up)
+                try:
+                    yield data
+                finally:
+                    timer.cancel()
+                if stalled.is_set():
+                    raise OSError(f"its reader took nothing for {BACKUP_STALL_S:g} s")
+                data = await thread.run(lambda: next(parts, None))
+        finally:
+            thread.submit(parts.close)
+
+    async def _snapshot_of(self, shard: Shard, writer: BackupWriter) -> tuple[Generator[bytes, None, None], bytes]:
+        """The parts of a state of this moment or later, and the first of them. Raises OSError."""
         taken: asyncio.Future[str | None] = self._loop.create_future()
         self._take(shard.keeper.take, partial(_tell, taken))
         self._take(self._engine.mark, shard.number)  # the next tick looks also at a shard that was idle
         if (failure := await taken) is not None:
             raise OSError(failure)
         while True:
-            section = shard.section
-            slices = sound(self._snapshots.read(shard.number, section.index), shard.number)
+            parts = self._parts(section := shard.section, writer)
             try:
-                return section, slices, await self._next(slices)
-            except FileNotFoundError:
+                return parts, await self._snapshots.reader.run(parts.__next__)
+            except OSError:
                 if shard.section.index == section.index:
                     raise
                 # A newer one has just taken its place.
 
-    async def _next(self, slices: Iterator[bytes]) -> bytes:
-        """Empty at the end. Raises OSError."""
-        return await self._snapshots.reader.run(lambda: next(slices, b""))
+    def _parts(self, section: Section, writer: BackupWriter) -> Generator[bytes, None, None]:
+        """Runs on a thread. From its first part until it is closed, it holds the file and the trees."""
+        head, slices = (sound(self._snapshots.read(section.shard, section.index), section.shard) for _ in range(2))
+        rows = live_rows(archive_of(head, self._engine.settings.storage.volume))
+        yield from writer.shard(section, chain([next(slices)], slices), rows)
 
 
 def _tell(future: asyncio.Future[T], outcome: T) -> None:

@@ -19,15 +19,16 @@ from riverbus._native import Log
 from riverbus.core.consensus.shard import begin_group
 from riverbus.core.levels import LEVEL
 from riverbus.core.rules import Rules
-from riverbus.core.state.backup import BackupReader, Header, Readable, Section, slices_of, states
+from riverbus.core.state.backup import BackupReader, Header, Readable, Section, read_shard, slices_of
 from riverbus.core.state.machine import StateMachine
-from riverbus.limits import SNAPSHOT_BACKLOG_BYTES_MAX
-from riverbus.messages import ID_MIN
+from riverbus.limits import MIB, SNAPSHOT_BACKLOG_BYTES_MAX
+from riverbus.messages import ID_MIN, MessageId
 from riverbus.runtime.disk.files import make_directory, naming_full_disk, sync_directory
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, NOT_OURS, open_identity
 from riverbus.runtime.disk.legacy import Legacy, write_legacy
 from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 from riverbus.runtime.disk.snapshots import SnapshotStore
+from riverbus.runtime.disk.storage import FOLDER, open_volume
 
 _WORK_NAME = "restoring"
 
@@ -43,10 +44,22 @@ class Row(NamedTuple):
     newest: str  # the highest id of a message
 
 
-def row_of(section: Section, machine: StateMachine) -> Row:
-    newest = max(map(machine.last_id, machine.names()), default=ID_MIN)
+def row_of(section: Section, machine: StateMachine, newest_on_disk: MessageId = ID_MIN) -> Row:
+    in_memory = (name for partition in machine.keyspace.store.partitions for name in partition)
+    newest = max(newest_on_disk, max(map(machine.last_id, in_memory), default=ID_MIN))
     counts = machine.channel_count, machine.retained_messages, machine.key_count
     return Row(section.shard, section.index, *counts, str(newest))
+
+
+def verify(reader: BackupReader) -> list[Row]:
+    """Needs no disk, and no memory for history on disk. Raises BadBackup, OSError."""
+    rows = []
+    for section, slices in reader.sections():
+        machine, newest = read_shard(section, slices, reader.trees())
+        rows.append(row_of(section, machine, newest))
+        while machine.release_some():
+            pass
+    return rows
 
 
 def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
@@ -60,6 +73,7 @@ def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
     work.mkdir(DIRECTORY_MODE)
     try:
         with naming_full_disk(data):
+            _check_room(data, reader.header.disk_bytes or 0)
             (work / "log").mkdir(DIRECTORY_MODE)
             rows = asyncio.run(_fill(reader, work, node))
             _move(work, data)
@@ -71,6 +85,11 @@ def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
     return reader.header, rows
 
 
+def _check_room(data: Path, needed: int) -> None:
+    if needed > (free := shutil.disk_usage(data).free):
+        raise OSError(f"the disk of {data} is too small: {free // MIB} MiB are free, and history needs {needed // MIB}")
+
+
 async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
     """Make a whole data directory."""
     rows, rules = [], Rules()
@@ -79,13 +98,19 @@ async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
         closing(Log.open(str(work / "log"))) as log,
         closing(SnapshotStore(asyncio.get_running_loop(), work)) as snapshots,
     ):
-        for section, machine in states(reader):
-            rows.append(row_of(section, machine))
+        make_directory(work / FOLDER)
+        volume = open_volume(work)
+        for section, slices in reader.sections():
+            _check_room(work.parent, section.disk_bytes or 0)
+            machine, newest = read_shard(section, slices, reader.trees(), volume)
+            rows.append(row_of(section, machine, newest))
             if (rules.default, rules.channels) == (Rules().default, ()):  # a shard that a salvage lost has no rules
                 rules = machine.rules
             machine.leave_cluster()
             await _write(snapshots, section, machine)
             begin_group(log, section, node)
+            while machine.release_some():
+                pass
         log.flush()
         log.sync()
         write_legacy(work, Legacy(reader.header.known_guards, rules.default, rules.channels))

@@ -2,7 +2,7 @@
 
 For each shard, the source with the latest entry says what the log is, committed or not: nobody can say any more which
 of the last entries were committed. The newest snapshot that can be read begins the state, and the log is applied to it,
-whichever source has the entries.
+whichever source has the entries. Trees are copied to a temporary folder, one shard at a time.
 
 An entry that none can read is left out, and what follows is taken. A reader is told of the gap, as it is where a backup
 was restored (core/state/channels/tears.py). Ids stay what they were: a message gets the time of its entry. Only what
@@ -11,8 +11,10 @@ came within a millisecond after the lost part could be numbered otherwise, and i
 
 from __future__ import annotations
 
+import sys
+import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -20,14 +22,18 @@ from typing import BinaryIO, NamedTuple
 import riverbus
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
-from riverbus.core.state.backup import BackupWriter, Header, Section, slices_of
+from riverbus.core.state.backup import BackupWriter, Header, Section, disk_bytes_of, slices_of
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.limits import TEARS_MAX
-from riverbus.runtime.disk.sources import BackupSource, DirectorySource, Last, SalvageError, Source
+from riverbus.core.state.mending import run_now
+from riverbus.core.state.snapshot.trees import live_rows
+from riverbus.limits import SALVAGE_RESIDENT_BYTES, TEARS_MAX
+from riverbus.runtime.disk.sources import BackupSource, DirectorySource, Last, SalvageError, Scratch, Source
+from riverbus.runtime.disk.storage import FOLDER, open_volume
 
 _KEEP_ALL = Rules(default=ChannelRule(count=UNLIMITED, age_ms=UNLIMITED, bytes=UNLIMITED), shard_bytes_max=UNLIMITED)
 _UNKNOWN_CLUSTER = "0" * 32
+_LAYERS_MAX = 16
 
 
 class Rebuilt(NamedTuple):
@@ -39,37 +45,56 @@ class Rebuilt(NamedTuple):
     faults: tuple[str, ...] = ()
 
 
-def rebuild(shard: int, sources: Sequence[Source]) -> Rebuilt:
+def rebuild(shard: int, sources: Sequence[Source], scratch: Scratch) -> Rebuilt:
     """Raises OSError, LogError."""
     there = [source for source in sources if source.lasts[shard].entry]
     if not there:
         return Rebuilt(StateMachine(Rules(), BOOTSTRAP_INDEX), None)
     term = max(source.lasts[shard].term for source in there)
     latest = max(there, key=lambda source: (source.lasts[shard].term or term, source.lasts[shard].entry))
-    machine, missing = _begin(shard, latest, there)
     log = _Log(shard, latest, there)
+    machine, missing, losses = _begin(shard, latest, there, log, scratch)
     if machine is None:
         begins_late = log.first > BOOTSTRAP_INDEX + 1
-        machine = StateMachine(_KEEP_ALL if begins_late else Rules(), BOOTSTRAP_INDEX)
+        machine = StateMachine(_KEEP_ALL if begins_late else Rules(), BOOTSTRAP_INDEX, scratch.volume)
         if begins_late and log.first > latest.lasts[shard].entry:
             return Rebuilt(machine, None)
-    faults = []
-    for lost, text in _go_on(machine, log, latest.lasts[shard].entry):
+    faults = [f"shard {shard}: {text}" for text in losses]
+    for lost, text in _go_on(machine, log, latest.lasts[shard].entry, scratch):
         missing += lost
         faults.append(f"shard {shard}: {text}")
     return Rebuilt(machine, latest, missing, tuple(faults))
 
 
-def _begin(shard: int, latest: Source, sources: Sequence[Source]) -> tuple[StateMachine | None, int]:
-    """The newest state that can be read, and how many entries it lacks."""
-    found = [(index, -lacks, source) for source in sources for index, lacks in source.snapshots(shard).items()]
-    for index, lacks, source in sorted(found, key=lambda each: each[:2], reverse=True):
+def _begin(
+    shard: int, latest: Source, sources: Sequence[Source], log: _Log, scratch: Scratch
+) -> tuple[StateMachine | None, int, list[str]]:
+    """The newest state that can be read, how many entries it lacks, and what its trees have lost.
+
+    A damaged state is mended only if the log does not lead to it from an older one. It counts as lacking an entry.
+    """
+    damaged: list[tuple[int, DirectorySource]] = []
+    for index, lacks, source in (*_snapshots(shard, latest, sources), (BOOTSTRAP_INDEX, 0, None)):
+        while damaged and not log.has_all(index, damaged[0][0]):
+            newer, directory = damaged.pop(0)
+            if (found := directory.mended_state(shard, newer, scratch)) is not None:
+                return found[0], 1, found[1]
+        if source is not None and (machine := source.state(shard, index, scratch)) is not None:
+            return machine, lacks, []
+        run_now(scratch.volume.collect())
+        if isinstance(source, DirectorySource):
+            damaged.append((index, source))
+    return None, 0, []
+
+
+def _snapshots(shard: int, latest: Source, sources: Sequence[Source]) -> Iterator[tuple[int, int, Source]]:
+    """The best first: its index, how many entries it lacks, and its source."""
+    found = [(index, lacks, source) for source in sources for index, lacks in source.snapshots(shard).items()]
+    for index, lacks, source in sorted(found, key=lambda each: (-each[0], each[1])):
         last, known = source.lasts[shard], latest.entry(shard, index)
         if last.entry == index and last.term and known is not None and known[0] != last.term:
             continue  # it ends with entries that were never committed
-        if (machine := source.state(shard, index)) is not None:
-            return machine, -lacks
-    return None, 0
+        yield index, lacks, source
 
 
 class _Log:
@@ -91,6 +116,9 @@ class _Log:
                 return index
         return 0
 
+    def has_all(self, after: int, last: int) -> bool:
+        return all(self.read(index) is not None for index in range(after + 1, last + 1))
+
     def read(self, index: int) -> bytes | None:
         for source, until in self._parts:
             if index <= until and (found := source.entry(self._shard, index)) is not None:
@@ -98,11 +126,11 @@ class _Log:
         return None
 
 
-def _go_on(machine: StateMachine, log: _Log, last: int) -> Iterator[tuple[int, str]]:
+def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Iterator[tuple[int, str]]:
     """Apply all entries that can be read. For each gap, yield how many entries it lacks, and what that means."""
     first_lost: int | None = None
     sure_ms: int | None = None  # from then on ids are what they were
-    index = machine.applied_index
+    index, flush_above = machine.applied_index, SALVAGE_RESIDENT_BYTES
     while index < last:
         index += 1
         if index < log.first:
@@ -122,10 +150,33 @@ def _go_on(machine: StateMachine, log: _Log, last: int) -> Iterator[tuple[int, s
                 machine.skip(time_ms - 1)
                 first_lost = sure_ms = None
             machine.apply(index, data)
+            scratch.on_bytes(len(data))
+            if machine.keyspace.store.resident_bytes > flush_above and not machine.is_flushing:
+                _flush(machine)
+                flush_above = machine.keyspace.store.resident_bytes + SALVAGE_RESIDENT_BYTES  # pinned channels stay
         except (DamagedEntry, UnknownEntry):
             first_lost, sure_ms = first_lost or index, None
     if first_lost is not None:
         yield 0, _gap(first_lost, last, machine.time_ms, None)
+
+
+def _flush(machine: StateMachine) -> None:
+    """Moves the disk channels out of memory. A flush is the first part of a snapshot."""
+    writer, archive = machine.begin_snapshot(), machine.catalog.archive
+    while writer.next_slice(1) == b"":
+        pass
+    writer.abort()
+    machine.catalog.evict(0, sys.maxsize)
+    if len(archive.layers) > _LAYERS_MAX:
+        run_now(archive.compact(archive.layers))
+        run_now(archive.volume.collect())
+
+
+@contextmanager
+def _scratch(room: Path, on_bytes: Callable[[int], None] = lambda _: None) -> Iterator[Scratch]:
+    with tempfile.TemporaryDirectory(prefix=".salvage-", dir=room) as folder:
+        Path(folder, FOLDER).mkdir()
+        yield Scratch(open_volume(Path(folder)), on_bytes)
 
 
 def _gap(first: int, last: int, after_ms: int, until_ms: int | None) -> str:
@@ -147,14 +198,16 @@ class Found(NamedTuple):
 class Salvage:
     """Look at `missing`, `write`, and then look at `found` and `faults`: only they say what the backup has."""
 
-    def __init__(self, sources: Sequence[Source]) -> None:
+    def __init__(self, sources: Sequence[Source], room: Path) -> None:
         """Raises SalvageError."""
+        self._room = room
         self._sources, first = sources, sources[0]
         for source in sources[1:]:
             if (source.cluster, len(source.lasts)) != (first.cluster, len(first.lasts)):
                 if nameless := [each.path for each in (source, first) if not each.cluster]:
                     raise SalvageError(f"nothing says any more of which cluster {nameless[0]} is: salvage it alone")
                 raise SalvageError(f"{source.path} is of another cluster than {first.path}")
+        self.shards = len(first.lasts)
         self._lost: list[str] = []
         newest = max(sources, key=lambda source: (source.roster_version, source.voters))
         if not newest.voters and not self.faults:
@@ -170,28 +223,32 @@ class Salvage:
         of_sources = [f"{source.path}: {fault}" for source in self._sources for fault in source.faults]
         return list(dict.fromkeys((*of_sources, *self._lost)))
 
-    def write(self, file: BinaryIO) -> None:
+    def write(self, file: BinaryIO, on_bytes: Callable[[int], None] = lambda _: None) -> None:
         """Raises SalvageError, OSError, LogError."""
         writer, now_ms = BackupWriter(), time.time_ns() // 1_000_000
         first = self._sources[0]
-        cluster = first.cluster or _UNKNOWN_CLUSTER, riverbus.__version__, len(first.lasts), now_ms
+        cluster = first.cluster or _UNKNOWN_CLUSTER, riverbus.__version__, self.shards, now_ms
         known = [source.guards for source in self._sources if source.guards is not None]
         guards = tuple(sorted({name for names in known for name in names})) if known else None
         file.write(writer.begin(Header(*cluster, self.roster_version, self.voters, self.salvaged).with_guards(guards)))
-        for shard in range(len(first.lasts)):
-            machine, source, missing, faults = rebuild(shard, self._sources)
-            self._lost += faults
-            machine.settle()
-            last = Last() if source is None else source.lasts[shard]
-            term = last.term if last.entry == machine.applied_index else 0  # a part of it was left out
-            section = Section(shard, machine.applied_index, term, machine.level, missing)
-            writer.write(file, section, slices_of(machine))
-            self.found.append(Found(None if source is None else source.path, machine.time_ms))
-            while machine.release_some():
-                pass
+        for shard in range(self.shards):
+            with _scratch(self._room, on_bytes) as scratch:
+                file.writelines(scratch.watched(self._shard(shard, writer, scratch)))
         if all(found.path is None for found in self.found):
             raise SalvageError("; ".join(("no data can be read", *self.faults)))
         file.write(writer.end())
+
+    def _shard(self, shard: int, writer: BackupWriter, scratch: Scratch) -> Iterator[bytes]:
+        machine, source, missing, faults = rebuild(shard, self._sources, scratch)
+        self._lost += faults
+        machine.settle()
+        last = Last() if source is None else source.lasts[shard]
+        term = last.term if last.entry == machine.applied_index else 0  # a part of it was left out
+        section = Section(shard, machine.applied_index, term, machine.level, missing, disk_bytes_of(machine))
+        yield from writer.shard(section, slices_of(machine), live_rows(machine.catalog.archive))
+        self.found.append(Found(None if source is None else source.path, machine.time_ms))
+        while machine.release_some():
+            pass
 
 
 @contextmanager
@@ -203,9 +260,10 @@ def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
             if path.is_dir():
                 sources.append(directory := DirectorySource(path, room, stack))
                 if not directory.cluster:
-                    directory.identify(rebuild(0, [directory]).machine.roster if directory.lasts else None)
+                    with _scratch(room) as scratch:
+                        directory.identify(rebuild(0, [directory], scratch).machine.roster if directory.lasts else None)
             else:
                 sources.append(BackupSource(path))
         for source in sources:  # without its identity, a directory has only the shards that are found in it
             source.lasts += [Last()] * (max(len(each.lasts) for each in sources) - len(source.lasts))
-        yield Salvage(sources)
+        yield Salvage(sources, room)

@@ -21,7 +21,7 @@ import structlog
 import xxhash
 
 from riverbus import system
-from riverbus._native import remove_file
+from riverbus._native import Volume, remove_file
 from riverbus.core.state.snapshot.writer import is_intact
 from riverbus.limits import DISK_RESERVE_BYTES, SNAPSHOT_SYNC_BYTES
 from riverbus.runtime.disk.file_thread import FileThread
@@ -246,6 +246,7 @@ class SnapshotStore:
         self.directory = data / "snapshots"
         self.bytes_per_s = bytes_per_s
         self.log_room_bytes = DISK_RESERVE_BYTES // 4  # a snapshot leaves this much of the disk to the log
+        self.volume: Volume | None = None  # has the trees that snapshots name
         self.fetcher: Fetcher | None = None
         self.on_written: Callable[[int], None] = lambda shard: None  # a file of the shard has room for more slices
         self.writer = FileThread(loop, "snapshot writer")

@@ -12,17 +12,20 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from riverbus._native import ENTRY_CONF_CHANGE, Log, LogDamaged, Raft
+from riverbus._native import ENTRY_CONF_CHANGE, Archive, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.levels import LEVEL_MIN
 from riverbus.core.roster import Roster
-from riverbus.core.state.backup import BackupReader, BadBackup, state_of
+from riverbus.core.state.backup import BackupReader, BadBackup, read_shard
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import DamagedSnapshot, restore_all
+from riverbus.core.state.mending import mended
+from riverbus.core.state.restore import DamagedSnapshot, Restore, fed_with
+from riverbus.core.state.snapshot.trees import import_live_rows, live_rows
 from riverbus.limits import MIB
 from riverbus.runtime.disk.identity import (
     FILE_NAME,
@@ -33,6 +36,7 @@ from riverbus.runtime.disk.identity import (
 )
 from riverbus.runtime.disk.legacy import read_guards
 from riverbus.runtime.disk.snapshot_format import SNAP, name_of, read_snapshot
+from riverbus.runtime.disk.storage import open_volume
 
 _MARKER = "marker"  # see native/src/log/marker.rs
 
@@ -46,6 +50,18 @@ class Last(NamedTuple):
 
     term: int = 0  # 0 also if only a snapshot is left: it does not say its term
     entry: int = 0
+
+
+class Scratch(NamedTuple):
+    """Where a shard is rebuilt."""
+
+    volume: Volume
+    on_bytes: Callable[[int], None]  # so many more were read or written
+
+    def watched(self, parts: Iterable[bytes]) -> Iterator[bytes]:
+        for part in parts:
+            self.on_bytes(len(part))
+            yield part
 
 
 class Source(Protocol):
@@ -62,8 +78,8 @@ class Source(Protocol):
         """The entries after which it has the state, each with the number of entries that this state lacks."""
         ...
 
-    def state(self, shard: int, index: int) -> StateMachine | None:
-        """Reads a snapshot. None if it can't be read."""
+    def state(self, shard: int, index: int, scratch: Scratch) -> StateMachine | None:
+        """Reads a snapshot, and copies its trees. None if any of that can't be read."""
         ...
 
     def bounds(self, shard: int) -> range:
@@ -181,9 +197,32 @@ class DirectorySource:
         found = self.entry(shard, bounds[-1])
         return Last(0 if found is None else found[0], bounds[-1])
 
-    def state(self, shard: int, index: int) -> StateMachine | None:
+    def state(self, shard: int, index: int, scratch: Scratch) -> StateMachine | None:
+        if (restore := self._snapshot(shard, index, scratch)) is None:
+            return None
         try:
-            return restore_all(read_snapshot(self.path / "snapshots" / name_of(shard, index)))
+            if restore.archive is not None:
+                archive = Archive(open_volume(self.path))
+                archive.open(restore.archive.manifest)
+                import_live_rows(restore.archive, map(scratch.watched, live_rows(archive)), scratch.volume)
+            return restore.finish()
+        except (HistoryDamaged, DamagedSnapshot) as error:
+            self.faults.append(f"the snapshot of shard {shard} can't be read: {error}")
+            while restore.release_some():
+                pass
+            return None
+
+    def mended_state(self, shard: int, index: int, scratch: Scratch) -> tuple[StateMachine, list[str]] | None:
+        """What is left of a snapshot with damaged trees, and what is lost. None if its own file is damaged."""
+        if (restore := self._snapshot(shard, index, scratch)) is not None and restore.archive is not None:
+            with suppress(DamagedSnapshot):  # `state` has reported it
+                return mended(restore, open_volume(self.path), scratch.volume, scratch.watched)
+        return None
+
+    def _snapshot(self, shard: int, index: int, scratch: Scratch) -> Restore | None:
+        slices = read_snapshot(self.path / "snapshots" / name_of(shard, index))
+        try:
+            return fed_with(scratch.watched(slices), scratch.volume)
         except (OSError, DamagedSnapshot) as error:
             self.faults.append(f"the snapshot of shard {shard} can't be read: {error}")
             return None
@@ -216,7 +255,7 @@ class BackupSource:
             self._missing = [0] * reader.header.shards
             try:
                 for section, slices in reader.sections():
-                    for _ in slices:
+                    for _ in chain(slices, chain.from_iterable(reader.trees())):
                         pass
                     self.lasts[section.shard] = Last(section.term, section.index)
                     self._missing[section.shard] = section.missing
@@ -227,13 +266,16 @@ class BackupSource:
         last = self.lasts[shard]
         return {last.entry: self._missing[shard]} if last.entry else {}
 
-    def state(self, shard: int, index: int) -> StateMachine | None:
+    def state(self, shard: int, index: int, scratch: Scratch) -> StateMachine | None:
         with self.path.open("rb") as file:
-            for section, slices in BackupReader(file).sections():
+            reader = BackupReader(file)
+            for section, slices in reader.sections():
                 if section.shard == shard:
                     try:
-                        return state_of(section, slices)
+                        return read_shard(section, slices, map(scratch.watched, reader.trees()), scratch.volume).machine
                     except (BadBackup, OSError) as error:
+                        if isinstance(error, OSError) and error.errno != errno.EIO:
+                            raise  # such as no room for the copy
                         self.faults.append(str(error))
                         return None
                 for _ in slices:

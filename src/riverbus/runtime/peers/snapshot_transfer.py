@@ -2,10 +2,11 @@
 
     fetching node                    serving node
     REQUEST shard, index  --------->
-                          <---------  OFFER size, digest      or MISSING reason
+                          <---------  TREE*, OFFER size, digest      or MISSING reason
+    TREE                  --------->                          for each tree that it lacks
+                          <---------  CHUNK ..., an empty CHUNK      or MISSING reason
     START offset          --------->                          after the part that an earlier try fetched
                           <---------  CHUNK offset, checksum, data ...
-
 Both ends give up if nothing moves for SNAPSHOT_FETCH_STALL_S. Files are read and written in threads. All transfers from
 a node share one rate. A fetch calls its `done` exactly once, unless this node stops first.
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import Any, TypeVar
 
@@ -23,11 +24,23 @@ import structlog
 import xxhash
 
 from riverbus import limits
+from riverbus._native import Export, HistoryDamaged, Tree
 from riverbus.core.roster import name_of
-from riverbus.runtime.disk.snapshot_format import uncache
+from riverbus.core.state.snapshot.trees import archive_of, trees_in
+from riverbus.runtime.disk.snapshot_format import read_slices, uncache
 from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
-from riverbus.wire.peers.frame_nouns import BulkChunk, BulkMissing, BulkOffer, BulkRequest, BulkStart, Frame, Role
+from riverbus.runtime.peers.tree_intake import TreeIntake
+from riverbus.wire.peers.frame_nouns import (
+    BulkChunk,
+    BulkMissing,
+    BulkOffer,
+    BulkRequest,
+    BulkStart,
+    BulkTree,
+    Frame,
+    Role,
+)
 
 log = structlog.get_logger("riverbus.bulk")
 
@@ -38,6 +51,7 @@ _FRAMES_WAITING_MAX = 16  # with more unhandled frames the socket is not read
 _PATIENCE_S = 6 * limits.SNAPSHOT_FETCH_STALL_S  # for START: the other node may have to check an earlier part first
 _RETRY_PAUSE_S = 0.2
 _FULL_DISK_PAUSE_S = 2.0  # as soon as a fetch has failed, the leader offers the snapshot again
+_PROGRESS_S = 10.0  # between two lines in the log
 _PACE_AHEAD_S = 0.01  # a shorter sleep is not worth its turn
 
 
@@ -53,6 +67,21 @@ class FullDiskError(HopelessError):
     """This node can't write the snapshot down."""
 
 
+class _Progress:
+    """Logs how far a long fetch is. Sizes are those on the serving node's disk."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, shard: int, total: int) -> None:
+        self.left = self._total = total  # `left` includes all of the part that is arriving
+        self._loop = loop
+        self._shard = shard
+        self._told_at = loop.time()
+
+    def tell(self, of_part: int) -> None:
+        if self._loop.time() - self._told_at >= _PROGRESS_S:
+            self._told_at, done = self._loop.time(), self._total - self.left + of_part
+            log.info("fetching a snapshot", shard=self._shard, bytes=done, total_bytes=self._total)
+
+
 class Bulk:
     """Sends this node's snapshots, and fetches those of others."""
 
@@ -65,6 +94,7 @@ class Bulk:
         self._serving = 0
         self._sent: dict[Source, int] = {}  # what several peers fetch stays in the page cache until the last has it
         self._fetching: set[tuple[int, int]] = set()
+        self._intakes: dict[int, TreeIntake] = {}  # by shard
         self._fetch_slots = asyncio.Semaphore(limits.SNAPSHOT_FETCHES_MAX)
         self._tasks: dict[asyncio.Task[None], None] = {}
 
@@ -137,18 +167,26 @@ class Bulk:
         talk = _Talk(self._loop)
         connection = await self._connect(peer, Role.BULK, talk)
         file: SnapshotFile | None = None
+        intake: TreeIntake | None = None
         try:
             await talk.wait_ready()
             connection.send(BulkRequest(shard, index))
-            offer = await talk.next()
-            if isinstance(offer, BulkMissing):
-                raise HopelessError(offer.reason)
-            offer = _expect(offer, BulkOffer)
+            trees: list[BulkTree] = []
+            while isinstance(frame := await _answer(talk), BulkTree) and len(trees) < limits.SNAPSHOT_TREES_MAX:
+                trees.append(frame)
+            offer = _expect(frame, BulkOffer)
+            if self._store.volume is not None and trees:
+                intake = self._intakes.setdefault(shard, TreeIntake(self._loop, self._store.volume))
+                trees = await intake.lacking(trees)
             file = await self._store.open_fetched(shard, index, offer.digest)
-            if missing := await self._store.writer.run(partial(file.missing_room, offer.size - file.size)):
-                mebibytes = -(-missing // limits.MIB)
-                raise FullDiskError(f"the disk needs {mebibytes} MiB more for snapshot {index} of shard {shard}")
-            await self._receive(talk, connection, file, offer)
+            progress = _Progress(self._loop, shard, offer.size - file.size + sum(tree.size for tree in trees))
+            for tree in trees:
+                assert intake is not None, "a node with peers has a volume"
+                await self._check_room(file, progress.left)
+                connection.send(tree)
+                await self._receive_tree(talk, intake, tree, progress)
+            await self._check_room(file, progress.left)
+            await self._receive(talk, connection, file, offer, progress)
             committed: asyncio.Future[str | None] = self._loop.create_future()
             file.commit_as(offer.size, offer.digest, committed.set_result)
             failure = await committed
@@ -158,18 +196,45 @@ class Bulk:
             connection.drop("the fetch is over")
             if file is not None:
                 file.release()
+            if intake is not None:
+                intake.release_soon()
 
-    async def _receive(self, talk: _Talk, connection: PeerConnection, file: SnapshotFile, offer: BulkOffer) -> None:
-        at = file.size
+    async def _check_room(self, file: SnapshotFile, bytes_to_come: int) -> None:
+        if missing := await self._store.writer.run(partial(file.missing_room, bytes_to_come)):
+            mebibytes = -(-missing // limits.MIB)
+            raise FullDiskError(f"the disk needs {mebibytes} MiB more for snapshot {file.index} of shard {file.shard}")
+
+    async def _next_chunk(self, talk: _Talk, at: int) -> bytes:
+        chunk = _expect(await _answer(talk), BulkChunk)
+        if chunk.offset != at or xxhash.xxh3_64_intdigest(chunk.data) != chunk.checksum:
+            raise BulkError(f"a chunk was damaged on its way, at {at}")
+        self.bytes_in += len(chunk.data)
+        return chunk.data
+
+    async def _receive_tree(self, talk: _Talk, intake: TreeIntake, tree: BulkTree, progress: _Progress) -> None:
+        at = 0
+
+        async def next_block() -> bytes:
+            nonlocal at
+            block = await self._next_chunk(talk, at)
+            at += len(block)
+            progress.tell(min(at, tree.size))
+            return block
+
+        await intake.take(tree, next_block)
+        progress.left -= tree.size
+
+    async def _receive(
+        self, talk: _Talk, connection: PeerConnection, file: SnapshotFile, offer: BulkOffer, progress: _Progress
+    ) -> None:
+        at = start = file.size
         connection.send(BulkStart(at))
         while at < offer.size:
-            chunk = _expect(await talk.next(), BulkChunk)
-            data = chunk.data
-            if chunk.offset != at or not data or xxhash.xxh3_64_intdigest(data) != chunk.checksum:
-                raise BulkError(f"a chunk was damaged on its way, at {at} of {offer.size}")
+            if not (data := await self._next_chunk(talk, at)):
+                raise BulkError(f"a chunk was damaged on its way, at {at}")
             file.write(data)
             at += len(data)
-            self.bytes_in += len(data)
+            progress.tell(at - start)
             if file.backlog_bytes > limits.SNAPSHOT_BACKLOG_BYTES_MAX:
                 await self._store.writer.run(lambda: None)  # wait until all queued data is written
             if file.failure is not None:
@@ -180,10 +245,12 @@ class Bulk:
     async def _serve(self, talk: _Talk, connection: PeerConnection) -> None:
         self._serving += 1
         source: Source | None = None
+        trees: dict[BulkTree, Tree] = {}
         try:
             request = _expect(await talk.next(), BulkRequest)
             try:
                 source = await self._store.open_source(request.shard, request.log_index)
+                await self._store.reader.run(partial(self._open_trees, source, trees))
             except OSError as error:
                 connection.send(
                     BulkMissing(
@@ -192,19 +259,42 @@ class Bulk:
                 )
                 connection.close("there is no such snapshot")
                 return
+            for offered in trees:
+                connection.send(offered)
             connection.send(BulkOffer(source.size, source.digest))
-            start = _expect(await talk.next(_PATIENCE_S), BulkStart)
-            await self._send(connection, source, start.offset)
+            while isinstance(wanted := await talk.next(_PATIENCE_S), BulkTree) and wanted in trees:
+                await self._send_tree(connection, _blocks_of(trees.pop(wanted)))
+            await self._send(connection, source, _expect(wanted, BulkStart).offset)
             await asyncio.wait([connection.lost], timeout=_PATIENCE_S)  # the other node closes when it has everything
         except OSError as error:
             log.info("a snapshot was not sent to its end", address=connection.address, reason=str(error))
         finally:
             self._serving -= 1
+            trees.clear()
             if source is not None:
                 self._sent.pop(source, None)
                 self._store.release_source(source)
             if connection.is_open:
                 connection.drop("the snapshot was sent")
+
+    def _open_trees(self, source: Source, trees: dict[BulkTree, Tree]) -> None:
+        """Runs on a thread. Raises OSError."""
+        if (volume := self._store.volume) is not None:
+            for is_segment, tree in trees_in(archive_of(read_slices(source.descriptor, 0, source.size), volume)):
+                trees[BulkTree(tree.id, is_segment, *tree.flushes, tree.bytes)] = tree
+
+    async def _send_tree(self, connection: PeerConnection, blocks: Generator[bytes, None, None]) -> None:
+        at = 0
+        try:
+            while (data := await self._store.reader.run(lambda: next(blocks, None))) is not None:
+                await self._send_chunk(connection, BulkChunk(at, xxhash.xxh3_64_intdigest(data), data))
+                at += len(data)
+        except HistoryDamaged as error:
+            connection.send(BulkMissing(f"the serving node's history is damaged: {error}"))
+            connection.close("a tree is damaged")
+            raise
+        finally:
+            self._store.reader.submit(blocks.close)
 
     async def _send(self, connection: PeerConnection, source: Source, at: int) -> None:
         while at < source.size:
@@ -214,10 +304,13 @@ class Bulk:
             data, checksum = await self._store.reader.run(
                 partial(_read_chunk, source.descriptor, count, at, sent_to_all)
             )
-            await self._pace(count)
-            connection.send(BulkChunk(at, checksum, data))
-            await self._wait_taken(connection)
+            await self._send_chunk(connection, BulkChunk(at, checksum, data))
             at += count
+
+    async def _send_chunk(self, connection: PeerConnection, chunk: BulkChunk) -> None:
+        await self._pace(len(chunk.data))
+        connection.send(chunk)
+        await self._wait_taken(connection)
 
     async def _pace(self, count: int) -> None:
         now = self._loop.time()
@@ -303,10 +396,21 @@ class _Talk:
             self._waiter.set_result(None)
 
 
+async def _answer(talk: _Talk) -> Frame:
+    if isinstance(frame := await talk.next(), BulkMissing):
+        raise HopelessError(frame.reason)
+    return frame
+
+
 def _expect(frame: Frame, kind: type[F]) -> F:
     if not isinstance(frame, kind):
         raise BulkError(f"a {type(frame).__name__} came instead of a {kind.__name__}")
     return frame
+
+
+def _blocks_of(tree: Tree) -> Generator[bytes, None, None]:
+    yield from Export.whole(tree)
+    yield b""
 
 
 def _read_chunk(descriptor: int, count: int, at: int, sent_to_all: int) -> tuple[bytes, int]:

@@ -137,6 +137,20 @@ class BulkOffer(NamedTuple):
     digest: bytes
 
 
+class BulkTree(NamedTuple):
+    """From level 9 on. The serving node names a tree of the snapshot with it, and the other sends it back to get it."""
+
+    id: int
+    is_segment: bool
+    first_flush: int
+    last_flush: int
+    size: int  # of its files
+
+    @property
+    def flushes(self) -> tuple[int, int]:
+        return self.first_flush, self.last_flush
+
+
 class BulkMissing(NamedTuple):
     reason: str
 
@@ -153,6 +167,6 @@ class BulkChunk(NamedTuple):
 
 HandshakeFrame: TypeAlias = Hello | OtherVersion | Proof | Accepted | Refused
 Control: TypeAlias = Ping | Pong | Founded | Knock | Known | Waits
-BulkFrame: TypeAlias = BulkRequest | BulkOffer | BulkMissing | BulkStart | BulkChunk
+BulkFrame: TypeAlias = BulkRequest | BulkOffer | BulkMissing | BulkStart | BulkChunk | BulkTree
 Frame: TypeAlias = PeerMessage | Control | HandshakeFrame | BulkFrame
 CONTROL: Final = frozenset((Ping, Pong, Founded, Knock, Known, Waits))

@@ -240,6 +240,7 @@ _LAYOUTS = (
     _Layout(66, control.BulkMissing, "*", lambda tail: control.BulkMissing(_text(tail)), _pack_reason),
     _Layout(67, control.BulkStart, "Q"),
     _Layout(68, control.BulkChunk, "QQ*"),
+    _Layout(69, control.BulkTree, "Q?QQQ"),
 )
 _BY_TYPE: Final = {layout.frame_type: layout for layout in _LAYOUTS}
 _BY_KIND: Final = {layout.kind: layout for layout in _LAYOUTS}

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from riverbus._native import Tree
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -47,7 +48,7 @@ class Totals(NamedTuple):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_archive = msgspec.msgpack.Decoder(tuple[Manifest, Totals]).decode
+decode_archive = msgspec.msgpack.Decoder(tuple[Manifest, Totals]).decode
 _decode_pinned = msgspec.msgpack.Decoder(tuple[bytes, bytes]).decode
 
 
@@ -64,8 +65,8 @@ class ArchiveRestore:
 
     def __init__(self, space: Keyspace, payload: bytes) -> None:
         self._space = space
-        self.manifest, self._totals = _decode_archive(payload)
-        store, totals = space.store, self._totals
+        self.manifest, self.totals = decode_archive(payload)
+        store, totals = space.store, self.totals
         store.stored_max, store.stored_bytes, store.hidden = totals.stored_max, totals.stored_bytes, totals.hidden
         store.channels = store.catalog.channels = totals.channels
         store.messages = store.disk_messages = totals.messages
@@ -78,10 +79,19 @@ class ArchiveRestore:
     def take_pinned(self, payload: bytes) -> Channel:
         return self._space.store.catalog.adopt(*_decode_pinned(payload))
 
+    def replace_trees(self, trees: list[tuple[bool, Tree | None]]) -> None:
+        """Takes copies in place of the named trees. Each comes with whether it is a segment."""
+        layers, segments = (
+            [(tree.id, tree.flushes) for is_segment, tree in trees if tree is not None and is_segment == wanted]
+            for wanted in (False, True)
+        )
+        self.manifest = *self.manifest[:2], layers, segments
+        self._space.store.catalog.archive.open(self.manifest)
+
     def finish(self) -> None:
         """Opens the trees. Raises HistoryDamaged."""
         space, catalog = self._space, self._space.store.catalog
         catalog.archive.open(self.manifest)
         space.store.absent = catalog.channels - len(catalog.pinned)
-        space.others = self._totals.others
-        space.disk_keys.reset(self._totals.expiring - space.expiring_count)
+        space.others = self.totals.others
+        space.disk_keys.reset(self.totals.expiring - space.expiring_count)

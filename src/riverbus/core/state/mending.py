@@ -1,0 +1,156 @@
+"""Makes a consistent state of a snapshot whose trees are damaged, and says what it lacks. Only for a salvage.
+
+All readable rows are copied. Then each channel is counted again, and the catalog's indexes and the shard's totals are
+made anew. Where a record is lost, an older layer may have an outdated one: it is used unless its name is taken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from zlib import crc32
+
+from riverbus._native import Channel, Flush, HistoryDamaged, Import, Job, Mending, Volume
+from riverbus.commands import APART_PREFIX, split_name
+from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.keys.key import NO_EXPIRY, Key
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.restore import Restore
+from riverbus.limits import SALVAGE_LOSSES_MAX
+from riverbus.messages import MessageId
+from riverbus.quoting import redis_word
+
+_RECORDS_PER_FLUSH = 100_000
+
+
+def run_now(job: Job) -> None:
+    job.run()
+    job.finish()
+
+
+def mended(
+    restore: Restore, source: Volume, target: Volume, watched: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
+) -> tuple[StateMachine, list[str]]:
+    """`restore` has got all slices, and has the volume `target`. Raises DamagedSnapshot, OSError."""
+    assert restore.archive is not None
+    (_, _, layers, segments), mending, copies = restore.archive.manifest, Mending(), []
+    for is_segment, named in ((False, layers), (True, segments)):
+        for id_, flushes in named:
+            try:
+                blocks = mending.readable(is_segment, source.open_tree(id_, flushes))
+            except HistoryDamaged:
+                mending.lose(is_segment, flushes)
+            else:
+                copies.append((is_segment, Import(target).tree(is_segment, flushes, watched(blocks))))
+    restore.archive.replace_trees(copies)
+    machine = restore.finish()
+    recount = _Recount(machine.keyspace, mending)
+    recount.run()
+    return machine, recount.losses
+
+
+class _Recount:
+    def __init__(self, space: Keyspace, mending: Mending) -> None:
+        self._space = space
+        self._store = space.store
+        self._catalog = space.store.catalog
+        self._mending = mending
+        self._expiring = 0  # keys in the catalog
+        self._unlisted = 0
+        self.losses: list[str] = []
+
+    def run(self) -> None:
+        store, catalog = self._store, self._catalog
+        channels, messages = catalog.channels, store.disk_messages
+        self._clear_totals()
+        flush = Flush(catalog.archive, [])
+        for count, channel in enumerate(self._channels(), 1):
+            if self._is_superseded(channel):
+                flush.remove(channel.name)
+            else:
+                self._mend(channel)
+                self._count(channel)
+                flush.add(channel, *catalog.keys.encode(channel))
+            if count % _RECORDS_PER_FLUSH == 0:
+                run_now(flush.job())
+        run_now(flush.job())
+        self._finish_totals()
+        if self._unlisted:
+            self.losses.append(f"{self._unlisted} more channels have lost messages")
+        if self._mending.has_damaged_layer:
+            self.losses.append(
+                f"the catalog is damaged, and has {catalog.channels} channels of {channels}: some may be missing or "
+                "outdated, and deleted channels and messages may be back"
+            )
+        self.losses.append(f"its history on disk has {store.disk_messages} messages of {messages}")
+
+    def _channels(self) -> Iterator[Channel]:
+        """Those whose records are surely the latest come first: of two with the same rows, the first keeps them."""
+        catalog = self._catalog
+        yield from (channel for name in catalog.pinned if (channel := catalog.peek(name)) is not None)
+        for number in sorted(range(PARTITIONS), key=self._mending.lacks_records):
+            yield from (each for each in catalog.scan(number, number + 1) if each.name not in catalog.pinned)
+
+    def _is_superseded(self, channel: Channel) -> bool:
+        store, name = self._store, channel.name
+        if name in store.partitions[crc32(name) % PARTITIONS] or name in store.tombstones:
+            return True
+        if (key := self._space.disk_keys.of(channel)) is not None:
+            return key.name in self._space.partitions[crc32(key.name) % PARTITIONS]
+        return channel.is_explicit and channel.stream is None  # its key was in an earlier snapshot
+
+    def _mend(self, channel: Channel) -> None:
+        length = channel.length
+        lost = [(MessageId(*first), MessageId(*last)) for first, last in self._mending.lost_ids(channel)]
+        self._mending.recount(channel)
+        if channel.length >= length:
+            return
+        if channel.stream is not None and lost:  # as after XDEL, so that groups don't trust their lag
+            channel.stream.max_deleted = max(channel.stream.max_deleted, lost[-1][1])
+        if len(self.losses) < SALVAGE_LOSSES_MAX:
+            name, ids = redis_word(channel.name.removeprefix(APART_PREFIX)), [f", from {a} to {b}" for a, b in lost]
+            self.losses.append(f"{name} has lost {length - channel.length} of {length} messages{''.join(ids)}")
+        else:
+            self._unlisted += 1
+
+    def _clear_totals(self) -> None:
+        """Leaves the totals of what is in memory."""
+        space, store = self._space, self._store
+        self._add_totals(-1)
+        self._catalog.channels = space.cataloged = 0
+        store.disk_messages = store.disk_bytes = store.stored_bytes = store.hidden = 0
+        store.absent = 1  # so that scans read the archive
+        space.others = {}
+        for partition in space.partitions:
+            for key in partition.values():
+                self._count_in_database(key)
+
+    def _count(self, channel: Channel) -> None:
+        store = self._store
+        self._catalog.channels += 1
+        store.disk_messages += channel.length
+        store.disk_bytes += channel.retained_bytes
+        store.stored_bytes += channel.stored()
+        store.hidden += store.is_hidden(channel)
+        if (key := self._space.disk_keys.of(channel)) is not None:
+            self._space.cataloged += 1
+            self._expiring += key.expire_ms != NO_EXPIRY
+            self._count_in_database(key)
+
+    def _count_in_database(self, key: Key) -> None:
+        if database := split_name(key.name)[0]:
+            keys, expiring = self._space.sizes(database)
+            self._space.others[database] = keys + 1, expiring + (key.expire_ms != NO_EXPIRY)
+
+    def _finish_totals(self) -> None:
+        self._add_totals(1)
+        self._store.absent = self._catalog.channels - len(self._catalog.pinned)
+        self._space.disk_keys.reset(self._expiring)
+
+    def _add_totals(self, sign: int) -> None:
+        """Adds what is on disk to the shard's totals, or subtracts it."""
+        store = self._store
+        store.channels += sign * self._catalog.channels
+        store.messages += sign * store.disk_messages
+        store.bytes += sign * store.disk_bytes
+        self._space.count += sign * self._space.cataloged
