@@ -39,7 +39,7 @@ $(VENV)/.runs: requirements-run.lock | $(VENV)/.python
 # maturin builds the crate and installs the package in place: Python files need no further step.
 $(VENV)/.built: $(VENV)/.runs pyproject.toml $(NATIVE)
 	@command -v cargo >/dev/null \
-		|| { echo "The native crate needs cargo, of Rust 1.85 or newer: https://rustup.rs" >&2; exit 1; }
+		|| { echo "The native crate needs cargo, of Rust 1.90 or newer: https://rustup.rs" >&2; exit 1; }
 	@$(BIN)/python tools/build.py
 	@touch $@
 

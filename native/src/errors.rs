@@ -6,10 +6,11 @@
 use std::any::Any;
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use pyo3::create_exception;
-use pyo3::exceptions::{PyException, PyValueError};
+use pyo3::exceptions::{PyException, PyOSError, PyValueError};
 use pyo3::prelude::*;
 
 create_exception!(riverbus._native, RaftError, PyException);
@@ -48,6 +49,15 @@ impl From<Error> for PyErr {
             Error::Damaged(text) => LogDamaged::new_err(text),
             Error::Value(text) => PyValueError::new_err(text),
         }
+    }
+}
+
+/// Makes an OSError with `errno`, `strerror` and `filename`, as Python's own calls raise it.
+pub fn os_error(path: &Path) -> impl Fn(std::io::Error) -> PyErr + '_ {
+    move |error| {
+        let code = error.raw_os_error().unwrap_or(libc::EIO);
+        let text = error.to_string().replace(&format!(" (os error {code})"), "");
+        PyOSError::new_err((code, text, path.as_os_str().to_owned()))
     }
 }
 

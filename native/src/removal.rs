@@ -5,7 +5,7 @@
 //! step by step. Whatever goes wrong on the way, the file is closed, and that frees the rest.
 
 use std::fs::{File, OpenOptions};
-use std::io::{Error, Result};
+use std::io::{Error, ErrorKind, Result};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{sync_channel, SyncSender};
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
+use crate::errors::os_error;
 use crate::system;
 
 const STEP_BYTES: u64 = 4 << 20; // holds an fdatasync for 4 ms
@@ -40,10 +41,7 @@ pub fn remove(path: &Path) -> Result<()> {
 #[pyfunction]
 pub fn remove_file(py: Python<'_>, path: PathBuf) -> PyResult<()> {
     match py.detach(|| remove(&path)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            let code = error.raw_os_error().unwrap_or(libc::EINVAL);
-            Err(pyo3::exceptions::PyOSError::new_err((code, error.to_string(), path.into_os_string())))
-        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(os_error(&path)(error)),
         _ => Ok(()),
     }
 }
@@ -68,7 +66,7 @@ fn shorten(file: &File, directory: &Path) -> Result<()> {
         return Ok(()); // somebody has made a hard link to keep it
     }
     wait_until_alone(file)?;
-    File::open(directory)?.sync_all()?; // else a power cut could bring the name back, with half a file
+    sync_names(directory)?; // else a power cut could bring the name back, with half a file
     let mut size = file.metadata()?.len();
     while size > 0 && has_room(file) {
         size = size.saturating_sub(STEP_BYTES);
@@ -77,6 +75,14 @@ fn shorten(file: &File, directory: &Path) -> Result<()> {
         thread::sleep(STEP_PAUSE);
     }
     Ok(())
+}
+
+/// The directory may have been removed with its files.
+fn sync_names(directory: &Path) -> Result<()> {
+    match (File::open(directory).and_then(|open| open.sync_all()), directory.parent()) {
+        (Err(error), Some(parent)) if error.kind() == ErrorKind::NotFound => sync_names(parent),
+        (result, _) => result,
+    }
 }
 
 fn wait_until_alone(file: &File) -> Result<()> {
@@ -109,7 +115,7 @@ mod tests {
 
     fn size_after_shortening(path: &Path, file: &File) -> u64 {
         std::fs::remove_file(path).expect("no name");
-        let _ = shorten(file, &std::env::temp_dir());
+        let _ = shorten(file, &path.with_extension("removed-directory"));
         file.metadata().expect("its size").len()
     }
 
@@ -145,6 +151,6 @@ mod tests {
         assert_eq!(file.metadata().expect("its size").len(), SIZE);
         remove(&path).expect("no name");
         assert!(!path.exists());
-        assert_eq!(remove(&path).expect_err("it is gone").kind(), std::io::ErrorKind::NotFound);
+        assert_eq!(remove(&path).expect_err("it is gone").kind(), ErrorKind::NotFound);
     }
 }

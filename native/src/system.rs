@@ -62,6 +62,11 @@ pub fn is_open_once(file: &File) -> Option<bool> {
     dispatch!(is_open_once(file))
 }
 
+/// Gives the calling thread a smaller share of a busy CPU, for the rest of its life.
+pub fn lower_priority() {
+    dispatch!(lower_priority())
+}
+
 /// The room that is left on the file's disk.
 #[allow(clippy::useless_conversion)] // the count of blocks has 32 bits on macOS
 pub fn free_bytes(file: &File) -> Option<u64> {
@@ -109,6 +114,12 @@ mod linux {
         unsafe { libc::posix_fadvise(file.as_raw_fd(), start as i64, bytes as i64, libc::POSIX_FADV_DONTNEED) };
     }
 
+    /// A third of another thread's share, so it can't starve.
+    pub fn lower_priority() {
+        // SAFETY: no preconditions.
+        unsafe { libc::nice(5) };
+    }
+
     /// Only then does the kernel give a lease for writing.
     pub fn is_open_once(file: &File) -> Option<bool> {
         // SAFETY: as above.
@@ -142,6 +153,9 @@ mod portable {
 
     /// The kernel evicts the pages when it needs them.
     pub fn uncache(_: &File, _: u64, _: u64) {}
+
+    /// Outside Linux, `nice` applies to the whole process.
+    pub fn lower_priority() {}
 
     pub fn is_open_once(_: &File) -> Option<bool> {
         None

@@ -40,7 +40,8 @@ pub fn job(archive: &Archive, trees: Vec<Tree>) -> PyResult<Job> {
                 all.splice(at..at + old.len(), new);
             }
         })
-    }))
+    })
+    .in_background())
 }
 
 fn copy_segments(version: &Version, trees: &[Tree], progress: &Progress, put: Put<'_>) -> PyResult<()> {

@@ -1,118 +1,163 @@
-//! Trees as directories of lsm-tree, each written by one ingestion. No other file knows that engine's API.
+//! Trees as directories. Each has tables (files/table.rs) with ascending ranges of keys, and a seal that lists them.
+//!
+//! The seal is written last and removed first, so only a whole tree opens. Opening reads the seal and compares the
+//! tables' sizes. Other damage is found by the read that meets it, or by `verify`. No read changes a file.
 
+mod seal;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
 use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use lsm_tree::config::{BlockSizePolicy, CompressionPolicy, PinningPolicy};
-use lsm_tree::{AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo, Slice};
-use pyo3::exceptions::PyOSError;
+use lsm_tree::Slice;
 use pyo3::prelude::*;
 
+use crate::errors::os_error;
+use crate::history::job::Progress;
 use crate::history::volume::{Fill, Kind, Medium, Rows, SortedMap};
 use crate::history::HistoryDamaged;
+use crate::removal;
+use seal::Seal;
+use table::{Caches, Table, TableWriter};
 
-const OPEN_FILES_MAX: usize = 128;
-const LAYER_BLOCK_BYTES: u32 = 4 << 10;
-const SEGMENT_BLOCK_BYTES: u32 = 16 << 10;
+const SEAL: &str = "seal";
+const TABLE_BYTES: usize = 64 << 20; // before compression
 
 pub struct Directory {
     path: PathBuf,
-    blocks: Arc<Cache>,
-    descriptors: Arc<DescriptorTable>,
+    caches: Arc<Caches>,
+    table_bytes: usize,
 }
 
 impl Directory {
-    pub fn new(path: PathBuf, cache_bytes: u64) -> Directory {
-        let blocks = Arc::new(Cache::with_capacity_bytes(cache_bytes));
-        Directory { path, blocks, descriptors: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)) }
+    pub fn new(path: PathBuf, cache_bytes: u64, open_files: usize) -> Directory {
+        Directory { path, caches: Arc::new(Caches::new(cache_bytes, open_files)), table_bytes: TABLE_BYTES }
     }
 
     fn path_of(&self, id: u64) -> PathBuf {
         self.path.join(format!("{id:016x}"))
     }
 
-    /// Indexes and filters are partitioned, and go through the cache: memory does not grow with the data.
-    fn config(&self, path: &Path) -> Config {
-        Config::new(path, Default::default(), Default::default())
-            .use_cache(self.blocks.clone())
-            .use_descriptor_table(Some(self.descriptors.clone()))
-            .index_block_partitioning_policy(PinningPolicy::all(true))
-            .filter_block_partitioning_policy(PinningPolicy::all(true))
-            .index_block_pinning_policy(PinningPolicy::disabled())
-            .filter_block_pinning_policy(PinningPolicy::disabled())
-            .data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4))
-    }
-
-    fn ingest(&self, path: &Path, kind: Kind, fill: Fill<'_>) -> PyResult<()> {
-        let failed = |error| match error {
-            lsm_tree::Error::Io(error) => PyErr::from(error),
-            error => PyOSError::new_err(format!("cannot write {}: {error}", path.display())),
-        };
-        let block_bytes = if kind == Kind::Layer { LAYER_BLOCK_BYTES } else { SEGMENT_BLOCK_BYTES };
-        let config = self.config(path).data_block_size_policy(BlockSizePolicy::all(block_bytes));
-        let tree = config.expect_point_read_hits(kind == Kind::Segment).open().map_err(failed)?;
-        let mut ingestion = tree.ingestion().map_err(failed)?;
-        fill(&mut |key, value| ingestion.write(key, value).map_err(failed))?;
-        ingestion.finish().map_err(failed)?;
-        Ok(File::open(&self.path)?.sync_all()?)
+    fn write_files(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()> {
+        let (path, mut tables, mut current) = (self.path_of(id), Vec::new(), None);
+        fill(&mut |key, value| {
+            let writer = match &mut current {
+                Some(writer) => writer,
+                None => current.insert(TableWriter::new(table_path(&path, tables.len()), kind)?),
+            };
+            writer.put(key, value)?;
+            if let Some(full) = current.take_if(|writer| writer.row_bytes >= self.table_bytes) {
+                tables.push(full.finish()?);
+            }
+            Ok(())
+        })?;
+        tables.extend(current.map(TableWriter::finish).transpose()?);
+        assert!(tables.is_sorted_by(|a, b| a.last < b.first), "keys must rise");
+        Seal { id, kind, tables }.write(&path.join(SEAL))?;
+        sync_directory(&path)?;
+        sync_directory(&self.path)
     }
 }
 
 impl Medium for Directory {
     fn write(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()> {
-        DirBuilder::new().mode(0o700).create(self.path_of(id))?;
-        self.ingest(&self.path_of(id), kind, fill).inspect_err(|_| drop(self.remove(id)))
+        let path = self.path_of(id);
+        DirBuilder::new().mode(0o700).create(&path).map_err(os_error(&path))?;
+        self.write_files(id, kind, fill).inspect_err(|_| drop(self.remove(id)))
     }
 
     fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>> {
-        let path: Arc<Path> = self.path_of(id).into();
-        // Without this file, the engine would begin an empty tree.
-        fs::metadata(path.join("current")).map_err(|error| damaged(&path, error.into()))?;
-        let tree = self.config(&path).open().map_err(|error| damaged(&path, error))?;
-        Ok(Box::new(Files { tree, path }))
+        let path = self.path_of(id);
+        let Seal { kind, tables, .. } = Seal::read(&path.join(SEAL), id)?;
+        let open = |(number, entry)| Table::new(table_path(&path, number), entry, self.caches.clone());
+        let tables = tables.into_iter().enumerate().map(open).collect::<PyResult<_>>()?;
+        Ok(Box::new(Files { id, kind, path, tables }))
     }
 
     fn ids(&self) -> PyResult<Vec<u64>> {
-        let entries = match fs::read_dir(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            entries => entries?.collect::<Result<_, _>>()?,
+        let id_of = |path: &PathBuf| {
+            let id = u64::from_str_radix(path.file_name()?.to_str()?, 16).ok()?;
+            (*path == self.path_of(id)).then_some(id)
         };
-        let id_of = |name: &str| u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16);
-        Ok(entries.iter().filter_map(|entry| id_of(entry.file_name().to_str()?)).collect())
+        Ok(list(&self.path)?.iter().filter_map(id_of).collect())
     }
 
+    /// Durable on return: what was erased must not come back after a power cut.
     fn remove(&self, id: u64) -> PyResult<()> {
-        Ok(fs::remove_dir_all(self.path_of(id))?)
+        let path = self.path_of(id);
+        let mut files = list(&path)?;
+        files.sort_by_key(|file| !file.ends_with(SEAL));
+        files.iter().try_for_each(|file| removal::remove(file).map_err(os_error(file)))?;
+        unless_absent(fs::remove_dir(&path)).map_err(os_error(&path))?;
+        sync_directory(&self.path)
     }
 }
 
 struct Files {
-    tree: AnyTree,
-    path: Arc<Path>,
+    id: u64,
+    kind: Kind,
+    path: PathBuf,
+    tables: Arc<[Table]>,
 }
 
-fn damaged(path: &Path, error: lsm_tree::Error) -> PyErr {
-    HistoryDamaged::new_err(format!("cannot read {}: {error}", path.display()))
+impl Files {
+    fn overlapping(&self, first: &[u8], last: &[u8]) -> std::ops::Range<usize> {
+        let start = self.tables.partition_point(|table| *table.entry.last < *first);
+        start..start + self.tables[start..].partition_point(|table| first <= last && *table.entry.first <= *last)
+    }
 }
 
 impl SortedMap for Files {
     fn get(&self, key: &[u8]) -> PyResult<Option<Slice>> {
-        self.tree.get(key, SeqNo::MAX).map_err(|error| damaged(&self.path, error))
+        self.overlapping(key, key).next().map_or(Ok(None), |at| self.tables[at].get(key))
     }
 
     fn range(&self, first: &[u8], last: &[u8]) -> Rows {
-        let (rows, path) = (self.tree.range(first..=last, SeqNo::MAX, None), self.path.clone());
-        Box::new(rows.map(move |row| row.into_inner().map_err(|error| damaged(&path, error))))
+        let (tables, keys) = (self.tables.clone(), Slice::from(first)..=Slice::from(last));
+        Box::new(self.overlapping(first, last).flat_map(move |at| tables[at].range(keys.clone())))
     }
 
     fn bytes(&self) -> u64 {
-        self.tree.disk_space()
+        self.tables.iter().map(|table| table.entry.bytes).sum()
     }
 
-    fn verify(&self) -> PyResult<()> {
-        self.range(&[0], &[u8::MAX]).try_for_each(|row| row.map(drop))
+    fn verify(&self, progress: &Progress) -> PyResult<()> {
+        Seal::read(&self.path.join(SEAL), self.id)?;
+        self.tables.iter().try_for_each(|table| table.verify(self.kind, progress))
+    }
+}
+
+fn table_path(tree: &Path, number: usize) -> PathBuf {
+    tree.join(format!("{number:06}.table"))
+}
+
+fn list(directory: &Path) -> PyResult<Vec<PathBuf>> {
+    let paths = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    unless_absent(paths).map_err(os_error(directory))
+}
+
+fn unless_absent<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+}
+
+fn sync_directory(path: &Path) -> PyResult<()> {
+    File::open(path).and_then(|directory| directory.sync_all()).map_err(os_error(path))
+}
+
+fn damaged(path: &Path, reason: impl Display) -> PyErr {
+    HistoryDamaged::new_err(format!("cannot read {}: {reason}", path.display()))
+}
+
+/// A lack of descriptors or of memory says nothing about the file.
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> PyErr + '_ {
+    move |error| match error.raw_os_error() {
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => os_error(path)(error),
+        _ => damaged(path, error),
     }
 }

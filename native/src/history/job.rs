@@ -2,12 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Mutex;
+use std::thread;
 
 use pyo3::exceptions::{PyOSError, PyRuntimeError};
 use pyo3::prelude::*;
 use pyo3::IntoPyObjectExt;
 
 use crate::errors::caught;
+use crate::system;
 
 type Effect = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 type Work = Box<dyn FnOnce(&Progress) -> PyResult<Effect> + Send>;
@@ -48,6 +50,26 @@ impl Job {
         });
         Job { work: Mutex::new(Some(work)), outcome: Mutex::default(), progress: Progress::default() }
     }
+
+    /// Runs at a low priority. That takes a thread of its own: one of Python's would be slow while it holds the GIL.
+    pub fn in_background(self) -> Job {
+        let lowered = |work: Work| -> Work {
+            Box::new(|progress| {
+                thread::scope(|scope| {
+                    let thread = thread::Builder::new().name("riverbus-upkeep".into()).spawn_scoped(scope, || {
+                        system::lower_priority();
+                        outcome_of(work, progress)
+                    });
+                    thread?.join().expect("panics are caught")
+                })
+            })
+        };
+        Job { work: self.work.into_inner().unwrap().map(lowered).into(), ..self }
+    }
+}
+
+fn outcome_of(work: Work, progress: &Progress) -> PyResult<Effect> {
+    caught(|| work(progress)).unwrap_or_else(|panic| Err(PyRuntimeError::new_err(panic)))
 }
 
 #[pymethods]
@@ -55,7 +77,7 @@ impl Job {
     fn run(&self, py: Python<'_>) {
         py.detach(|| {
             let Some(work) = self.work.lock().unwrap().take() else { return };
-            let outcome = caught(|| work(&self.progress)).unwrap_or_else(|panic| Err(PyRuntimeError::new_err(panic)));
+            let outcome = outcome_of(work, &self.progress);
             *self.outcome.lock().unwrap() = Some(outcome);
         })
     }

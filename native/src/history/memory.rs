@@ -9,6 +9,7 @@ use lsm_tree::Slice;
 use pyo3::exceptions::{PyAssertionError, PyOSError};
 use pyo3::prelude::*;
 
+use crate::history::job::Progress;
 use crate::history::volume::{Fill, Kind, Medium, Row, Rows, SortedMap, Volume};
 use crate::history::HistoryDamaged;
 
@@ -107,7 +108,7 @@ impl SortedMap for Arc<Sorted> {
         self.bytes
     }
 
-    fn verify(&self) -> PyResult<()> {
+    fn verify(&self, _: &Progress) -> PyResult<()> {
         (0..self.rows.len()).try_for_each(|at| self.row(at).map(drop))
     }
 }

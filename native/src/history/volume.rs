@@ -9,7 +9,7 @@ use lsm_tree::Slice;
 use pyo3::prelude::*;
 
 use crate::history::files::Directory;
-use crate::history::job::Job;
+use crate::history::job::{Job, Progress};
 use crate::history::memory::Memory;
 use crate::history::HistoryDamaged;
 
@@ -31,7 +31,7 @@ pub trait SortedMap: Send + Sync {
     fn range(&self, first: &[u8], last: &[u8]) -> Rows;
     fn bytes(&self) -> u64;
     /// Reads all of it, and compares the checksums.
-    fn verify(&self) -> PyResult<()>;
+    fn verify(&self, progress: &Progress) -> PyResult<()>;
 }
 
 /// Files, or the simulator's stand-in for them.
@@ -76,7 +76,7 @@ impl Tree {
 
     fn verify(&self) -> Job {
         let tree = self.clone();
-        Job::new(move |_| tree.map().verify(), |()| ())
+        Job::new(move |progress| tree.map().verify(progress), |()| ()).in_background()
     }
 }
 
@@ -156,8 +156,9 @@ fn busy(id: u64) -> PyErr {
 #[pymethods]
 impl Volume {
     #[staticmethod]
-    fn open(directory: PathBuf, cache_bytes: u64, first_id: u64) -> Volume {
-        Volume::on(Arc::new(Directory::new(directory, cache_bytes)), first_id)
+    #[pyo3(signature = (directory, cache_bytes, first_id, open_files=32))]
+    fn open(directory: PathBuf, cache_bytes: u64, first_id: u64, open_files: usize) -> Volume {
+        Volume::on(Arc::new(Directory::new(directory, cache_bytes, open_files)), first_id)
     }
 
     #[staticmethod]
