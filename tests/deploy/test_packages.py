@@ -54,7 +54,8 @@ def test_the_source_distribution_has_what_a_build_needs_and_nothing_else(tmp_pat
 def test_the_licenses_name_each_crate_in_the_wheel_that_asks_for_it() -> None:
     tree = ["cargo", "tree", "--manifest-path=native/Cargo.toml", "--locked", "--edges=normal,no-proc-macro"]
     crates = {line for line in output(*tree, "--prefix=none", "--format={p} {l}").splitlines() if "(*)" not in line}
-    asking = {line.split()[0] for line in crates if "Apache-2.0" not in line and "Unlicense" not in line}
+    covered = ("Apache-2.0", "Unlicense", "0BSD", "BSL-1.0")  # by the first sentences of the file
+    asking = {line.split()[0] for line in crates if not any(name in line for name in covered)}
     text = (ROOT / "native" / "LICENSES.txt").read_text()
     assert {line.split()[0] for line in text.splitlines() if "   Copyright (c) " in line} == asking
 

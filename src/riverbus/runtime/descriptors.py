@@ -1,7 +1,7 @@
 """Shares out the files that this process may open, so that clients never take those of the log.
 
-A node that can't open a file of its log stops. So some files are reserved for the log, snapshots, other nodes and
-operators. When all others are in use, a port refuses new connections, or closes older ones for them.
+A node that can't open a file of its log stops. So some files are reserved for the log, snapshots, history, other
+nodes and operators. When all others are in use, a port refuses new connections, or closes older ones for them.
 """
 
 from __future__ import annotations
@@ -25,8 +25,14 @@ def descriptor_budget(sessions_wanted: int) -> int:
 
     As many pages may come, and connections that are no session yet or no more.
     """
-    system.allow_open_files(2 * sessions_wanted + _STRANGERS + _OWN + RESERVED)
+    system.allow_open_files(2 * sessions_wanted + _STRANGERS + _OWN + for_history() + RESERVED)
     return min(sessions_wanted, max(0, _for_connections() - _OWN))
+
+
+def for_history() -> int:
+    """How many tables may stay open: a quarter of the reserved files. Others are opened when they are read."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return _reserved(soft) // 4
 
 
 def shortage(sessions_wanted: int, is_stated: bool) -> dict[str, str]:
@@ -73,4 +79,8 @@ def newcomers_max(most: int) -> int:
 
 def _for_connections() -> int:
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return limits.SESSIONS_MAX * 4 if soft == resource.RLIM_INFINITY else soft - min(RESERVED, soft // 2)
+    return limits.SESSIONS_MAX * 4 if soft == resource.RLIM_INFINITY else soft - _reserved(soft)
+
+
+def _reserved(soft: int) -> int:
+    return RESERVED if soft == resource.RLIM_INFINITY else min(RESERVED, soft // 2)

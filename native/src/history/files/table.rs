@@ -31,7 +31,8 @@ use crate::history::volume::{Kind, Rows};
 use crate::system;
 
 const TAIL_BYTES: u64 = 4 << 10; // part of the format
-const LAYER_BLOCK_BYTES: u32 = 4 << 10;
+const BLOCK_KEYS_MIN: u32 = 16;
+const BLOCK_BYTES: u32 = 4 << 10;
 const SEGMENT_BLOCK_BYTES: u32 = 16 << 10;
 const FILTER_BITS: f32 = 10.0; // a key: 1 % of absent keys cost a read
 const SYNC_BYTES: u64 = 1 << 20; // an fsync of the log may wait for so much
@@ -43,7 +44,7 @@ const LOADED_BYTES_MAX: u64 = 16 << 20; // enough for some 200 GB of segments
 pub struct Caches {
     blocks: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
-    loaded: quick_cache::sync::Cache<u64, lsm_tree::Table, IndexBytes>,
+    pub(super) loaded: quick_cache::sync::Cache<u64, lsm_tree::Table, IndexBytes>,
     next_key: AtomicU64,
 }
 
@@ -61,7 +62,7 @@ impl Caches {
 
 /// A loaded table holds the top levels of its index and of its filter.
 #[derive(Clone)]
-struct IndexBytes;
+pub struct IndexBytes;
 
 impl quick_cache::Weighter<u64, lsm_tree::Table> for IndexBytes {
     fn weight(&self, _: &u64, table: &lsm_tree::Table) -> u64 {
@@ -158,7 +159,9 @@ impl Drop for Table {
 pub struct TableWriter {
     pub row_bytes: usize,
     path: PathBuf,
-    engine: Writer,
+    engine: Option<Writer>,
+    /// The length of keys that the blocks are sized for.
+    key_bytes: usize,
     /// The engine's own checksum of the file is wrong after a short write.
     digest: Digest,
     synced_bytes: u64,
@@ -168,21 +171,18 @@ pub struct TableWriter {
 
 impl TableWriter {
     pub fn new(path: PathBuf, kind: Kind) -> PyResult<TableWriter> {
-        let (block_bytes, filter_bits) = match kind {
-            Kind::Layer => (LAYER_BLOCK_BYTES, FILTER_BITS),
-            Kind::Segment => (SEGMENT_BLOCK_BYTES, 0.0), // only read by ranges
-        };
+        let filter_bits = if kind == Kind::Layer { FILTER_BITS } else { 0.0 }; // segments are only read by ranges
         let engine = Writer::new(path.clone(), RandomState::new().hash_one(&path), 0)
             .map_err(io_error)
             .map_err(os_error(&path))?
-            .use_data_block_size(block_bytes)
             .use_data_block_compression(CompressionType::Lz4)
             .use_bloom_policy(BitsPerKey(filter_bits))
             .use_partitioned_index()
             .use_partitioned_filter();
         let file = fs::set_permissions(&path, Permissions::from_mode(0o600)).and_then(|()| File::open(&path));
         let digest = Digest::new(file.map_err(os_error(&path))?, kind);
-        Ok(TableWriter { row_bytes: 0, path, engine, digest, synced_bytes: 0, first: None, last: Slice::empty() })
+        let (engine, first, last) = (Some(engine), None, Slice::empty());
+        Ok(TableWriter { row_bytes: 0, path, engine, key_bytes: 0, digest, synced_bytes: 0, first, last })
     }
 
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> PyResult<()> {
@@ -190,13 +190,25 @@ impl TableWriter {
         self.last = key.into();
         self.first.get_or_insert_with(|| key.into());
         let row = InternalValue::from_components(self.last.clone(), value, 0, ValueType::Value);
-        self.engine.write(row).map_err(io_error).map_err(os_error(&self.path))?;
+        self.engine_for(key).write(row).map_err(io_error).map_err(os_error(&self.path))?;
         let steps = self.row_bytes / STEP_BYTES;
         self.row_bytes += key.len() + value.len();
         if self.row_bytes / STEP_BYTES > steps {
+            self.key_bytes = 0;
             self.sync_if_due().map_err(os_error(&self.path))?;
         }
         Ok(())
+    }
+
+    /// Blocks grow around long keys. With one key in a block, the top level of the index would have all of them.
+    fn engine_for(&mut self, key: &[u8]) -> &mut Writer {
+        if key.len() > self.key_bytes {
+            self.key_bytes = key.len();
+            let index = BLOCK_BYTES.max(BLOCK_KEYS_MIN * key.len() as u32);
+            let data = if self.digest.kind == Kind::Layer { index } else { index.max(SEGMENT_BLOCK_BYTES) };
+            self.engine = self.engine.take().map(|it| it.use_data_block_size(data).use_meta_partition_size(index));
+        }
+        self.engine.as_mut().expect("it was put back")
     }
 
     fn sync_if_due(&mut self) -> io::Result<()> {
@@ -211,7 +223,8 @@ impl TableWriter {
     /// The engine syncs the file and its name.
     pub fn finish(self) -> PyResult<Entry> {
         let TableWriter { path, engine, mut digest, first, last, .. } = self;
-        let bytes = engine.finish().map_err(io_error).and_then(|_| digest.catch_up()).map_err(os_error(&path))?;
+        engine.map(Writer::finish).transpose().map_err(io_error).map_err(os_error(&path))?;
+        let bytes = digest.catch_up().map_err(os_error(&path))?;
         let tail_checksum = tail_checksum(&digest.file, bytes).map_err(os_error(&path))?;
         let first = first.expect("a table begins with a row");
         Ok(Entry { bytes, checksum: digest.hasher.finalize(), tail_checksum, first, last })

@@ -50,7 +50,7 @@ fn all(rows: impl Iterator<Item = PyResult<Row>>) -> Vec<Row> {
 #[test]
 fn files_answer_as_their_stand_in() {
     // Long keys give an index of many partitions, and many keys such a filter.
-    let shapes = [(0, 5, 1), (1, 5, 1), (400, 900, 300), (8000, 5, 9), (20, 5, 70_000)];
+    let shapes = [(0, 5, 1), (1, 5, 1), (400, 250, 2000), (8000, 5, 9), (20, 5, 70_000)];
     for (kind, (count, width, value_bytes)) in itertools::iproduct!([Kind::Layer, Kind::Segment], shapes) {
         let (scratch, rows) = (Scratch::new("same", 200_000, 1 << 20), rows(count, width, value_bytes));
         let [real, model] = [&scratch.0 as &dyn Medium, &Memory::default()].map(|it| written(it, 1, kind, &rows));
@@ -96,7 +96,7 @@ fn assert_found(directory: &Directory, rows: &[Row], file: &Path) {
 #[test]
 fn all_damage_is_found_and_named() {
     // With such keys, the index and the filter lie before the tail.
-    let (scratch, rows) = (Scratch::new("damage", 22_000, 1 << 20), rows(24, 1000, 50));
+    let (scratch, rows) = (Scratch::new("damage", 20_000, 1 << 20), rows(24, 1000, 50));
     let directory = &scratch.0;
     written(directory, 1, Kind::Layer, &rows);
     written(directory, 2, Kind::Layer, &rows);
@@ -140,6 +140,18 @@ fn an_unfinished_tree_does_not_open_and_a_failed_one_is_gone() {
     });
     assert!(scratch.0.write(1, Kind::Layer, fill).is_err());
     assert!(scratch.0.ids().unwrap().is_empty());
+}
+
+#[test]
+fn the_longest_names_leave_a_small_index_in_memory() {
+    let scratch = Scratch::new("long", TABLE_BYTES, 0);
+    let (rows, loaded) = (rows(300, 16 << 10, 9), &scratch.0.caches.loaded);
+    let tree = written(&scratch.0, 1, Kind::Layer, &rows);
+    assert_eq!(loaded.weight(), 0);
+    assert_eq!(all(tree.range(b"", b"z")), rows);
+    assert!((1..64 << 10).contains(&loaded.weight()), "{}", loaded.weight());
+    drop(tree);
+    assert_eq!(loaded.weight(), 0);
 }
 
 #[test]

@@ -11,6 +11,7 @@ from secrets import randbits
 from riverbus import limits
 from riverbus._native import Job, Volume
 from riverbus.core.storage import Lane, Storage
+from riverbus.runtime.descriptors import for_history
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.files import make_directory
 
@@ -18,7 +19,7 @@ FOLDER = "history"
 
 
 def open_volume(data: Path, cache_bytes: int = limits.CACHE_BYTES_DEFAULT) -> Volume:
-    return Volume.open(data / FOLDER, cache_bytes // 8, randbits(63))
+    return Volume.open(data / FOLDER, cache_bytes // 8, randbits(63), for_history())
 
 
 class DiskStorage(Storage):
