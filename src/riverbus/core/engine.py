@@ -39,6 +39,7 @@ from riverbus.core.interest import CountSender, CountWatcher
 from riverbus.core.leaving import Leaving
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
+from riverbus.core.local.warming import Warmer
 from riverbus.core.places import Places
 from riverbus.core.ports import Done, Links, Snapshots, Topology
 from riverbus.core.regrouping import Regrouping
@@ -174,6 +175,7 @@ class Engine:
         self.leaving.on_tick(now)
         self.rows.on_tick(now)
         self._cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
+        self.registry.warming = Warmer(self.local, self.registry.reads) if self._cold else None
         self.registry.look()
         self.count_watcher.look()
         self._touch()

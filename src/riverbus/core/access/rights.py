@@ -168,7 +168,18 @@ class Rights:
             return any(self._is_stream(stored_name(channel, database), False) for database in range(DATABASES))
         return self._is_stream(channel, True)
 
+    def depends_on_state(self, command: Command) -> bool:
+        """For a publish of any kind: may `denial` ask whether its channel is a stream?"""
+        if type(command) is not Publish:
+            return True
+        of_channel, of_stream = self._denials(command)
+        return of_channel is not of_stream
+
     def publish_denial(self, command: Publish) -> Denial | None:
+        of_channel, of_stream = self._denials(command)
+        return of_stream if of_stream is of_channel or self._changes_key(command, command.channel) else of_channel
+
+    def _denials(self, command: Publish) -> tuple[Denial | None, Denial | None]:
         key = (command.channel, command.kind, command.style)
         try:
             of_channel, of_stream = self._publishes[key]
@@ -179,7 +190,7 @@ class Rights:
             of_channel = self._judge(name, command, subjects)
             of_stream = of_channel or self._judge(name, command, _with_streams(subjects, lambda _: True))
             self._publishes[key] = of_channel, of_stream
-        return of_stream if of_stream is of_channel or self._changes_key(command, command.channel) else of_channel
+        return of_channel, of_stream
 
     def may_hear(self, space: str, name: bytes) -> bool:
         """May a subscription of `space` ("channel", "pattern", "shard", "bus") to `name` go on?"""

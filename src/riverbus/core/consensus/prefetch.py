@@ -2,7 +2,7 @@
 
 It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
 applied it probes again (state/probing.py). If something is missing then, the entry waits, and what it has is kept from
-eviction. One job runs at a time. A job that fails is ignored: if the entry needs that read, it fails there too.
+eviction. One job runs at a time.
 """
 
 from __future__ import annotations
@@ -15,10 +15,7 @@ from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
 from riverbus.core.results import AppliedEntry
 from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.probing import Fetch, Use, probe, uses_of
-
-_PAGES_AHEAD = 3  # in one job. It doubles with each of an entry's first jobs
-_DOUBLINGS_MAX = 4
+from riverbus.core.state.probing import Missing, Use, probe, uses_of
 
 
 class _Decoded(NamedTuple):
@@ -39,7 +36,7 @@ class Prefetcher:
         self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
         self._step = range(0)  # the entries of the last look ahead
         self._again: list[Use] = []  # theirs, to be probed for pages once their records are there
-        self._fetch: Fetch | None = None
+        self._fetch: Missing | None = None
         self._is_waiting = False  # the next entry
         self._jobs = self._bytes = 0  # that it has waited for
 
@@ -49,9 +46,9 @@ class Prefetcher:
             return
         applied, uses, self._again = self._machine.applied_index, self._again, []
         if uses and applied + 1 < self._step.stop:
-            self._begin(probe(self._machine.keyspace, uses, None, _PAGES_AHEAD))
+            self._begin(probe(self._machine.keyspace, uses, None))
         if self._fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
-            self._begin(fetch := probe(self._machine.keyspace, uses, None, _PAGES_AHEAD))
+            self._begin(fetch := probe(self._machine.keyspace, uses, None))
             self._again = uses if fetch is not None and fetch.unknown else []
 
     def _read_step(self, applied: int) -> list[Use]:
@@ -72,10 +69,11 @@ class Prefetcher:
                 entry = decode_entry(data)
             except (DamagedEntry, UnknownEntry):
                 return None  # it is Raft's own, or stops the node if it is committed
-            known = self._decoded[index] = _Decoded(data, entry, uses_of(entry))
+            uses = uses_of([op for batch in entry.batches for op in batch.ops])
+            known = self._decoded[index] = _Decoded(data, entry, uses)
         return known
 
-    def _begin(self, fetch: Fetch | None) -> None:
+    def _begin(self, fetch: Missing | None) -> None:
         self._fetch = fetch
         if fetch is not None:
             self._start(fetch.job)
@@ -85,10 +83,8 @@ class Prefetcher:
         if (fetch := self._fetch) is not None and fetch.job.has_run:
             self._fetch = None
             self._bytes += fetch.job.bytes_done if self._jobs else 0
-            try:
-                fetch.finish(self._machine.keyspace)
-            except OSError:
-                self._jobs = self._jobs and limits.PREFETCH_JOBS_MAX
+            if not fetch.finish() and self._jobs:
+                self._jobs = limits.PREFETCH_JOBS_MAX
         return self._fetch is None
 
     def is_ready(self, index: int, data: bytes) -> bool:
@@ -100,7 +96,7 @@ class Prefetcher:
         if self._jobs >= limits.PREFETCH_JOBS_MAX or self._bytes >= limits.PREFETCH_BYTES_MAX:
             return True
         time_ms = max(self._machine.time_ms, decoded.entry.time_ms)
-        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, _PAGES_AHEAD << min(self._jobs, _DOUBLINGS_MAX))
+        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._jobs)
         if fetch is None:
             return True
         self._is_waiting = True

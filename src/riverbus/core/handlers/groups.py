@@ -24,7 +24,7 @@ from riverbus.core.sessions.writing import write_to
 from riverbus.core.steps import NOTHING
 from riverbus.core.writes import Write, first_error
 from riverbus.limits import QUANTUM_US
-from riverbus.messages import NULL_ARRAY, BusError, MessageId, OutcomeUnknown, Reply
+from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -71,11 +71,23 @@ class GroupRead(BlockingWrite):
     def _on_read_index(self, error: BusError | None) -> None:
         if error is not None:
             self._on_error(error, may_retry=True)
-        elif (wrong := self._without_group()) is not None:
-            self._submit(by_shard(self._session, wrong))  # the answer to this says what is wrong
         else:
-            self._last_ids = self._read_last_ids()
-            self._submit(self._parts)
+            self._session.registry.reads.call(self._look, self._submit, self._on_unreadable)
+
+    def _look(self) -> dict[int, XReadGroup]:
+        if (wrong := self._without_group()) is not None:
+            return by_shard(self._session, wrong)  # the answer to this says what is wrong
+        self._last_ids = self._read_last_ids()
+        return self._parts
+
+    def _on_unreadable(self, error: ErrorReply) -> None:
+        self._on_error(BusError(error.text.removeprefix("ERR ")), may_retry=False)
+
+    def _may_have_news(self) -> bool:
+        try:
+            return self._last_ids != self._read_last_ids()
+        except OSError:
+            return True
 
     def _read_last_ids(self) -> list[MessageId]:
         backend = self._session.backend
@@ -108,5 +120,5 @@ class GroupRead(BlockingWrite):
         else:
             if session.blocked_read is None:
                 self.block()
-            if self._last_ids is not None and self._last_ids != self._read_last_ids():
+            if self._last_ids is not None and self._may_have_news():
                 self._pass_on()  # a shard that had answered may have got a message while another had not

@@ -57,7 +57,10 @@ class LocalState:
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         machine = self.machines[self.shard_of(channel)]
-        return machine.is_xadd_stream(channel) if of_xadd else machine.is_stream(channel)
+        try:
+            return machine.is_xadd_stream(channel) if of_xadd else machine.is_stream(channel)
+        except OSError:
+            return True  # which takes more rights
 
     def invariants(self) -> None:
         view, first = self.view, self.machines[USERS_SHARD].keyspace

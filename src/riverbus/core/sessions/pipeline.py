@@ -78,6 +78,7 @@ class Pipeline:
         "_rights",
         "_session",
         "_waiting",
+        "_warming",
         "execution",
         "inflight",
         "is_closed",
@@ -94,6 +95,7 @@ class Pipeline:
         self._commands = session.counters.commands
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
+        self._warming: Task[None] | None = None  # of the next command
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
@@ -173,6 +175,12 @@ class Pipeline:
             session.wants_room = True
             return 0
         facts, registry, queued = FACTS[type(asked)], session.registry, session.transaction
+        if registry.warming is not None and (self._rights is not None or facts.is_plain is not True):
+            self._warming = self._warming or registry.warming.for_command(session, asked, behind, at)
+        if self._warming is not None:
+            if next(self._warming, None) is not None:
+                return 0
+            self._warming = None
         if self._rights is not None or not self._is_plain:
             if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
                 return 0
@@ -229,7 +237,12 @@ class Pipeline:
         self._commands[name] += len(command.payloads) if type(command) is Publish else 1
         if self.owner is self:
             self._session.last_command = name
-        reply = self._handlers[type(command)](self._session, command)
+        try:
+            reply = self._handlers[type(command)](self._session, command)
+        except OSError as error:  # a write looks at the state before it takes a place in line
+            if facts.order is not _WRITE and type(command) is not Exec:
+                raise
+            reply = self._session.registry.reads.report(error)
         if reply is not NOTHING:
             if type(reply) is ErrorReply:
                 self._session.note_error(command, reply)
@@ -402,7 +415,7 @@ class Pipeline:
 
     def release(self) -> None:
         """Breaks its reference cycles: an unanswered command refers to its owner."""
-        del self.owner, self.inflight, self._exclusive, self._deferred
+        del self.owner, self.inflight, self._exclusive, self._deferred, self._warming
 
     # --- replies ----------------------------------------------------------------------------------------------------
 

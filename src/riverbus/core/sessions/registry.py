@@ -35,6 +35,7 @@ from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.slowlog import Slowlog
+from riverbus.core.sessions.writing import Warming
 from riverbus.core.steps import Task
 from riverbus.messages import MessageId
 
@@ -59,6 +60,7 @@ class Registry(Delivery):
         super().__init__(backend, reads)
         self.handlers = handlers  # core/handlers/table.py
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
+        self.warming: Warming | None = None  # None while all history is in memory
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
         self.masters = Masters(backend, self.fanout, self.settings)

@@ -38,7 +38,7 @@ from riverbus.core.refusals import (
     TRANSACTION_TOO_LARGE,
 )
 from riverbus.core.sessions.inflight import InFlight, command_bytes
-from riverbus.core.sessions.writing import start_batch
+from riverbus.core.sessions.writing import is_allowed_now, start_batch
 from riverbus.messages import (
     Encoded,
     ErrorReply,
@@ -97,7 +97,7 @@ class QueuedTransaction:
         end, answered = at, self.command_count
         while end < len(commands) and FACTS[type(each := commands[end])].is_plain:
             count, size = self.command_count + count_of(each), self.bytes + command_bytes(each)
-            if _is_too_large(count, size) or (rights is not None and rights.denial(each) is not None):
+            if _is_too_large(count, size) or (rights is not None and not is_allowed_now(session, each)):
                 break
             self.command_count, self.bytes = count, size
             queued.append(each)

@@ -10,7 +10,7 @@ on waiting until the commit, so that a connection sees what it has written. A fa
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from riverbus import limits
 from riverbus._native import size_of
@@ -33,7 +33,7 @@ from riverbus.core.levels import DERIVED_NODES
 from riverbus.core.queries import NodeEntries
 from riverbus.core.rules import MEMORY, QUORUM
 from riverbus.core.sessions.inflight import InFlight
-from riverbus.core.steps import NOTHING
+from riverbus.core.steps import NOTHING, Task
 from riverbus.core.writes import Result, Write, ack_of
 from riverbus.messages import BusError, ErrorReply, Reply, Several
 
@@ -53,6 +53,27 @@ class ReplyLine(Owner, Protocol):
     inflight: InFlight
 
     def reserve(self, pending: PendingReply) -> None: ...
+
+
+class Warming(Protocol):
+    """Fetches from the disk what a write looks at before it is proposed (core/local/warming.py)."""
+
+    def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
+
+    def for_command(self, session: Session, command: Command, behind: Sequence[Command], at: int) -> Task[None] | None:
+        """The command may start once the task has ended. The session gets a turn whenever that can go on."""
+        ...
+
+    def then(self, uses: list[tuple[bytes, Any]], done: Callable[[], object]) -> None:
+        """Each name comes with a command, or with None if only its key is needed. `done` may be called at once."""
+        ...
+
+
+def is_allowed_now(session: Session, command: Command) -> bool:
+    """For a restricted user. False also if it would take a read from the disk to know."""
+    warming, rights = session.registry.warming, session.rights
+    assert rights is not None
+    return not (warming is not None and warming.lacks_for_rights(session, command)) and rights.denial(command) is None
 
 
 def start_batch(session: Session, owner: ReplyLine, command: Command, behind: Sequence[Command], at: int) -> int:
@@ -115,7 +136,7 @@ def _admit(session: Session, owner: ReplyLine, command: Command) -> tuple[Comman
     """A plain write as the log takes it, and its ack. None if it is refused, or has to wait."""
     backend = session.backend
     if owner is session.pipeline:  # EXEC has done this for its commands
-        if session.rights is not None and session.rights.denial(command) is not None:
+        if session.rights is not None and not is_allowed_now(session, command):
             return None
         command = in_database(command, session.database)
     if owner.inflight.reads and not owner.inflight.may_start(_WRITE, keys_of(command)):
@@ -233,6 +254,8 @@ def follow(
         step = next(plan) if results is None else plan.send(results)
     except StopIteration as end:
         done(error_reply(end.value) if isinstance(end.value, BusError) else end.value)
+    except OSError as error:  # a step has looked at history that can't be read
+        done(session.registry.reads.report(error))
     else:
         session.backend.submit(
             Write([*step.values()], lambda write: follow(session, plan, done, write.results), session, shards=[*step])

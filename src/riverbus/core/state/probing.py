@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from riverbus import commands, limits
 from riverbus._native import Channel, ChannelStore, Excerpt, Job, NotYet, Run
 from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, touched_by
+from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.history import read_ids, read_range
 from riverbus.core.state.channels.windows import Window
-from riverbus.core.state.entries import Entry
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys.estimate import ByType, Estimate
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
@@ -24,28 +24,26 @@ from riverbus.core.state.streams.deliveries import candidates
 from riverbus.core.state.streams.done import read_done
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
-Use = tuple[bytes, Any]  # a name, and an operation on it
+Use = tuple[bytes, Any]  # a name, and an operation on it or None
 
+_PAGES_AHEAD = 3  # in one job. It doubles with each of the first tries
+_DOUBLINGS_MAX = 4
 _NAMES_OF: dict[type, Callable[[Any], Iterable[bytes]]] = {kind: facts.keys_of for kind, facts in FACTS.items()}
 _NAMES_OF[commands.Move] = touched_by
 _NAMES_OF[commands.Sweep] = lambda it: it.names
 _NAMES_OF[commands.DurableOpen] = lambda it: [target.name for target in it.targets]
 
 
-def uses_of(entry: Entry) -> list[Use]:
-    return _uses([op for batch in entry.batches for op in batch.ops])
-
-
-def _uses(ops: Sequence[Any]) -> list[Use]:
+def uses_of(ops: Sequence[Any]) -> list[Use]:
     uses: list[Use] = []
     for op in ops:
         if (kind := type(op)) is Run:
             uses.append((op.channel, op))
         elif kind is Transaction:
             uses += [(name, op) for name, _ in (*op.watched, *op.stamps)]
-            uses += _uses(op.commands)
+            uses += uses_of(op.commands)
         elif kind is commands.PublishRuns:
-            uses += _uses(
+            uses += uses_of(
                 [commands.PublishRun(name, b"", 0, run) for name, run in zip(op.channels, op.runs, strict=False)]
             )
         elif kind in _NAMES_OF:
@@ -54,18 +52,24 @@ def _uses(ops: Sequence[Any]) -> list[Use]:
     return uses
 
 
-class Fetch(NamedTuple):
+class Missing(NamedTuple):
+    catalog: Catalog
     job: Job
     unknown: list[bytes]  # the job returns their records
     needed: dict[bytes, Any]  # all names that have to be resident
 
-    def finish(self, space: Keyspace) -> None:
-        """Raises OSError."""
-        if (records := self.job.finish()) is not None:
-            space.store.catalog.take_records(dict(zip(self.unknown, records, strict=True)))
+    def finish(self) -> bool:
+        """False if the job has failed. Whoever needs that read will get the error."""
+        try:
+            records = self.job.finish()
+        except OSError:
+            return False
+        if records is not None:
+            self.catalog.take_records(dict(zip(self.unknown, records, strict=True)))
+        return True
 
 
-def probe(space: Keyspace, uses: list[Use], time_ms: int | None, pages_ahead: int) -> Fetch | None:
+def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0) -> Missing | None:
     """None if nothing is missing. With `time_ms`, it includes the keys that expire at the end of an entry."""
     store, needed, unknown = space.store, dict(uses), list[bytes]()
     store.catalog.archive.begin_probe()
@@ -78,8 +82,10 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, pages_ahead: in
         if cold:
             _Probe(space, time_ms or space.time_ms).run(uses, cold)
     finally:
-        job = store.catalog.archive.end_probe(unknown, pages_ahead, limits.PREFETCH_BYTES_MAX)
-    return None if job is None else Fetch(job, unknown, needed)
+        job = store.catalog.archive.end_probe(
+            unknown, _PAGES_AHEAD << min(tries, _DOUBLINGS_MAX), limits.PREFETCH_BYTES_MAX
+        )
+    return None if job is None else Missing(store.catalog, job, unknown, needed)
 
 
 class _Probe:

@@ -194,11 +194,29 @@ class Attempt:
                 batch.last_user[name] = self.at
         if len(shards) > 1 and "keys" not in command._fields:
             answer(self._refuse(refusals.CROSS_SHARD))
-        elif shards <= batch.fresh:
-            batch.rehearsal.time_ms = batch.rehearsal.time_ms or backend.time_ms(self.used[names[0]])
-            answer(self._reply_to(command, names))
-        else:
+        elif not shards <= batch.fresh:
             backend.await_read_index(shards - batch.fresh, partial(self._on_read_index, shards, command, answer))
+        elif (warming := self._session.registry.warming) is None:
+            self._answer(command, names, answer)
+        else:
+            warming.then([(name, command) for name in names], partial(self._on_warm, command, names, answer))
+
+    def _on_warm(self, command: Command, names: Sequence[bytes], answer: Answer) -> None:
+        if any(self._batch.last_user[name] > self.at for name in names):  # a later script has come between
+            self._batch.expel(self)
+        if self._session.is_closed:
+            answer(self._refuse(refusals.NO_SCRIPT_RUNS))
+        else:
+            self._answer(command, names, answer)
+
+    def _answer(self, command: Command, names: Sequence[bytes], answer: Answer) -> None:
+        rehearsal = self._batch.rehearsal
+        rehearsal.time_ms = rehearsal.time_ms or self._session.backend.time_ms(self.used[names[0]])
+        try:
+            reply = self._batch.failure or self._reply_to(command, names)
+        except OSError as error:
+            reply = self._batch.failure = self._session.registry.reads.report(error)
+        answer(reply)
 
     def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
         is_plain, is_on_stream = commands.is_plain(command), type(command) in ON_STREAMS

@@ -80,6 +80,7 @@ class ScriptBatch:
         if len(jobs) == 1:
             self.load.work_max = limits.SCRIPT_WORK_MAX
         self.size = 0
+        self.failure: ErrorReply | None = None  # of a read from the disk, which has left the rehearsal unusable
         self.fresh = set(jobs[0].shards)
         self._attempts: list[Attempt] = []
         self._cut = len(jobs)
@@ -98,10 +99,22 @@ class ScriptBatch:
             first.session.backend.await_read_index(sorted(first.shards), batch._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
-        watched = self.jobs[0].watched
         if error is not None:
             self._finish([error_reply(error)] * len(self.jobs))
-        elif watched and any(version_of(self._session, key) != version for key, version in watched.items()):
+        elif (warming := self._session.registry.warming) is None:
+            self._begin()
+        else:
+            keys = [key for job in self.jobs for key in (*job.locks, *(job.watched or ())) if isinstance(key, bytes)]
+            warming.then([(key, None) for key in keys], self._begin)
+
+    def _begin(self) -> None:
+        watched = self.jobs[0].watched
+        try:
+            has_conflict = watched and any(version_of(self._session, key) != then for key, then in watched.items())
+        except OSError as error:
+            self.refused(self._session.registry.reads.report(error))
+            return
+        if has_conflict:
             self._finish([NULL_ARRAY])
         else:
             self.rehearsal = Rehearsal(self.load.keyspace_of, 0)
@@ -152,6 +165,9 @@ class ScriptBatch:
         if not self._cut:
             self._finish([])
             return
+        if self.failure is not None:
+            self._fail(self.failure)
+            return
         first = self._attempts[0]
         if first.refusal is not None and first.effects:
             self.refused(first.refusal)
@@ -171,7 +187,15 @@ class ScriptBatch:
             publishes_last = passes
         if publishes_last:
             effects.sort(key=lambda effect: type(effect.command) is Publish)
-        Commit(self, used, effects, is_shared=self._cut > 1).begin()
+        try:
+            Commit(self, used, effects, is_shared=self._cut > 1).begin()
+        except OSError as error:  # it looks at the state only before it submits
+            self._fail(self._session.registry.reads.report(error))
+
+    def _fail(self, error: ErrorReply) -> None:
+        """Several jobs run again, each alone, so that only those fail that need what can't be read."""
+        self._cut = len(self._attempts)
+        self.refused(error)
 
     def committed(self, error: ErrorReply | None) -> None:
         """An error replaces the replies."""

@@ -1,0 +1,111 @@
+"""Fetches what a write looks at before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
+
+None of these can be repeated after a miss, as a read is. So the command waits beforehand, until a probe misses nothing.
+If a fetch fails or the tries are used up, the command goes on, and reads on the event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Any
+
+from riverbus import commands, limits
+from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
+from riverbus.core.cold_reads import ColdReads, Fetch
+from riverbus.core.local.state import LocalState
+from riverbus.core.state.probing import Missing, Use, probe, uses_of
+from riverbus.core.steps import Task
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+_NEED_THEIR_KEY = (
+    commands.BusAck,
+    commands.XAckDel,
+    commands.XDelEx,
+    commands.ZRemRange,
+    commands.XAdd,
+    commands.XTrim,
+)
+_PUBLISHES = frozenset((Publish, commands.PublishOnce, commands.PublishRun, commands.PublishRuns))
+_CLAIMS = (commands.XAutoClaim, commands.XClaim)
+_LOOKING = frozenset((*_NEED_THEIR_KEY, *_CLAIMS, commands.XReadGroup, commands.Erase, commands.Exec))
+
+
+class Warmer:
+    """Implements `Warming` of sessions/writing.py."""
+
+    def __init__(self, state: LocalState, reads: ColdReads) -> None:
+        self._state = state
+        self._reads = reads
+
+    def lacks_for_rights(self, session: Session, command: Any) -> bool:
+        if type(command) not in _PUBLISHES or session.rights is None or not session.rights.depends_on_state(command):
+            return False
+        return self._misses(_names([command]))
+
+    def for_command(self, session: Session, command: Any, behind: Sequence[Command], at: int) -> Task[None] | None:
+        if session.rights is not None and self.lacks_for_rights(session, command):
+            batch = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, at + limits.BATCH_COMMANDS_MAX))
+            return self._task(_names([command, *batch]), session.want_turn)
+        if type(command) not in _LOOKING or is_plain(command) or not session.is_authenticated:
+            return None
+        uses = _looked_at(session, command)
+        return self._task(uses, session.want_turn) if uses and self._misses(uses) else None
+
+    def then(self, uses: list[Use], done: Callable[[], object]) -> None:
+        def go_on() -> None:
+            if next(task, None) is None:
+                done()
+
+        if self._misses(uses):
+            task = self._task(uses, go_on)
+            go_on()
+        else:
+            done()
+
+    def _misses(self, uses: list[Use]) -> bool:
+        return bool(self._probe(uses, 0))
+
+    def _probe(self, uses: list[Use], tries: int) -> list[Missing]:
+        shards: dict[int, list[Use]] = {}
+        for use in uses:
+            shards.setdefault(self._state.shard_of(use[0]), []).append(use)
+        machines = self._state.machines
+        return [it for shard, some in shards.items() if (it := probe(machines[shard].keyspace, some, None, tries))]
+
+    def _task(self, uses: list[Use], wake: Callable[[], object]) -> Task[None]:
+        """Yields only to wait for `wake`. What it has fetched takes effect in its last step, so none is evicted."""
+        size = 0
+        for tries in range(limits.PREFETCH_JOBS_MAX):
+            if size >= limits.PREFETCH_BYTES_MAX or not (missing := self._probe(uses, tries)):
+                return
+            for each in missing:
+                fetch = Fetch()
+                fetch.job = each.job
+                while self._reads.parks(fetch, wake):
+                    yield 0
+                size += each.job.bytes_done
+            live = [machine.catalog for machine in self._state.machines]  # a snapshot may have replaced one
+            if False in [each.finish() for each in missing if each.catalog in live]:
+                return
+
+
+def _names(some: Sequence[Command]) -> list[Use]:
+    return [(name, None) for name, _ in uses_of(some)]
+
+
+def _looked_at(session: Session, command: Any) -> list[Use]:
+    if type(command) is commands.Erase:
+        return [(stored_name(command.channels[0], database), None) for database in range(limits.DATABASES)]
+    if (queued := session.transaction) is not None:
+        if type(command) is not commands.Exec or len(queued.commands) > limits.TRANSACTION_WORK_MAX:
+            return []
+        if all(map(is_plain, queued.commands)) and Publish not in map(type, queued.commands):
+            return []
+        return uses_of([in_database(each, session.database) for each in queued.commands])
+    some = [in_database(command, session.database)]
+    if type(command) is commands.XReadGroup and command.claim_ms is None and not any(command.after):
+        return []
+    return _names(some) if isinstance(command, _NEED_THEIR_KEY) else uses_of(some)
