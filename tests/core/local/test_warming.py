@@ -35,6 +35,10 @@ class Node(FakeNode):
     def _open_engine(self, settings):
         return super()._open_engine(replace(settings, storage=self.storage))
 
+    @property
+    def has_log_work(self):
+        return super().has_log_work and (not self.storage.jobs or self.flushed_batch > self.completed_batch)
+
     def settle(self):
         super().settle()
         while self.storage.jobs and self.is_reading:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from riverbus import commands, limits
 from riverbus._native import Channel, ChannelStore, Excerpt, Job, NotYet, Run
-from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, touched_by
+from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.history import read_ids, read_range
 from riverbus.core.state.channels.windows import Window
@@ -71,7 +71,8 @@ class Missing(NamedTuple):
 
 def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0) -> Missing | None:
     """None if nothing is missing. With `time_ms`, it includes the keys that expire at the end of an entry."""
-    store, needed, unknown = space.store, dict(uses), list[bytes]()
+    store, needed = space.store, dict(uses)
+    unknown: list[bytes] = []
     store.catalog.archive.begin_probe()
     try:
         if time_ms is not None and space.disk_keys.next_due[0] <= time_ms:
@@ -79,13 +80,30 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0)
         if store.may_have_apart:
             needed |= {APART_PREFIX + name: None for name in needed}
         unknown, cold = store.survey(needed)
-        if cold:
+        if cold and store.may_have_apart:
+            uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
+        if cold and (cold := _may_be_read(uses, cold)):
             _Probe(space, time_ms or space.time_ms).run(uses, cold)
     finally:
         job = store.catalog.archive.end_probe(
             unknown, _PAGES_AHEAD << min(tries, _DOUBLINGS_MAX), limits.PREFETCH_BYTES_MAX
         )
     return None if job is None else Missing(store.catalog, job, unknown, needed)
+
+
+def _may_be_read(uses: list[Use], cold: dict[bytes, Channel]) -> dict[bytes, Channel]:
+    """Leaves out the streams that only grow, which are most."""
+    found = {}
+    for name, op in uses:
+        if (kind := type(op)) not in _READS or (channel := cold.get(name)) is None:
+            continue
+        if kind is XAdd and op.trim is not None:
+            only_grows = channel.length + len(uses) <= (op.trim.maxlen or 0)
+        else:
+            only_grows = (kind is Run or kind is XAdd) and channel.is_explicit
+        if not only_grows:
+            found[name] = channel
+    return found
 
 
 class _Probe:
@@ -99,8 +117,6 @@ class _Probe:
         self._copies: dict[bytes, Channel] = {}
 
     def run(self, uses: list[Use], cold: dict[bytes, Channel]) -> None:
-        if self.space.store.may_have_apart:
-            uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
         for name, op in uses:
             if name in cold and (read := _READS.get(type(op))) is not None:
                 try:
@@ -161,7 +177,7 @@ def _publish_once(probe: _Probe, command: commands.PublishOnce, channel: Channel
 
 
 @_READS.register
-def _xadd(probe: _Probe, command: commands.XAdd, channel: Channel) -> None:
+def _xadd(probe: _Probe, command: XAdd, channel: Channel) -> None:
     probe.add(channel, 1, len(command.body))
     if command.trim is not None:
         probe.trim(channel, command.trim)

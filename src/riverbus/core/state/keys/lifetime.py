@@ -17,7 +17,8 @@ def make_explicit(store: Store, channel: Channel, time_ms: int) -> MessageId:
 
     Clients may begin an empty stream with any id. The ids that the bus makes for it stay above the floor.
     """
-    store.expire(channel, store.cut_ms(channel, time_ms))
+    if channel.length:
+        store.expire(channel, store.cut_ms(channel, time_ms))
     store.explicit_bytes += channel.memory()
     channel.is_explicit = True
     floor = channel.last_id

@@ -75,7 +75,7 @@ def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, c
     """Prepares a stream for messages with ids above `floor`. False if there are not so many ids left."""
     store = space.store
     if not store.is_ready(channel, key.epoch, floor, count):
-        if max(channel.last_id, floor) > (SEQ_MAX, SEQ_MAX - count):
+        if max((channel.last_ms, channel.last_seq), floor) > (SEQ_MAX, SEQ_MAX - count):
             return False
         store.preserve(channel)
         space.touch(key)
@@ -83,7 +83,7 @@ def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, c
             key.node_base = channel.added
             if key.is_channel is None and store.level >= STREAM_ORIGINS:
                 key.is_channel = kind != XADD
-            if floor >= key.floor > channel.dropped_id:
+            if floor >= key.floor > (channel.dropped_ms, channel.dropped_seq):
                 channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
     key.version = space.index
     if key.is_channel is (kind == XADD):

@@ -46,9 +46,8 @@ def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
 def lack_of_room(space: Keyspace, name: bytes, channel: Channel | None, memory: int) -> ErrorReply | None:
     """The refusal of a write that makes a stream, or adds to one."""
     store = space.store
-    if channel is not None and (channel.is_on_disk or channel.is_explicit):
-        on_disk = channel.is_on_disk
-    else:
+    on_disk = channel is not None and channel.is_on_disk
+    if not on_disk and (channel is None or not channel.is_explicit):
         on_disk = store.keeps_on_disk(name, True)
     if not on_disk:
         return None if space.admits(memory) else replies.OUT_OF_MEMORY
