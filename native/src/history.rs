@@ -14,6 +14,7 @@ mod import;
 pub mod job;
 mod memory;
 pub mod rows;
+mod sample;
 pub mod version;
 pub mod volume;
 

@@ -201,6 +201,13 @@ impl Raft {
         Ok(self.call(|node| node.applied(index))?)
     }
 
+    fn pause_apply(&self, is_paused: bool) -> PyResult<()> {
+        Ok(self.call(|node| {
+            node.is_apply_paused = is_paused;
+            Ok(())
+        })?)
+    }
+
     fn offer_snapshot(&self, index: u64, term: u64, conf_state: &[u8], data: &[u8]) -> PyResult<()> {
         let mut snapshot = Snapshot::new();
         snapshot.data = bytes::Bytes::copy_from_slice(data);

@@ -77,7 +77,9 @@ class Archive:
     def expiries(self, first: bytes, count: int) -> list[bytes]:
         """Each is a deadline, and the name of a key."""
     def compact(self, trees: list[Tree]) -> Job:
-        """They must be adjacent layers, or adjacent segments."""
+        """They must be adjacent layers, or adjacent segments. A single segment without dead messages stays."""
+    def live_shares(self) -> Job:
+        """Its result estimates, by id, the share of each tree that a compaction would keep."""
 
 @final
 class SimTrees:

@@ -13,7 +13,7 @@ use crate::history::job::{Job, Progress};
 use crate::history::rows::{after, catalog_partition, name_in, record_key, EXPIRY};
 use crate::history::version::{Extent, Page, Request, Version};
 use crate::history::volume::{Tree, Volume};
-use crate::history::{compaction, NotYet};
+use crate::history::{compaction, sample, NotYet};
 
 type Named = Vec<(u64, (u64, u64))>;
 /// The number of flushes, the highest number of a channel, the layers and the segments.
@@ -202,6 +202,10 @@ impl Archive {
     fn expiries<'py>(&self, py: Python<'py>, first: &[u8], count: usize) -> PyResult<Vec<Bytes<'py>>> {
         let page = self.read(Request::Range([&[EXPIRY], first].concat(), vec![EXPIRY + 1], count))?;
         Ok(page.rows.iter().map(|(key, _)| PyBytes::new(py, &key[1..])).collect())
+    }
+
+    fn live_shares(&self) -> Job {
+        sample::job(self.version())
     }
 
     fn compact(&self, trees: Vec<Tree>) -> PyResult<Job> {

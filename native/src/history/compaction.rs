@@ -6,8 +6,9 @@
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::channel::chunks::id_at;
+use crate::channel::chunks::{id_at, pieces, Piece};
 use crate::channel::read::ID_MAX;
+use crate::channel::Head;
 use crate::history::archive::Archive;
 use crate::history::job::{Job, Progress};
 use crate::history::rows::{key, live_pieces, split_key, SegmentWriter, HOLE, MESSAGES};
@@ -28,6 +29,9 @@ pub fn job(archive: &Archive, trees: Vec<Tree>) -> PyResult<Job> {
         _ => return Err(PyValueError::new_err("the trees are not adjacent")),
     };
     let work = move |progress: &Progress| {
+        if kind == Kind::Segment && trees.len() == 1 && is_all_live(&version, &trees, progress)? {
+            return Ok((Vec::new(), None));
+        }
         let copy = if kind == Kind::Layer { copy_layers } else { copy_segments };
         let flushes = (trees[0].flushes.0, trees[trees.len() - 1].flushes.1);
         let new = volume.write(kind, flushes, Box::new(|put| copy(&version, &trees, progress, put)))?;
@@ -44,8 +48,14 @@ pub fn job(archive: &Archive, trees: Vec<Tree>) -> PyResult<Job> {
     .in_background())
 }
 
-fn copy_segments(version: &Version, trees: &[Tree], progress: &Progress, put: Put<'_>) -> PyResult<()> {
-    let (mut writer, mut known, has_holes) = (SegmentWriter::new(put), (0, None), version.has_any(HOLE)?);
+/// Visits each row of messages with its number and its live pieces. False as soon as `visit` says so.
+fn all_rows(
+    version: &Version,
+    trees: &[Tree],
+    progress: &Progress,
+    mut visit: impl FnMut(&[u8], u64, Vec<Piece<'_>>) -> PyResult<bool>,
+) -> PyResult<bool> {
+    let (mut known, has_holes) = ((0, None), version.has_any(HOLE)?);
     for row in merged(trees, &[MESSAGES], &[MESSAGES + 1]) {
         let (key, value) = row?;
         let (number, last) = split_key(&key)?;
@@ -53,11 +63,30 @@ fn copy_segments(version: &Version, trees: &[Tree], progress: &Progress, put: Pu
         if known.0 != number {
             known = (number, version.first_live(number)?);
         }
+        let mut live = Vec::new();
         if let Some(first) = known.1.filter(|first| *first <= last) {
             let holes = if has_holes { version.holes(number, id_at(&value, 0)?, last)? } else { Vec::new() };
-            live_pieces(&value, first, holes)?.into_iter().try_for_each(|piece| writer.add(number, piece))?;
+            live = live_pieces(&value, first, holes)?;
+        }
+        if !visit(&value, number, live)? {
+            return Ok(false);
         }
     }
+    Ok(true)
+}
+
+fn is_all_live(version: &Version, trees: &[Tree], progress: &Progress) -> PyResult<bool> {
+    all_rows(version, trees, progress, |row, _, live| {
+        let count: u32 = pieces(row, Head::default())?.iter().map(|(piece, _)| piece.count).sum();
+        Ok(live.iter().map(|piece| piece.count).sum::<u32>() == count)
+    })
+}
+
+fn copy_segments(version: &Version, trees: &[Tree], progress: &Progress, put: Put<'_>) -> PyResult<()> {
+    let mut writer = SegmentWriter::new(put);
+    all_rows(version, trees, progress, |_, number, live| {
+        live.into_iter().try_for_each(|piece| writer.add(number, piece)).map(|()| true)
+    })?;
     writer.finish()
 }
 

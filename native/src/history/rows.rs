@@ -3,6 +3,7 @@
 //! ```text
 //! segment  MESSAGES, number, last id  -> pieces, as in channel/chunks.rs
 //!          SUMMARY, number, last id   -> first id, count, bytes: lets a long trim skip rows
+//!          SAMPLE                     -> (number, id)*: see sample.rs
 //! catalog  RECORD, partition, name    -> u8 n, n bytes of deadline, channel (channel/record.rs), key
 //!          FIRST, number              -> the first live id. Without this row, all messages of the number are dead
 //!          HOLE, number, id           -> the message was deleted after its flush
@@ -17,6 +18,7 @@ use pyo3::prelude::*;
 use crate::channel::chunks::{pieces, Piece};
 use crate::channel::store::next_id;
 use crate::channel::Head;
+use crate::history::sample::Sample;
 use crate::history::volume::{Put, Row};
 use crate::nouns::Id;
 use crate::payloads::damaged;
@@ -25,6 +27,7 @@ pub const EXPIRY: u8 = b'e';
 pub const FIRST: u8 = b'f';
 pub const HOLE: u8 = b'h';
 pub const MESSAGES: u8 = b'm';
+pub const SAMPLE: u8 = b'p';
 pub const RECORD: u8 = b'r';
 pub const SUMMARY: u8 = b's';
 pub const PRESENT: &[u8] = &[1];
@@ -135,11 +138,13 @@ pub struct SegmentWriter<'a> {
     open: Summary,
     open_bytes: usize,
     summaries: Vec<(u64, Summary)>,
+    sample: Sample,
 }
 
 impl<'a> SegmentWriter<'a> {
     pub fn new(put: Put<'a>) -> Self {
-        Self { put, number: 0, row: Vec::new(), open: Summary::default(), open_bytes: 0, summaries: Vec::new() }
+        let (row, open, summaries, sample) = Default::default();
+        Self { put, number: 0, row, open, open_bytes: 0, summaries, sample }
     }
 
     pub fn add(&mut self, number: u64, mut piece: Piece<'_>) -> PyResult<()> {
@@ -152,6 +157,7 @@ impl<'a> SegmentWriter<'a> {
         while piece.count > 0 {
             let part = piece.take(fitting.min(piece.count))?;
             part.write(&mut self.row)?;
+            self.sample.add(number, &part);
             self.open.last = part.last();
             self.open.count += u64::from(part.count);
             self.open.bytes += u64::from(part.body_bytes);
@@ -179,6 +185,7 @@ impl<'a> SegmentWriter<'a> {
 
     pub fn finish(mut self) -> PyResult<()> {
         self.end_row()?;
+        self.sample.write(self.put)?;
         self.summaries.iter().try_for_each(|&(number, Summary { first, last, count, bytes })| {
             (self.put)(&key(SUMMARY, number, last), &pack(&[first.0, first.1, count, bytes]))
         })

@@ -54,6 +54,8 @@ pub struct Node {
     under_way: VecDeque<UnderWay>,
     /// The last committed entry that the driver has, or the snapshot's index.
     handed: u64,
+    /// The driver takes no more of them for now. They wait in the log.
+    pub is_apply_paused: bool,
     /// Bytes of entries that it gets at once, but for one that is larger.
     committed_size_max: u64,
     /// Bytes of entries in an append, while no other group needs the link.
@@ -102,6 +104,7 @@ impl Node {
             offer,
             under_way: VecDeque::new(),
             handed: settings.applied,
+            is_apply_paused: false,
             committed_size_max: settings.max_committed_size_per_ready,
             append_size_max: settings.max_size_per_msg,
             applied_later: None,
@@ -370,6 +373,7 @@ impl Node {
     fn has_committed(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         log.committed > self.handed
+            && !self.is_apply_paused
             && !self.awaits_snapshot()
             && (log.persisted > self.handed || !self.is_conf_change(self.handed + 1))
     }
@@ -381,7 +385,7 @@ impl Node {
 
     fn take_committed(&mut self) -> Result<Vec<Entry>> {
         let log = &self.raw.raft.raft_log;
-        if log.committed <= self.handed || self.awaits_snapshot() {
+        if log.committed <= self.handed || self.is_apply_paused || self.awaits_snapshot() {
             return Ok(Vec::new());
         }
         let (size, context) = (self.committed_size_max, GetEntriesContext::empty(false));
