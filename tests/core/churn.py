@@ -46,8 +46,9 @@ class Client:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._protocol = RedisProtocol(authenticated=True)
+        self.output = _Output(node.counts)
         self.session: Session = node.engine.registry.open(
-            _Output(node.counts), RESP2, RESP3, "127.0.0.1:1", "127.0.0.1:2", node.now
+            self.output, RESP2, RESP3, "127.0.0.1:1", "127.0.0.1:2", node.now
         )
 
     def send(self, data: bytes) -> None:

@@ -57,7 +57,7 @@ from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
 from riverbus.core.writes import Write, split_by_shard
-from riverbus.messages import BusError, DiskFull, NotAccepted
+from riverbus.messages import BusError, NotAccepted
 from riverbus.peer_messages import (
     Answer,
     Ask,
@@ -139,6 +139,7 @@ class Engine:
         self.upkeep = Upkeep(
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
+        self._cache = self.upkeep.history.cache
         is_seated = not settings.is_joining
         self.regrouping = Regrouping(
             self.members, self.shards, self.upkeep.successors, self.await_read_index, is_seated
@@ -266,8 +267,8 @@ class Engine:
             taken: int | BusError = NotAccepted("the leader changed before the command was proposed")
         else:
             taken = writes_in(forward.batch)
-        if isinstance(taken, int) and not self.disk.admits(forward.batch):
-            taken = DiskFull("the leader's disk is full")
+        if isinstance(taken, int) and (refusal := self.disk.refusal(forward.batch)) is not None:
+            taken = refusal
         if isinstance(taken, int):
             replica.submit(peer, forward.seq, forward.batch)
             self.turns.group_commit.on_arrival(taken, len(forward.batch) + taken * limits.WRITE_BYTES)
@@ -309,6 +310,8 @@ class Engine:
     def end_turn(self) -> None:
         if self.leaving.has_begun:
             self.leaving.on_turn()
+        if self._cache.has_turn:
+            self._cache.on_turn()
         if self._unapplied:
             self._apply_rest()
         if self._reservations.is_active:
@@ -381,6 +384,7 @@ class Engine:
                 self._look_who_belongs()
         self.registry.applied.on_entry(applied)
         self._apply_room -= applied.work + self.fanout.take_pattern_work()
+        self._cache.on_applied(replica, applied.work)
         if is_early:
             self._touch()  # the next round may begin
         else:
@@ -409,6 +413,7 @@ class Engine:
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.abort()
+        self.upkeep.history.on_replaced(replica.shard, old)
         report_replacement(self.registry, replica.shard, old, replica.machine)
         shard.install.free(old)
         self.mark(shard.number)
@@ -452,6 +457,7 @@ class Engine:
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(replica.applied_index)
+        self.upkeep.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
         self._look_who_belongs()
@@ -549,6 +555,7 @@ class Engine:
             **self.count_watcher.warnings(),
             **self.leaving.warnings(),
             **self.disk.warnings(),
+            **self.upkeep.history.warnings(),
             **snapshot_warnings(self.shards),
             **mixed_warnings((each.replica.machine.keyspace, self.time_ms(each.number)) for each in self.shards),
             **self.noticed,

@@ -43,6 +43,25 @@ class DataStatus(Struct):
     keys: dict[int, tuple[int, int]] = {}  # by database that has any: all keys, and those that expire
 
 
+class HistoryStatus(Struct):
+    """The history on disk of all shards together. The first four are replicated."""
+
+    stored_bytes: int = 0
+    stored_bytes_max: int = 0
+    channels: int = 0
+    messages: int = 0
+    file_bytes: int = 0
+    trees: int = 0
+    cached_bytes: int = 0  # without the engine's blocks
+    cache_bytes_max: int = 0
+    unflushed_bytes: int = 0
+    flushes: int = 0
+    compactions: int = 0
+    compacted_bytes: int = 0  # that they have read
+    blocking_reads: int = 0
+    damage: list[str] = []  # each names a file
+
+
 class SessionsStatus(Struct):
     connected: int = 0
     browsers: int = 0
@@ -92,6 +111,7 @@ class Status(BasicStatus):
     nodes: int = 1
     shards: list[ShardStatus] = []
     data: DataStatus = field(default_factory=DataStatus)
+    history: HistoryStatus = field(default_factory=HistoryStatus)
     sessions: SessionsStatus = field(default_factory=SessionsStatus)
     apps: dict[str, dict[str, int]] = {}  # by id: the fields of `AppTraffic`
     log: dict[str, int] = {}  # `Log.statistics`

@@ -9,7 +9,8 @@ from riverbus import limits
 from riverbus._native import Job, Volume
 from riverbus.core.cold_reads import ColdReads
 
-Lane = Literal["apply", "read", "flush", "layers", "segments"]  # a job never waits for one of another lane
+# A job never waits for one of another lane.
+Lane = Literal["apply", "read", "flush", "layers", "segments", "collect", "scrub"]
 
 
 class Storage:

@@ -22,6 +22,7 @@ from riverbus.core.consensus.cleaning import Cleaning
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.departed import Departed
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.history.upkeep import HistoryUpkeep
 from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.reclaiming import Reclaiming
 from riverbus.core.consensus.retention import Retention
@@ -61,6 +62,7 @@ class Upkeep:
         self._mark = mark
         self._unready = unready
         self._next_at = 0.0
+        self.history = HistoryUpkeep(shards, settings.storage, timers, disk, mark)
         self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
         self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
         self.successors = Successors(settings.members, timers, clocks)
@@ -197,6 +199,7 @@ class Upkeep:
         if self.agreement.is_budget_fitted:
             self._follow_budget()
         self.cleaning.on_tick(now)
+        self.history.on_tick()
         if self._health.stage == Stage.STARTS and not self._unready():
             self._say(self._health._replace(stage=Stage.SERVES))
         if now < self._next_at:

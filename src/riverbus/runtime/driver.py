@@ -315,7 +315,7 @@ class Driver:
         disk = os.statvfs(self.data)
         room = room_of(self.data, disk, self.config.limits.disk_reserve)
         engine.disk.on_look(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
-        engine.disk.on_room(room, [machine.memory_bytes for machine in engine.machines])
+        engine.disk.on_room(room, [machine.memory_bytes for machine in engine.machines], engine.upkeep.history.room())
         if self._snapshot_store is not None:
             self._snapshot_store.log_room_bytes = engine.disk.log_room_bytes
 

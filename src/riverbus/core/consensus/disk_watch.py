@@ -5,7 +5,7 @@ disk. So a node whose disk hangs hands over what it leads.
 
 A leader whose disk is full accepts only writes that free space. There are two signs of a full disk. The log waits for
 room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
-or beyond what the next snapshots need. Without those the log could never be cut again.
+or beyond what the next snapshots, flushes and compactions need. Without those no space could ever come back.
 
 While little is spare, a leader slows its writes down, so that reclaiming.py keeps up. A follower can't refuse writes.
 It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
@@ -19,7 +19,8 @@ from typing import NamedTuple
 
 from riverbus._native import Raft
 from riverbus.core.consensus.freeing import batch_frees_space
-from riverbus.limits import DISK_HANGS_S, GIB, KIB, MIB
+from riverbus.limits import DISK_HANGS_S, FLUSH_WAIT_S, GIB, KIB, MIB
+from riverbus.messages import BusError, DiskFull, Overloaded
 from riverbus.peer_messages import PeerMessage, RaftMessage
 
 _TIGHT_BYTES = GIB  # less than this could be written within a second
@@ -52,6 +53,16 @@ class DiskRoom(NamedTuple):
         return sum(states) - sum(replaced) + max(replaced)
 
 
+class HistoryRoom(NamedTuple):
+    """The free space that history on disk needs."""
+
+    flush_bytes: int = 0
+    compaction_bytes: int = 0
+
+
+_NO_HISTORY = HistoryRoom()
+
+
 class DiskWatch:
     def __init__(self) -> None:
         self._batch = 0  # awaited now
@@ -59,6 +70,11 @@ class DiskWatch:
         self.is_hanging = False
         self.is_full = False
         self.why_full = ""
+        self.is_refusing = False  # see `refusal`
+        self._lagging_since: float | None = None
+        self._is_overloaded = False
+        self._flush_failure = ""
+        self.compaction_room_bytes = inf
         self._shortage = ""
         self._stall = ""
         self.identity_failure: str | None = None  # why the world can't write identity.json
@@ -84,12 +100,24 @@ class DiskWatch:
         self._shortage = shortage
         self._judge()
 
-    def on_room(self, room: DiskRoom, states: Sequence[int]) -> None:
+    def on_flushes(self, now: float, are_lagging: bool, failure: str | None) -> None:
+        """While they lag, writes are first delayed, and then refused. If they also fail, the disk counts as full."""
+        if not are_lagging:
+            self._lagging_since = None
+        elif self._lagging_since is None:
+            self._lagging_since = now
+        self._is_overloaded = self._lagging_since is not None and now - self._lagging_since >= FLUSH_WAIT_S
+        self._flush_failure = f"history can't be written to the disk ({failure})" if are_lagging and failure else ""
+        self._judge()
+
+    def on_room(self, room: DiskRoom, states: Sequence[int], history: HistoryRoom = _NO_HISTORY) -> None:
         """`states`: each shard's size in memory, which stands for the size of its next snapshot."""
         self._room = room
-        usable, needed, margin = room.free_bytes + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes
-        self._append_bytes = min(usable - needed, room.free_bytes) - margin // 2
-        self.spare_bytes = min(usable - max(room.reserve_bytes, needed + margin), self._append_bytes)
+        free = room.free_bytes - history.flush_bytes
+        usable, needed, margin = free + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes
+        self.compaction_room_bytes = self._append_bytes = min(usable - needed, free) - margin // 2
+        spare_bytes = min(usable - max(room.reserve_bytes, needed + margin), self._append_bytes)
+        self.spare_bytes = spare_bytes - history.compaction_bytes
         self.is_tight = self.spare_bytes < _TIGHT_BYTES
         self._tick_bytes = max(self.spare_bytes * _TICK_SHARE, _SMALL_BYTES)
         self._judge()
@@ -123,9 +151,13 @@ class DiskWatch:
     def is_log_too_large(self) -> bool:
         return self.is_full or (self._room is not None and 2 * self._room.log_bytes >= self.spare_bytes)
 
-    def admits(self, batch: bytes) -> bool:
-        """May a leader accept this batch, which is well-formed? A log that waits for room can store nothing at all."""
-        return not self.is_full or (not self._stall and batch_frees_space(batch))
+    def refusal(self, batch: bytes) -> BusError | None:
+        """Why a leader can't accept this well-formed batch. A log that waits for room can store nothing at all."""
+        if not self.is_refusing or (not self._stall and batch_frees_space(batch)):
+            return None
+        if self.is_full:
+            return DiskFull("the disk of the shard's leader is full")
+        return Overloaded("the disk of the shard's leader does not keep up with the history")
 
     def takes(self, message: PeerMessage) -> bool:
         """Counts the entries in a peer's message, or says to drop it. Call it while `is_tight`. Raises BadMessage."""
@@ -137,9 +169,11 @@ class DiskWatch:
         return True
 
     def _judge(self) -> None:
-        self.why_full = self._stall or self._shortage or (_NO_SNAPSHOT_ROOM if self.spare_bytes < 0 else "")
+        no_room = _NO_SNAPSHOT_ROOM if self.spare_bytes < 0 else ""
+        self.why_full = self._stall or self._shortage or no_room or self._flush_failure
         self.is_full = bool(self.why_full)
-        self.may_propose = self._tick_bytes > 0
+        self.is_refusing = self.is_full or self._is_overloaded
+        self.may_propose = self._tick_bytes > 0 and (self._lagging_since is None or self.is_refusing)
 
     def warnings(self) -> dict[str, str]:
         """A warning, by subject, if identity.json can't be written."""

@@ -34,7 +34,6 @@ from riverbus.limits import (
     LONG_LINGER_S,
     LONG_LINGER_WRITES_MIN,
 )
-from riverbus.messages import DiskFull
 from riverbus.peer_messages import Forward
 
 _IDLE_TICKS = 10  # of them, a shard without work is looked at in one
@@ -226,12 +225,12 @@ class ShardTurns:
     def _flush_route(self, shard: Shard) -> None:
         """Send the waiting writes to the shard's leader. Without a leader they wait on, until their deadline."""
         route, replica = shard.route, shard.replica
-        route.is_disk_tight = self._disk.is_tight
+        route.is_disk_tight = self._disk.is_tight or self._disk.is_refusing
         if replica.is_leader:
             target = (replica.node, replica.term)
             while (batch := route.next_batch(target)) is not None:
-                if self._disk.is_full and not self._disk.admits(batch[1]):
-                    route.on_rejected(batch[0], DiskFull.code, "the disk of the shard's leader is full")
+                if self._disk.is_refusing and (refusal := self._disk.refusal(batch[1])) is not None:
+                    route.on_rejected(batch[0], refusal.code, refusal.args[0])
                 else:
                     replica.submit(None, batch[0], batch[1])
         elif replica.leader and self._links.is_up(replica.leader):

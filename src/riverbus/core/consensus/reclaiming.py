@@ -74,7 +74,7 @@ class Reclaiming:
             room_bytes -= machine.memory_bytes
             if self._begun and room_bytes < 0:
                 break
-            if machine.retained_bytes < self._disk.free_bytes and shard.keeper.begin(now):
+            if shard.keeper.payload_bytes < self._disk.free_bytes and shard.keeper.begin(now):
                 self._begun.append(shard)
                 self._mark(shard.number)
             elif shard.replica.is_early_paused:

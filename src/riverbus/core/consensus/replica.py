@@ -142,6 +142,7 @@ class Replica:
         self.leader = 0  # node id, 0 while unknown
         self.applied_index = machine.applied_index  # of a committed entry; the state may also have `early` ones
         self.early: deque[Early] = deque()
+        self.is_stalled = False
         self.is_early_paused = False  # a snapshot waits for a state with nothing early
         self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)  # after entries with a round index
         self.applied_term = 0  # of the entry that was applied last
@@ -286,6 +287,16 @@ class Replica:
         self._host.replicas.groups.touch(self.shard)
         self._host.replicas.advance()
 
+    def stall(self) -> None:
+        """Applies nothing until `resume`. Entries are still logged and acknowledged, and wait on the disk."""
+        self.is_stalled = True
+        self.raft.pause_apply(True)
+
+    def resume(self) -> None:
+        self.is_stalled = False
+        self.raft.pause_apply(False)
+        self.apply_rest()
+
     def apply_rest(self) -> None:
         self._apply([])
         self.prefetcher.look_ahead()
@@ -327,7 +338,7 @@ class Replica:
         while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
             index, term, kind, data = committed[0]
             is_ready = self.early or kind == ENTRY_CONF_CHANGE or self.prefetcher.is_ready(index, data)
-            if not is_ready and self._committed_bytes <= limits.UNAPPLIED_BYTES_MAX:
+            if self.is_stalled or (not is_ready and self._committed_bytes <= limits.UNAPPLIED_BYTES_MAX):
                 break
             committed.popleft()
             self._committed_bytes -= len(data)
@@ -355,7 +366,7 @@ class Replica:
     @property
     def may_apply_early(self) -> bool:
         """Rules that have waited may come into force with any entry. The node follows them at its commit."""
-        if self._committed or (self.early and self.early[-1].applied.has_new_rules):
+        if self._committed or self.is_stalled or (self.early and self.early[-1].applied.has_new_rules):
             return False
         return self._host.may_apply(self.shard)
 

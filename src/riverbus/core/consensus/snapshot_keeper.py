@@ -6,7 +6,7 @@ but for a tail from which a restarted node can catch up without a snapshot. A sn
 log, or after so much time if anything was logged. On a small disk, reclaiming.py takes it sooner.
 
 The log's record must always name a snapshot whose file is durable. So the file of the snapshot before it is deleted
-only when the new record is durable, too.
+only when the new record is durable, too. The trees that a snapshot names are held for as long as its file.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from collections.abc import Callable
 import msgspec
 
 from riverbus import limits
-from riverbus._native import Job, Log
+from riverbus._native import Archive, Job, Log
+from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import SnapshotFile, Snapshots
 from riverbus.core.state.machine import StateMachine
@@ -58,11 +59,18 @@ class SnapshotKeeper:
         snapshots: Snapshots,
         trailing_bytes: int,
         trailing_s: float,
-        start_flush: Callable[[Job], None] = Job.run,
+        start_flush: Callable[[Job], None],
+        is_up: Callable[[int], bool],
+        free: Callable[[StateMachine], None],
     ) -> None:
         self._replica = replica
         self.log = log
         self._start_flush = start_flush
+        self._is_up = is_up
+        self._free = free
+        self._copy: StateMachine | None = None  # the state of the snapshot that is being taken, if not the replica's
+        self._now = self._retry_at = 0.0
+        self.archives: dict[int, Archive] = {}  # by index of the snapshot
         self._snapshots = snapshots
         self._trailing_bytes = trailing_bytes
         self._trailing_s = trailing_s
@@ -82,6 +90,7 @@ class SnapshotKeeper:
         self.failed = 0
         self.last_failure: str | None = None  # None again when a later snapshot is there
         if self._last is not None:
+            self.archives[self._last.index] = replica.machine.catalog.archive.frozen()
             self._offer(self._last)
 
     @property
@@ -95,6 +104,19 @@ class SnapshotKeeper:
     def is_wanted(self) -> bool:
         """`on_tick` has something to do as soon as it may."""
         return bool(self._is_due or self._awaited or self.is_replacing or self._replica.is_early_paused)
+
+    @property
+    def payload_bytes(self) -> int:
+        """The messages that a snapshot's file would have."""
+        store = self._replica.machine.keyspace.store
+        return store.bytes - store.disk_bytes
+
+    @property
+    def is_worthwhile(self) -> bool:
+        """The next flush should be that of a snapshot: one is needed, or costs little beside the log since the last."""
+        replica = self._replica
+        is_cheap = replica.logged_bytes - self._last_bytes >= 2 * replica.machine.memory_bytes
+        return is_cheap or self._is_due or bool(self._awaited) or replica.raft.snapshot_wanted() is not None
 
     @property
     def is_replacing(self) -> bool:
@@ -148,13 +170,21 @@ class SnapshotKeeper:
             framed = self.writer.next_slice(limits.SNAPSHOT_CHUNK_BYTES)
         except OSError as error:
             self.abort()
+            self._retry_at = self._now + limits.FLUSH_RETRY_S
             self._fail(f"cannot flush the history of shard {self._replica.shard}: {error}")
             return
         if framed is None:
-            self.writer = None
+            if self.writer.archive is not None:
+                self.archives[self.writer.applied_index] = self.writer.archive
+            self._drop_writer()
             self._file.commit(self._on_committed)
         elif framed:
             self._file.write(framed)
+
+    def _drop_writer(self) -> None:
+        if self._copy is not None:
+            self._free(self._copy)
+        self.writer = self._copy = None
 
     def _fail(self, failure: str) -> None:
         self.failed += 1
@@ -168,7 +198,7 @@ class SnapshotKeeper:
 
         With `may_begin` False, another shard takes a snapshot now. This one then begins only if a follower needs it.
         """
-        replica = self._replica
+        replica, self._now = self._replica, now
         if not replica.is_early_paused:
             self._early_since = None
         replica.is_early_paused = False
@@ -182,14 +212,13 @@ class SnapshotKeeper:
             self.abort()
         if self._taking is not None or replica.applied_index <= self.last_index:
             return
-        grown, store = replica.logged_bytes - self._last_bytes, replica.machine.keyspace.store
+        grown = replica.logged_bytes - self._last_bytes
         # A snapshot costs as much as the state is large. So the larger the state, the longer the log may grow.
-        is_large = grown >= self._trailing_bytes and grown >= (store.bytes - store.disk_bytes) // 2
+        is_large = grown >= self._trailing_bytes and grown >= self.payload_bytes // 2
         is_old = grown > 0 and now - self._last_at >= self._trailing_s
         self._is_due = is_large or is_old
         wanted = replica.raft.snapshot_wanted()
         if (may_begin and (self._is_due or self._awaited)) or (wanted is not None and wanted > self.last_index):
-            self._is_due = False
             self.begin(now)
 
     def _is_outdated(self) -> bool:
@@ -209,10 +238,11 @@ class SnapshotKeeper:
             self.writer.abort()
         if self._file is not None:
             self._file.abort()
-        self.writer = self._file = self._taking = None
+        self._drop_writer()
+        self._file = self._taking = None
 
     def begin(self, now: float) -> bool:
-        """Begin a snapshot. False if one is under way, if nothing is new, or while FLUSHALL is being carried out.
+        """Begin a snapshot. False if one or a flush is under way, if nothing is new, or while FLUSHALL is at work.
 
         False also after a start, until the entry is applied again that made the present membership.
         """
@@ -220,7 +250,7 @@ class SnapshotKeeper:
         if self._taking is not None or replica.applied_index <= self.last_index or replica.machine.is_flushing:
             return False
         conf_state = replica.raft.conf_state(replica.applied_index)
-        if conf_state is None:
+        if conf_state is None or replica.machine.catalog.is_flushing or now < self._retry_at:
             return False
         machine = self._state_without_early(now) if replica.early else replica.machine
         if machine is None:
@@ -230,7 +260,7 @@ class SnapshotKeeper:
         self._taking = Descriptor(replica.applied_index, term, conf_state)
         self.writer = machine.begin_snapshot(self._start_flush)
         self._file = self._snapshots.create(replica.shard, replica.applied_index)
-        self._last_at = now
+        self._last_at, self._is_due = now, False
         self._last_bytes = replica.logged_bytes
         return True
 
@@ -243,7 +273,11 @@ class SnapshotKeeper:
             replica.is_early_paused = True
             return None
         machine = replica.state_at(replica.applied_index)
-        return None if machine.is_flushing else machine
+        if machine.is_flushing:
+            self._free(machine)
+        else:
+            self._copy = machine
+        return self._copy
 
     def on_installed(self, index: int) -> None:
         """A newer state has come from the leader. Its snapshot takes the place of the one that was being taken."""
@@ -253,6 +287,7 @@ class SnapshotKeeper:
         term, conf_state = raft.term_of(index), raft.conf_state(index)
         assert term is not None, "an installed snapshot's term is the log's truncated term"
         assert conf_state is not None, "the membership is the snapshot's"
+        self.archives[index] = self._replica.machine.catalog.archive.frozen()
         self._record(Descriptor(index, term, conf_state))
 
     def _on_committed(self, failure: str | None) -> None:
@@ -260,6 +295,7 @@ class SnapshotKeeper:
         if taken is None or taken.index <= self.last_index:
             return  # an installed snapshot overtook it
         if failure is not None:
+            self.archives.pop(taken.index, None)
             self._fail(failure)
             return
         self.taken += 1
@@ -271,7 +307,8 @@ class SnapshotKeeper:
         self.last_failure = None
         write_descriptor(self.log, self._replica.shard, taken)
         self._offer(taken)
-        self._obsolete = [index for index in self._snapshots.indexes(self._replica.shard) if index < taken.index]
+        known = {*self._snapshots.indexes(self._replica.shard), *self.archives}
+        self._obsolete = sorted(index for index in known if index < taken.index)
         self._obsolete_after = None
         self._tell_awaited()
 
@@ -279,18 +316,28 @@ class SnapshotKeeper:
         if self._obsolete_after is None:
             # The record may be in this turn's batch, which has the next number.
             self._obsolete_after = flushed + 1
+        elif flushed < self._obsolete_after and self._last is not None:
+            write_descriptor(self.log, self._replica.shard, self._last)  # an idle log would never write that batch
         if completed >= self._obsolete_after:
             for index in self._obsolete:
                 self._snapshots.delete(self._replica.shard, index)
+                self.archives.pop(index, None)
             self._obsolete = []
 
     def _offer(self, taken: Descriptor) -> None:
         self._replica.raft.offer_snapshot(taken.index, taken.term, taken.conf_state, msgspec.msgpack.encode(taken))
 
     def _compact(self, taken: Descriptor) -> None:
-        keep_from = self._replica.logged_bytes - self._trailing_bytes
+        """A peer that fetches the trees needs the log since it began. That is kept until it outgrows the trees."""
+        replica = self._replica
+        keep_from = replica.logged_bytes - self._trailing_bytes
+        peers_from = keep_from - replica.machine.keyspace.store.stored_bytes
+        peers = read_group(replica.raft).progress.items() if replica.is_leader else ()
+        matched = [each.matched for peer, each in peers if peer != replica.node and self._is_up(peer)]
         cut = 0
         while self._marks and self._marks[0][0] <= keep_from and self._marks[0][1] <= taken.index:
+            if self._marks[0][0] > peers_from and self._marks[0][1] > min(matched, default=taken.index):
+                break
             cut = self._marks.popleft()[1]
         if cut:
             self._replica.raft.compact(cut)

@@ -69,6 +69,9 @@ class Cache:
     def on_tick(self) -> None:
         self._limit_pages()
         self.has_turn = True
+        for flusher in self.flushers:
+            if flusher.catalog.failure is not None:
+                flusher.begin()
 
     def _limit_pages(self) -> None:
         for each in self.flushers:
@@ -114,7 +117,7 @@ class Cache:
         """True if it has freed something."""
         catalogs, before = [each.catalog for each in self.flushers], self.resident_bytes
         if (excess := before - int(_EVICT_TO * self._resident_bytes_max)) > 0:
-            fullest = max(catalogs, key=lambda each: each.evictable_bytes)
+            fullest = max((each for each in catalogs if each.resident_bytes), key=lambda each: each.evictable_bytes)
             fullest.evict(max(0, fullest.resident_bytes - excess), steps)
         growth = _CHECK_EVERY * self._resident_bytes_max
         self._check_at = [each.resident_bytes + growth for each in catalogs]

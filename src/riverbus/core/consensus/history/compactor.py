@@ -51,12 +51,16 @@ class Compactor:
         self._live_shares: dict[int, float] = {}
         self._sampled: tuple[int, list[int]] = (0, [])  # see `_basis`
         self._sample_at = 0.0
-        self._stored_peak = 0  # since the last flush that was started here
+        self._stored_peak = self._stored_bytes  # since the last flush that was started here
         self._retired_since: float | None = None
 
     @property
     def archive(self) -> Archive:
         return self._flusher.catalog.archive
+
+    @property
+    def _stored_bytes(self) -> int:
+        return self._shard.replica.machine.keyspace.store.stored_bytes
 
     @property
     def retired_bytes(self) -> int:
@@ -81,7 +85,7 @@ class Compactor:
         return not is_working and self._sampled == self._basis and not self.retired_bytes
 
     def find_dead(self, is_urgent: bool) -> None:
-        now, stored = self._timers.now, self._shard.replica.machine.keyspace.store.stored_bytes
+        now, stored = self._timers.now, self._stored_bytes
         self._stored_peak = max(self._stored_peak, stored)
         if now < self._sample_at and not is_urgent:
             return
@@ -117,7 +121,7 @@ class Compactor:
     def compact(self, kind: Kind, trees: list[Tree], done: Callable[[], None] = lambda: None) -> None:
         job, ids = self.archive.compact(trees), [tree.id for tree in trees]
 
-        def on_done(_: None) -> None:
+        def on_done(_: object) -> None:
             self.compactions += 1
             self.compacted_bytes += job.bytes_done
             for each in ids:

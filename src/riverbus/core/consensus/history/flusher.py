@@ -48,8 +48,9 @@ class Flusher:
         if not catalog.is_flushing or catalog.is_waiting:
             return False
         if self._steps is None:
+            is_busy = self.shard.keeper.is_busy
             self.shard.keeper.on_turn()
-            return True
+            return is_busy
         try:
             next(self._steps)
         except StopIteration:

@@ -32,14 +32,13 @@ class Scrub:
         due_at = {each: self._due_at.get(each) or now + (crc32(b"%d" % each) - wall_s) % SCRUB_S for each in trees}
         self._due_at, self.damage = due_at, {each: text for each, text in self.damage.items() if each in trees}
         if trees and self._worker.is_free and due_at[first := min(due_at, key=due_at.__getitem__)] <= now:
-            tell = partial(self._on_verified, first)
-            self._worker.run(trees[first].verify(), tell, tell)
+            self._worker.run(trees[first].verify(), lambda _: self._on_sound(first), partial(self._on_failed, first))
 
-    def _on_verified(self, tree: int, error: OSError | None) -> None:
-        if error is None:
-            self.damage.pop(tree, None)
-        elif isinstance(error, HistoryDamaged):
-            self.damage[tree] = str(error)
-        else:
-            return
+    def _on_sound(self, tree: int) -> None:
+        self.damage.pop(tree, None)
         self._due_at[tree] = self._timers.now + SCRUB_S
+
+    def _on_failed(self, tree: int, error: OSError) -> None:
+        if isinstance(error, HistoryDamaged):
+            self.damage[tree] = str(error)
+            self._due_at[tree] = self._timers.now + SCRUB_S

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from riverbus._native import Tree
 from riverbus.core.consensus.disk_watch import DiskWatch, HistoryRoom
@@ -41,9 +42,8 @@ class HistoryUpkeep:
         self._turns = {kind: deque(range(len(shards))) for kind in KINDS}
         self._look_at = 0.0
         self._collect_from: float | None = None
-        self._flushes_before = self._flushes
+        self._replaced_flushes = 0
         self._progress = 0  # flushes and compactions, at the last look
-        self._has_strays = True  # the disk has trees of no state and no snapshot
 
     @property
     def is_erasing(self) -> bool:
@@ -57,7 +57,7 @@ class HistoryUpkeep:
 
     @property
     def _flushes(self) -> int:
-        return sum(each.catalog.flushes for each in self.cache.flushers)
+        return self._replaced_flushes + sum(each.catalog.flushes for each in self.cache.flushers)
 
     def _live(self) -> dict[int, Tree]:
         return trees_of(*(each.archive for each in self._compactors))
@@ -86,6 +86,8 @@ class HistoryUpkeep:
                 self._remove(self._unused())
         if is_due or is_erasing or progress != self._progress:
             self._progress = progress
+            for compactor in self._compactors:
+                compactor.find_dead(is_due and self._disk.is_full)
             for kind in KINDS:
                 self._compact(kind)
 
@@ -94,7 +96,6 @@ class HistoryUpkeep:
         is_tight = self._disk.spare_bytes < sum(each.retired_bytes for each in self._compactors)
         is_urgent = self._disk.is_full or is_tight or any(each.awaits_removal for each in self._erasures)
         for compactor in self._compactors:
-            compactor.find_dead(self._disk.is_full)
             compactor.release(is_urgent)
 
     def _remove(self, unused: set[int]) -> None:
@@ -129,7 +130,8 @@ class HistoryUpkeep:
                 self._erasures[turns[0]].compact(room)
             if worker.job is not None:
                 return
-            worker.forget_failure()
+            if worker.is_free:
+                worker.failure = None  # what failed is no longer needed
 
     def room(self) -> HistoryRoom:
         archives = [each.archive for each in self._compactors]

@@ -4,7 +4,7 @@ Which ones are resident differs among replicas, and must never affect a result. 
 its record, and `None` stands for a name that has no disk channel. A name stays resident while it is dirty (changed
 since the last flush began), while that flush runs, and while it is pinned (its key has groups or producers).
 
-A flush is the first part of a snapshot. It captures each dirty channel before that changes again, or else in steps.
+Each snapshot begins with a flush. A flush captures each dirty channel before that changes again, or else in steps.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from riverbus._native import Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
 from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.channels.channel import CHANNEL_COST
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.store import Store
 
 NAME_COST = 120  # memory of a resident name, beside its bytes
 RESIDENT_COST = 700  # memory of a resident channel's key and disk state
+_EMPTY_COST = NAME_COST + RESIDENT_COST + CHANNEL_COST
 _CAPTURES_PER_STEP = 256
 
 # A set in a fixed order, so that the simulator can replay a run. In a flush, True marks the names that are captured.
@@ -52,6 +54,8 @@ class Catalog:
         self._is_guessing = False
         self._held: Container[bytes] = ()
         self._flush: _Flush | None = None
+        self.flushes = 0  # that have written something
+        self.failure: str | None = None  # of the last flush
         self._released: list[int] = []  # dead numbers that no flush has written yet
         self._hand = 0  # the partition from which channels are evicted next
 
@@ -186,17 +190,39 @@ class Catalog:
     def unflushed_bytes(self) -> int:
         """About the memory that the next flush would let go."""
         store = self._store
-        return min(store.resident_bytes, store.unflushed_bytes + (NAME_COST + RESIDENT_COST) * len(self.dirty))
+        return min(store.resident_bytes, store.unflushed_bytes + _EMPTY_COST * len(self.dirty))
+
+    @property
+    def resident_bytes(self) -> int:
+        return self._store.resident_bytes
+
+    @property
+    def unwritten_bytes(self) -> int:
+        """`unflushed_bytes`, and those of the flush that is under way."""
+        flushing = 0 if self._flush is None else self._flush.bytes + _EMPTY_COST * len(self._flush.names)
+        return min(self.resident_bytes, self.unflushed_bytes + flushing)
+
+    @property
+    def evictable_bytes(self) -> int:
+        """An estimate, which may be negative."""
+        return self.resident_bytes - self.unwritten_bytes - _EMPTY_COST * len(self.pinned)
+
+    @property
+    def is_flushing(self) -> bool:
+        return self._flush is not None
 
     @property
     def is_waiting(self) -> bool:
         """The job of a flush is running."""
         return self._flush is not None and self._flush.job is not None and not self._flush.job.has_run
 
-    def begin_flush(self) -> None:
-        store = self._store
+    def begin_flush(self, with_pinned: bool = True) -> None:
+        """`with_pinned`: a snapshot needs the records of all pinned channels."""
+        assert self._flush is None, "one flush at a time"
+        store, pinned = self._store, self.pinned.copy() if with_pinned else {}
+        store.epoch += 1
         self._released += store.take_released()
-        self._flush = _Flush(Flush(self.archive, self._released), self.dirty, self.pinned.copy(), store.unflushed_bytes)
+        self._flush = _Flush(Flush(self.archive, self._released), self.dirty, pinned, store.unflushed_bytes)
         self.dirty, store.unflushed_bytes = {}, 0
 
     def _capture(self, flush: _Flush, name: bytes) -> None:
@@ -226,8 +252,13 @@ class Catalog:
             start(flush.job)
             while not flush.job.has_run:
                 yield b""
-            flush.job.finish()
-        self._flush, self._released = None, []
+            try:
+                flush.job.finish()
+            except OSError as error:
+                self.failure = str(error)
+                raise
+            self.flushes += 1
+        self._flush, self._released, self.failure = None, [], None
         return flush.pinned_records
 
     def abort_flush(self) -> None:

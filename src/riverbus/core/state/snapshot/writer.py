@@ -92,9 +92,10 @@ class SnapshotWriter:
         assert store.snapshot is None, "one snapshot at a time"
         assert not keyspace.flushed, "what is flushed goes first"
         self.applied_index = applied_index
-        store.epoch += 1
         store.snapshot = self
         store.catalog.begin_flush()
+        self._is_flushing = True
+        self._epoch = store.epoch  # later flushes raise the store's
         self.archive: Archive | None = None  # the trees that it names. Keep this for as long as the snapshot exists
         self._start = start
         self._totals = Totals.of(keyspace)
@@ -123,12 +124,14 @@ class SnapshotWriter:
     # --- called by the store ------------------------------------------------------------------------------------------
 
     def preserve(self, channel: Channel) -> None:
-        """The channel is about to change or to be dropped, and is not written yet."""
-        self._saved.setdefault(crc32(channel.name) % PARTITIONS, {})[channel.name] = channel.frozen()
+        """The channel is about to change or to be dropped."""
+        if channel.epoch < self._epoch:
+            self._saved.setdefault(crc32(channel.name) % PARTITIONS, {})[channel.name] = channel.frozen()
 
     def preserve_key(self, key: Key) -> None:
-        """The key is about to change or to be deleted, and is not written yet."""
-        self._saved_keys.setdefault(crc32(key.name) % PARTITIONS, {})[key.name] = key.frozen()
+        """The key is about to change or to be deleted."""
+        if key.epoch < self._epoch:
+            self._saved_keys.setdefault(crc32(key.name) % PARTITIONS, {})[key.name] = key.frozen()
 
     def discard_some(self) -> bool:
         """After `abort`: frees a bounded part of the copies. True once nothing is left."""
@@ -151,7 +154,7 @@ class SnapshotWriter:
     @property
     def is_waiting(self) -> bool:
         """There is no slice until the job of the flush has run."""
-        return self._store.catalog.is_waiting
+        return self._is_flushing and self._store.catalog.is_waiting
 
     def next_slice(self, bytes_max: int) -> bytes | None:
         """The next slice, with at most `bytes_max` of payload; None after the last one.
@@ -186,7 +189,8 @@ class SnapshotWriter:
         """Gives up the snapshot. Later entries free what it holds, a part each."""
         if self._store.snapshot is self:
             self._end()
-            self._store.catalog.abort_flush()
+            if self._is_flushing:
+                self._store.catalog.abort_flush()
             self.archive = None
             self._records = iter(())
             self._rest = memoryview(b"")
@@ -206,6 +210,9 @@ class SnapshotWriter:
     def _stream(self) -> Iterator[bytes]:
         digest, chunks = xxh3_128(), 0
         pinned = yield from self._store.catalog.finish_flush(self._start)
+        self._is_flushing = False
+        if self._totals.stored_max:
+            self.archive = self._store.catalog.archive.frozen()
         keyspace = starmap(_record, self._stream_keyspace())
         for record in chain(self._stream_start(pinned), self._stream_channels(), keyspace):
             digest.update(record)
@@ -215,8 +222,7 @@ class SnapshotWriter:
 
     def _stream_start(self, pinned: list[tuple[bytes, bytes]]) -> Iterator[bytes]:
         yield _record(RECORD_HEAD, self._head)
-        if self._totals.stored_max:
-            self.archive = self._store.catalog.archive.frozen()
+        if self.archive is not None:
             yield from starmap(_record, archive_records(self.archive.manifest, self._totals, pinned))
         if self._share:
             yield _record(RECORD_SHARE, SHARE.pack(self._share))
@@ -256,15 +262,15 @@ class SnapshotWriter:
         self, partitions: list[dict[bytes, Item]], saved: Saved[Item], done: Callable[[int], None] | None
     ) -> Iterator[Item]:
         """A copy of each channel, or key, as it was when the snapshot began."""
-        epoch = self._store.epoch
+        epoch = self._epoch
         for number, partition in enumerate(partitions):
             if not partition and not (saved and number in saved):
                 continue
-            live = [item for item in partition.values() if item.epoch != epoch]
+            live = [item for item in partition.values() if item.epoch < epoch]
             self._pending = [*saved.pop(number, {}).values(), *live]
             while self._pending:
                 item: Item = self._pending.pop()
-                if item.epoch == epoch:  # it has changed since `live` was made
+                if item.epoch >= epoch:  # it has changed since `live` was made
                     copied = saved[number].pop(item.name)
                     if not saved[number]:
                         del saved[number]
