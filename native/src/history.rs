@@ -13,6 +13,7 @@ pub mod flush;
 mod import;
 pub mod job;
 mod memory;
+mod pins;
 pub mod rows;
 mod sample;
 pub mod version;

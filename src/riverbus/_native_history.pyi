@@ -12,7 +12,10 @@ class HistoryDamaged(OSError):
     """A tree can't be read. The text names it."""
 
 class NotYet(Exception):
-    """A read would wait for the disk. `args[0]` is the `Job` that fetches what it needs next."""
+    """A read would wait for the disk. `args[0]` is the `Job` that fetches what it needs next.
+
+    The page stays available while something refers to the result of `finish`.
+    """
 
 @final
 class Job:
@@ -72,8 +75,8 @@ class Archive:
     def end_probe(self, names: list[bytes] = ..., pages_ahead: int = 0, bytes_max: int = 0) -> Job | None:
         """The job caches what was noted. It returns the records of the names, or None if a flush has come between."""
     def record(self, name: bytes) -> bytes | None: ...
-    def records(self, start: int, stop: int) -> list[tuple[bytes, bytes]]:
-        """The names and records of some partitions."""
+    def records(self, start: int, stop: int, first: bytes = ..., count: int = ...) -> list[tuple[bytes, bytes]]:
+        """The names and records of some partitions, from the name `first` in the first of them."""
     def expiries(self, first: bytes, count: int) -> list[bytes]:
         """Each is a deadline, and the name of a key."""
     def compact(self, trees: list[Tree]) -> Job:

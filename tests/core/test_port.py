@@ -7,7 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from riverbus._native import NotYet, Volume
 from riverbus.commands import Attend, Publish
+from riverbus.core.cold_reads import ColdReads
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.history import ReadResult
 from riverbus.core.levels import LEVEL
@@ -32,13 +34,20 @@ class ListHistory:
     def __init__(self):
         self.channels = defaultdict(list)
         self.is_available = True
+        self.fetches = []
+
+    def _check(self):
+        if not self.is_available:
+            raise NotYet(SimpleNamespace(finish=lambda: None))
 
     def read_after(self, channel, after, bytes_max, kinds):
+        self._check()
         runs = [(each.kind, each.id, [each.body]) for each in self.channels[channel] if each.id > after]
-        return ReadResult(None, runs, self.end(channel), False) if self.is_available else None
+        return ReadResult(None, runs, self.end(channel), False)
 
     def newest(self, channel, count):
-        return self.channels[channel][::-1][:count] if self.is_available else None
+        self._check()
+        return self.channels[channel][::-1][:count]
 
     def end(self, channel):
         return MessageId(1, len(self.channels[channel]))
@@ -58,7 +67,8 @@ class Worker:
         self.view.levels, self.view.level = [LEVEL], LEVEL
         self.writes, self.timers, self.members = [], [], {}
         self.submit = self.writes.append
-        self.registry = Registry(self, HANDLERS)
+        reads = ColdReads(Volume.in_memory(0), lambda _, done: self.history.fetches.append(done))
+        self.registry = Registry(self, HANDLERS, reads=reads)
 
     def query(self, shard, query):
         return {PresenceMembers: self.members, IsPresenceFull: False, LongRead: b"answered"}[type(query)]
@@ -101,6 +111,8 @@ class Worker:
         hand_out([write], zeros, zeros, self.registry.counters)
 
     def end_turn(self):
+        while self.history.is_available and self.history.fetches:
+            self.history.fetches.pop(0)()
         due, self.timers = self.timers, []
         for timer in due:
             if timer.callback is not None:
@@ -166,7 +178,7 @@ def test_a_subscription_waits_for_the_history_that_it_starts_in(worker, channel,
     say(worker, channel, "d")
     worker.settle()
     assert staying.take() == [("said", each) for each in expected]
-    assert (quitting.read(), closing.read(), edge.deferred) == ([], [], {})
+    assert (quitting.read(), closing.read(), closing.session.joining) == ([], [], {})
 
 
 def test_a_presence_subscription_waits_too(worker):

@@ -7,6 +7,7 @@ use pyo3::types::{PyBytes, PyList, PyType};
 use crate::channel::chunks::{pieces, Piece, Trailer};
 use crate::channel::store::next_id;
 use crate::channel::{Channel, Head};
+use crate::history::NotYet;
 use crate::nouns::{message_id, noun, Id};
 
 /// One `read_after` looks at no more pieces, even if it skips many of unwanted kinds.
@@ -84,7 +85,7 @@ pub fn read_after<'py>(
     kinds: u8,
 ) -> PyResult<(Bound<'py, PyList>, Bound<'py, PyAny>)> {
     let (runs, mut looked_at, mut goes_on) = (PyList::empty(py), 0, true);
-    scan(py, channel, (next_id(cursor, 0, 1).unwrap_or(ID_MAX), ID_MAX), false, |_, piece| {
+    let scanned = scan(py, channel, (next_id(cursor, 0, 1).unwrap_or(ID_MAX), ID_MAX), false, |_, piece| {
         looked_at += 1;
         let mut keep = if looked_at > PIECES_PER_READ_MAX { 0 } else { piece.count };
         if kinds >> piece.kind & 1 == 1 {
@@ -103,7 +104,11 @@ pub fn read_after<'py>(
         }
         (cursor, goes_on) = (keep.checked_sub(1).map_or(cursor, |at| piece.id(at)), keep == piece.count);
         Ok(goes_on)
-    })?;
+    });
+    match scanned {
+        Err(error) if looked_at > 0 && error.is_instance_of::<NotYet>(py) => goes_on = false, // the reader asks again
+        other => other?,
+    }
     // The last messages of a stream may have been deleted.
     Ok((runs, message_id(py, if goes_on { (channel.last_ms, channel.last_seq) } else { cursor })?))
 }

@@ -10,6 +10,7 @@ use pyo3::types::PyBytes;
 
 use crate::history::cache::{cost, Cache};
 use crate::history::job::{Job, Progress};
+use crate::history::pins::Pins;
 use crate::history::rows::{after, catalog_partition, name_in, record_key, EXPIRY};
 use crate::history::version::{Extent, Page, Request, Version};
 use crate::history::volume::{Tree, Volume};
@@ -20,10 +21,12 @@ type Named = Vec<(u64, (u64, u64))>;
 type Manifest = (u64, u64, Named, Named);
 type Bytes<'py> = Bound<'py, PyBytes>;
 
+#[derive(Default)]
 pub struct State {
     pub version: Arc<Version>,
     pub last_number: u64,
     cache: Cache,
+    pins: Pins,
     /// During a probe: what was asked for, and is not cached.
     missed: Option<BTreeSet<Request>>,
 }
@@ -65,7 +68,8 @@ impl Archive {
             return Err(NotYet::new_err(()));
         }
         if !self.volume.0.may_block.load(Relaxed) {
-            return Err(NotYet::new_err((self.fetch(vec![request]),)));
+            let pinned = self.state().pins.get(version.flushes, &request);
+            return pinned.ok_or_else(|| NotYet::new_err((self.fetch(request),)));
         }
         self.volume.0.blocking_reads.fetch_add(1, Relaxed);
         let page = Arc::new(version.answer(&request)?);
@@ -73,14 +77,14 @@ impl Archive {
         Ok(page)
     }
 
-    pub fn fetch(&self, requests: Vec<Request>) -> Job {
-        let (archive, version) = (self.clone(), self.version());
+    fn fetch(&self, request: Request) -> Job {
+        let (state, version) = (self.state.clone(), self.version());
         let flushes = version.flushes;
-        let work = move |_: &_| requests.into_iter().map(|each| Ok((version.answer(&each)?, each))).collect();
-        Job::new(work, move |answers: Vec<_>| {
-            for (page, request) in answers {
-                archive.state().cache.insert(flushes, request, Arc::new(page));
-            }
+        let work = move |_: &_| Ok((Arc::new(version.answer(&request)?), request));
+        Job::new(work, move |(page, request)| {
+            let mut state = state.lock().unwrap();
+            state.cache.insert(flushes, request.clone(), page.clone());
+            state.pins.add(flushes, request, page)
         })
     }
 }
@@ -115,8 +119,7 @@ fn read_ahead(
 impl Archive {
     #[new]
     fn new(volume: Volume) -> Archive {
-        let state = State { version: Arc::default(), last_number: 0, cache: Cache::default(), missed: None };
-        Archive { volume, state: Arc::new(state.into()), pinned: None }
+        Archive { volume, state: Arc::default(), pinned: None }
     }
 
     fn open(&self, py: Python<'_>, manifest: Manifest) -> PyResult<()> {
@@ -192,9 +195,17 @@ impl Archive {
         Ok(page.rows.first().map(|(_, record)| PyBytes::new(py, record)))
     }
 
-    fn records<'py>(&self, py: Python<'py>, start: u16, stop: u16) -> PyResult<Vec<(Bytes<'py>, Bytes<'py>)>> {
+    #[pyo3(signature = (start, stop, first = &[][..], count = usize::MAX))]
+    fn records<'py>(
+        &self,
+        py: Python<'py>,
+        start: u16,
+        stop: u16,
+        first: &[u8],
+        count: usize,
+    ) -> PyResult<Vec<(Bytes<'py>, Bytes<'py>)>> {
         let end = record_key(stop, b"");
-        let page = self.read(Request::Range(record_key(start, b""), end.clone(), usize::MAX))?;
+        let page = self.read(Request::Range(record_key(start, first), end.clone(), count))?;
         let rows = page.rows.iter().filter(|(key, _)| **key < *end);
         Ok(rows.map(|(key, record)| (PyBytes::new(py, name_in(key)), PyBytes::new(py, record))).collect())
     }

@@ -6,28 +6,29 @@ Names are text as in core/delivery/topics.py. What clients said is only data her
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from itertools import chain, islice
+from functools import partial
+from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from riverbus.commands import APART_PREFIX, OTHERS, XInfoGroups
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
 from riverbus.core.glob import Glob
-from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.local.state import keyspace_of, machine_of, machines_of
 from riverbus.core.rules import SHARED
-from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.scanning import Scanner
 from riverbus.core.steps import Task, slices
-from riverbus.limits import CHANNELS_FOUND_MAX, DATABASES, SUBSCRIBERS_SHOWN_MAX
+from riverbus.limits import CHANNELS_FOUND_MAX, SUBSCRIBERS_SHOWN_MAX
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.sessions.registry import Registry
 
 _SPECIAL = frozenset(b"*?[\\")
-_OTHERS = range(1, DATABASES)  # whose keys are in the same store
 
 
 class FoundChannel(msgspec.Struct):
@@ -70,20 +71,20 @@ def number_of(given: Given, name: str, default: int, most: int) -> int:
 def find(registry: Registry, given: Given) -> Task[object]:
     """`match`: a part of the name, or a pattern with `*`, `?` or `[`; `order`: a key of _RANKS; `limit`.
 
-    `count` is of all that match and keep messages, or have a subscriber here.
+    `count` is of all that match and keep messages, or have a subscriber here. `reads_disk`: the search was costly.
     """
     is_wanted, order, limit = _matcher(given), _order_of(given), number_of(given, "limit", 50, CHANNELS_FOUND_MAX)
     rank = _RANKS[order]
     best: list[tuple[int, bytes]] = []  # lower is better
     count = least = 0
-    has_others = any(machine.keyspace.sizes(database)[0] for machine in machines_of(registry) for database in _OTHERS)
-    has_others = has_others or any(machine.keyspace.store.may_have_apart for machine in machines_of(registry))
-    for channels in _parts(registry):  # a hot path: there may be millions
+    volume = registry.reads.volume
+    for page in _pages(registry, is_wanted):  # a hot path: there may be millions
+        channels = yield from page
         found = [each for each in channels if each.length]
-        if has_others:
-            found = [each for each in found if not each.name.startswith(OTHERS) or _is_shown(registry, each.name)]
         if is_wanted is not None:
             found = [each for each in found if is_wanted(each.name.removeprefix(APART_PREFIX))]
+        if any(machine.keyspace.others or machine.keyspace.store.may_have_apart for machine in machines_of(registry)):
+            found = yield from _listed(registry, found)
         count += len(found)
         ranked = [(-rank(each), each.name.removeprefix(APART_PREFIX)) for each in found if rank(each) >= least]
         if len(best) == limit > 0:
@@ -95,21 +96,42 @@ def find(registry: Registry, given: Given) -> Task[object]:
     names = registry.fanout.names(shard=False)
     for part in slices(names):
         some = part if is_wanted is None else [name for name in part if is_wanted(name)]
-        silent = [(0, name) for name in some if not _length(registry, name)]
+        silent = []
+        for name in some:
+            if not (yield from fetching(volume, partial(_length, registry, name))):
+                silent.append((0, name))
+            yield 2
         count += len(silent)
         best = sorted(best + silent)[:limit]
         yield len(part)
-    return {"count": count, "channels": [_found(registry, name) for _, name in sorted(best)]}
+    rows = []
+    for _, name in best:
+        rows.append((yield from fetching(volume, partial(_found, registry, name))))
+    reads_disk = any(machine.keyspace.store.absent for machine in machines_of(registry))
+    return {"count": count, "channels": rows, "reads_disk": reads_disk}
+
+
+def _listed(registry: Registry, channels: list[Channel]) -> Task[list[Channel]]:
+    """Leaves out the streams of other databases, and those that their channels hide."""
+    found = [each for each in channels if not each.name.startswith(OTHERS)]
+    for each in [each for each in channels if each.name.startswith(APART_PREFIX)]:
+        if (yield from fetching(registry.reads.volume, partial(_is_shown, registry, each.name))):
+            found.append(each)
+        yield 5
+    return found
 
 
 def _is_shown(registry: Registry, log_name: bytes) -> bool:
     return machine_of(registry, log_name).shown_name(log_name) is not None
 
 
-def _parts(registry: Registry) -> Iterator[list[Channel]]:
-    """All channels, some at a time. Partitions change between the parts."""
-    machines = machines_of(registry)
-    return slices(chain.from_iterable(list(each.partition(at)) for each in machines for at in range(PARTITIONS)))
+def _pages(registry: Registry, is_wanted: Callable[[bytes], bool] | None) -> Iterator[Task[list[Channel]]]:
+    """Tasks that give all wanted channels, and perhaps others. Each must end before the next is taken."""
+    matches = None if is_wanted is None else lambda name: is_wanted(name.removeprefix(APART_PREFIX))
+    for shard in registry.backend.view.shards:
+        scanner = Scanner(partial(keyspace_of, registry, shard), lambda page: page.channels(matches))
+        while scanner.has_more:
+            yield scanner.next_page()
 
 
 def _matcher(given: Given) -> Callable[[bytes], bool] | None:
@@ -154,14 +176,19 @@ def joined_channels(answers: list[Any], given: Given) -> object:
                 other.subscribers += channel.subscribers
     rank = _RANKS_FOUND[order]
     best = sorted(found.values(), key=lambda each: (-rank(each), each.name))[:limit]
-    return {"count": max([len(best), *(answer["count"] for answer in answers)]), "channels": best}
+    count = max([len(best), *(answer["count"] for answer in answers)])
+    return {"count": count, "channels": best, "reads_disk": any(answer.get("reads_disk") for answer in answers)}
 
 
 # --- one channel ------------------------------------------------------------------------------------------------------
 
 
-def describe(registry: Registry, given: Given) -> object:
+def describe(registry: Registry, given: Given) -> Task[object]:
     """`channel`: its name. What this node has of it, and who listens to it here."""
+    return fetching(registry.reads.volume, partial(_described, registry, given))
+
+
+def _described(registry: Registry, given: Given) -> object:
     backend, name = registry.backend, name_of_text(given.get("channel", ""))
     machine, rule = machine_of(registry, name), backend.view.rule_of(name)
     channel, now_ms = machine.channel(machine.shown_log(name)), backend.time_ms(backend.shard_of(name))
@@ -178,7 +205,7 @@ def describe(registry: Registry, given: Given) -> object:
         "is_stream": channel is not None and channel.is_explicit,
         "added": 0 if channel is None else channel.added,
         "last_id": str(machine.last_id(machine.shown_log(name))),
-        "rule": msgspec.structs.asdict(rule) | {"streams": rule.streams or SHARED},
+        "rule": msgspec.structs.asdict(rule) | {"streams": rule.streams or SHARED, "storage": rule.storage or None},
         "groups": [worded(group) for group in groups] if isinstance(groups, list) else [],
         "listeners": count,
         "subscribers": subscribers,

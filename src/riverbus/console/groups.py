@@ -8,6 +8,7 @@ from riverbus.commands import XClaim, XInfoConsumers, XPending
 from riverbus.commands.databases import stored_name
 from riverbus.console.channels import number_of, worded
 from riverbus.console.history import id_of
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, name_of_text
 from riverbus.core.local.state import machine_of
 from riverbus.core.steps import Task
@@ -21,12 +22,14 @@ if TYPE_CHECKING:
 def describe(registry: Registry, given: Given) -> Task[object]:
     """`stream`, `database`, `group`: its consumers as in XINFO CONSUMERS, and the oldest pending entries."""
     backend, (name, group) = registry.backend, _group_of(given)
-    machine, now_ms = machine_of(registry, name), backend.time_ms(backend.shard_of(name))
-    consumers: Any = machine.query(XInfoConsumers(name, group), now_ms)
+    shard = backend.shard_of(name)
+    consumers: Any = yield from fetching(
+        registry.reads.volume, lambda: backend.query(shard, XInfoConsumers(name, group))
+    )
     if isinstance(consumers, ErrorReply):
         raise ValueError(consumers.text.partition(" ")[2])
     noun = XPending(name, group, ID_MIN, ID_MAX, PENDING_SHOWN_MAX)
-    pending: Any = yield from machine.query_in_steps(noun, now_ms)
+    pending: Any = yield from machine_of(registry, name).query_in_steps(noun, backend.time_ms(shard))
     return {
         "consumers": [worded(consumer) for consumer in consumers],
         "pending": [

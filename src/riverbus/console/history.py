@@ -7,18 +7,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from riverbus.commands.fields import decode_fields
 from riverbus.console.channels import number_of
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, name_of_text, text_of
 from riverbus.core.local.state import machine_of
-from riverbus.core.state.channels.history import View, pieces_from, summarize
-from riverbus.core.steps import Task, entries_per_quantum
+from riverbus.core.state.channels.history import View
+from riverbus.core.steps import Task
 from riverbus.limits import (
-    CHUNKS_COUNTED_MAX,
     HISTORY_LOOKED_MAX,
     HISTORY_SHOWN_MAX,
     QUANTUM_US,
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
 _SLOTS_MAX = 200
+_COUNTED_BYTES_PER_US = 100_000  # counting reads only the summaries of chunks
 _PATH = re.compile(r"\$((?:\.[^.\[\]=\s]+|\[\d{1,9}\])+)\s*(?:==?\s*(.*))?", re.DOTALL)
 _KINDS = {int(kind): kind.name.lower() for kind in Kind}
 
@@ -43,40 +46,41 @@ def read(registry: Registry, given: Given) -> Task[object]:
     XADD, and the value that it must have. Without `=` any value will do.
     """
     name, text = name_of_text(given.get("channel", "")), given.get("text", "")
-    log = machine_of(registry, name).shown_log(name)
+    volume = registry.reads.volume
     is_wanted = _matcher(text)
     limit = number_of(given, "limit", 50, HISTORY_SHOWN_MAX)
     last = id_of(given["before"]).previous() if "before" in given else ID_MAX
     first = id_of(given["after"]).next() if "after" in given else ID_MIN
     found: list[Message] = []
-    looked, has_more = 0, True
-    while len(found) <= limit and looked < HISTORY_LOOKED_MAX:  # one too many: so there are more
-        view = machine_of(registry, name).view(log)  # entries may be applied between two steps
-        count = 1 if view is None else entries_per_quantum(view.body_bytes)
-        count = min(count, HISTORY_LOOKED_MAX - looked if text else limit + 1 - len(found))
-        page = [] if view is None or first > last else view.range(first, last, count, reverse=True)
-        looked += len(page)
-        found += filter(is_wanted, page)
-        if len(page) < count:
-            has_more = False
-            break
-        last = page[-1].id.previous()
-        yield QUANTUM_US
+    slots, most = number_of(given, "slots", 0, _SLOTS_MAX), HISTORY_LOOKED_MAX if text else limit + 1
+    view, looked = (yield from fetching(volume, partial(_frozen_view, registry, name))), 0
+    for page in () if view is None else view.pages(volume, first, last, most, reverse=True):
+        if isinstance(page, int):
+            yield page
+        elif page:
+            looked, last = looked + len(page), page[-1].id
+            found += filter(is_wanted, page)
+            if len(found) > limit:  # one too many: so there are more
+                break
+            yield QUANTUM_US
     if len(found) > limit:
         following: MessageId | None = found[limit - 1].id if limit else None
     else:
-        following = last.next() if has_more else None
-    machine = machine_of(registry, name)
-    channel, view = machine.channel(log), machine.view(log)
-    slots = number_of(given, "slots", 0, _SLOTS_MAX)
+        following = last if looked == most else None
     return {
         "channel": text_of(name),
         "messages": [_shown(each, TEXT_WHOLE_BYTES if limit == 1 else TEXT_SHOWN_BYTES) for each in found[:limit]],
         "next": None if following is None else str(following),
         "looked_at": looked,
-        "added": 0 if channel is None else channel.added,
-        "times": _times(view, slots) if slots and view is not None else None,
+        "added": 0 if view is None else view.channel.added,
+        "times": (yield from _times(registry, view, slots)) if slots and view is not None else None,
     }
+
+
+def _frozen_view(registry: Registry, name: bytes) -> View | None:
+    machine = machine_of(registry, name)
+    view = machine.view(machine.shown_log(name))
+    return None if view is None else view.frozen()
 
 
 def id_of(text: str) -> MessageId:
@@ -130,20 +134,17 @@ def _shown(message: Message, size_max: int) -> dict[str, object]:
     return shown
 
 
-def _times(view: View, slots: int) -> dict[str, object] | None:
-    """How many messages came in each of so many equal times, about. Of a long channel some chunks are counted."""
-    channel, cut_ms = view.channel, view.cut_ms
-    chunks = (channel.chunks or [])[channel.base :]
-    if len(chunks) < CHUNKS_COUNTED_MAX // 20:
-        came = [(piece.ms, piece.length) for piece in pieces_from(channel, cut_ms + 1, 0)]
-    else:
-        step = len(chunks) // CHUNKS_COUNTED_MAX + 1
-        sums = [summarize(chunk) for chunk in chunks[::step] if chunk is not None]
-        came = [(ms, count * step) for (ms, _), count, _ in sums if ms > cut_ms]
-    if not came:
+def _times(registry: Registry, view: View, slots: int) -> Task[dict[str, object] | None]:
+    """How many messages came in each of so many equal times."""
+    channel, volume = view.channel, registry.reads.volume
+    if not (oldest := (yield from fetching(volume, partial(view.range, ID_MIN, ID_MAX, 1, False)))):
         return None
-    first_ms, last_ms = came[0][0], max(channel.last_ms, came[0][0] + 1)
-    counts = [0] * slots
-    for ms, count in came:
-        counts[min(slots - 1, (ms - first_ms) * slots // (last_ms - first_ms))] += count
+    first_ms = oldest[0].id.ms
+    last_ms = max(channel.last_ms, first_ms + 1)
+    below = []
+    for slot in range(slots):
+        start_ms = min(SEQ_MAX, first_ms + (slot * (last_ms - first_ms) + slots - 1) // slots)
+        below.append((yield from fetching(volume, partial(channel.count_below, (start_ms, 0)))))
+        yield 20 + min(QUANTUM_US, channel.retained_bytes // _COUNTED_BYTES_PER_US)
+    counts = [stop - start for start, stop in pairwise([*below, channel.length])]
     return {"first_ms": first_ms, "last_ms": last_ms, "counts": counts}

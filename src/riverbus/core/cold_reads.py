@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 
 from riverbus import limits
@@ -17,7 +18,8 @@ from riverbus.core.steps import Made, Task
 from riverbus.messages import ErrorReply
 
 Wake = Callable[[], object]
-_TRY_US = 30
+_WARNING_S = 600  # a failure may pass, as a lack of descriptors does
+_TRY_US, _PART_US = 30, 10
 
 
 class Fetch(int):
@@ -38,15 +40,20 @@ def without_blocking(volume: Volume, read: Callable[[], Made]) -> Made:
         volume.may_block = before
 
 
-def fetching(volume: Volume, read: Callable[[], Made], parts: Iterable[Callable[[], object]] = ()) -> Task[Made]:
+def fetching(
+    volume: Volume, read: Callable[[], Made], parts: Iterable[Callable[[], object]] | None = None
+) -> Task[Made]:
     """Returns `read()`, in the same step that called it. Raises OSError, such as HistoryDamaged.
 
-    A read of many names would begin again for each of them. So `parts`, which look them up, run first.
+    A read of many names would begin again for each of them. So after a miss, `parts` look them up one by one.
     """
-    pages: list[object] = []  # they stay cached while they are referred to
-    for part in parts:
-        yield from _tries(volume, part, pages)
-        yield 3
+    pages: list[object] = []  # they stay available while they are referred to
+    if parts is not None:
+        with suppress(NotYet):
+            return without_blocking(volume, read)
+        for part in parts:
+            yield from _tries(volume, part, pages)
+            yield _PART_US
     return (yield from _tries(volume, read, pages))
 
 
@@ -72,7 +79,8 @@ class ColdReads:
     def __init__(self, volume: Volume, run: Callable[[Job, Callable[[], None]], None]) -> None:
         self.volume = volume
         self.running = 0
-        self.failure: str | None = None  # of the last read that failed
+        self.warnings: dict[str, str] = {}  # about the last read that failed
+        self._warned_s = 0.0
         self._run = run
         self._waiting: deque[Fetch] = deque()
 
@@ -112,14 +120,21 @@ class ColdReads:
             else:
                 done(made)
 
-        self._drive(task())
+        self.drive(task())
 
-    def _drive(self, task: Task[None]) -> None:
+    def drive(self, task: Task[None]) -> None:
+        """Runs a short task outside of the run queue: now, and after each of its fetches."""
         for cost in task:
-            if type(cost) is Fetch and self.parks(cost, partial(self._drive, task)):
+            if type(cost) is Fetch and self.parks(cost, partial(self.drive, task)):
                 return
 
     def report(self, error: OSError) -> ErrorReply:
         """Makes a warning of a failed read, and returns the error for its client."""
-        self.failure = " ".join(str(error).split())
-        return ErrorReply(f"ERR this node can't read its history: {self.failure}")
+        text = " ".join(["this node can't read its history:", *str(error).split()])
+        self.warnings, self._warned_s = {"unreadable history": text}, 0.0
+        return ErrorReply(f"ERR {text}")
+
+    def on_tick(self) -> None:
+        self._warned_s += limits.TICK_S
+        if self._warned_s > _WARNING_S:
+            self.warnings = {}

@@ -16,6 +16,7 @@ from riverbus.messages import ErrorReply
 WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's window: it got a gap marker
 UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still lagged
 TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels of its patterns: disconnected
+HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: told, and disconnected
 REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnected
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
 USER_REVOKED = "user_revoked"  # its user was deleted, or lost the right to what it is subscribed to: disconnected
@@ -44,6 +45,7 @@ REASONS = (
     WINDOW_PASSED,
     UNSUBSCRIBED_BEHIND,
     TOO_MANY_CURSORS,
+    HISTORY_UNREADABLE,
     REPLIES_UNREAD,
     CLIENTS_MEMORY,
     USER_REVOKED,

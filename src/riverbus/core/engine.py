@@ -549,6 +549,7 @@ class Engine:
         return {
             **({} if shortage is None else {"clients' memory": shortage}),
             **self.registry.front_warnings,
+            **self.registry.reads.warnings,
             **self.upkeep.agreement.warnings(),
             **self.upkeep.retention.warnings(),
             **self.clocks.warnings(),

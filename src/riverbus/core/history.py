@@ -17,13 +17,13 @@ class ReadResult(NamedTuple):
 
 
 class History(Protocol):
-    """A read returns None if its messages are not available yet. The reader then asks again in a later turn."""
+    """Any read may need the disk, so call it through cold_reads.py."""
 
-    def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult | None:
+    def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
         """At least one message, if there is one. `kinds` is a mask of 1 << kind."""
         ...
 
-    def newest(self, channel: bytes, count: int) -> list[Message] | None:
+    def newest(self, channel: bytes, count: int) -> list[Message]:
         """The last `count` messages, newest first."""
         ...
 

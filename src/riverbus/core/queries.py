@@ -1,6 +1,7 @@
 """What sessions ask about a shard with `Backend.query`, besides commands that read. core/local/answers.py answers.
 
 Queries and answers are plain data. An answer is read-only, and valid until the shard applies its next entry.
+A query that names a key or channel may need the disk: see cold_reads.py.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from msgspec import Struct
 from riverbus.commands import Command, Hook
 from riverbus.core.presence import PagePlace, Present
 from riverbus.core.rules import Rules
+from riverbus.core.slots import Position
 from riverbus.messages import MessageId, Reply
 
 Answer = TypeVar("Answer")
@@ -36,6 +38,12 @@ class LongRead(Query[Reply]):
     command: Command
 
 
+class LookUp(Query[None]):
+    """Brings all records that a name may stand for into memory."""
+
+    key: bytes
+
+
 class KeyVersion(Query[int]):
     """A number that changes with the key, for WATCH."""
 
@@ -52,6 +60,7 @@ class KeySummary(Query[StoredKey | None]):
     """A key at the time of the last entry. The node's clock may be ahead, and hide a key that a write still finds."""
 
     key: bytes
+    skips_disk: bool = False  # only streams can be on disk
 
 
 class KeyBytes(Query[int | None]):
@@ -117,12 +126,15 @@ class SubscriberLag(Query[tuple[float, float | None] | None]):
 
 class Changes(NamedTuple):
     last_ids: list[tuple[bytes, MessageId]]
-    scanned: int  # channels
+    scanned: int  # about the work, as a number of channels in memory
+    end: Position
     forgotten_until: MessageId  # channels whose names the shard has forgotten had no id above this
 
 
 class ChangedChannels(Query[Changes]):
-    """The channels with messages after an id, among those whose `crc32(name) % PARTITIONS` is `partition`."""
+    """The channels with messages after an id, in one page of a scan. Some may not match the pattern."""
 
-    partition: int
+    start: Position
     after: MessageId
+    pattern: bytes
+    count: int  # about how many channels to look at

@@ -13,6 +13,7 @@ from riverbus.core.long_names import NameCache
 from riverbus.limits import SLOTS
 
 PARTITIONS = 1024  # of a shard's names, by CRC32: so many that growing, copying or scanning one takes no time
+Position = tuple[int, bytes]  # of a scan: a partition, and the first name in it that is still to come
 _CACHE_MAX = 50_000  # names whose shard is remembered; a name costs some 250 bytes
 
 

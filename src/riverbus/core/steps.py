@@ -24,7 +24,7 @@ Wrap: TypeAlias = type[Couples | Fields | Members] | None  # the type of a reply
 class LazyArray(NamedTuple):
     """An array that is read while it is encoded. A task may return it, alone or as a value of `Pairs`."""
 
-    chunks: Iterable[list[Reply]]
+    chunks: Iterable[list[Reply] | int]  # a number is the cost of a step between two chunks
     wrap: Wrap = None
 
 

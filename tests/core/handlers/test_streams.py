@@ -63,7 +63,7 @@ def test_ranges_of_messages_that_came_in_both_ways(node: FakeNode, client: FakeC
 
 
 def read_in_chunks_of(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
-    monkeypatch.setattr(streams, "entries_per_quantum", lambda _: count)
+    monkeypatch.setattr("riverbus.core.state.channels.history.entries_per_quantum", lambda _: count)
     monkeypatch.setattr(streams, "CHUNK_BYTES", count * limits.BYTES_PER_US)
     monkeypatch.setattr(limits, "QUANTUM_US", 2 * count)
 

@@ -46,7 +46,7 @@ export function channels(page) {
 
   draw()
   document.getElementById('search').focus({ preventScroll: true })
-  page.every(3000, look, 150)
+  page.every(3000, () => found?.reads_disk || look(), 150) // a search of the disk is not repeated unasked
 }
 
 function summary({ count: all, channels: shown }, match) {

@@ -13,13 +13,16 @@ BUS.SUBSCRIBE ... SINCE is a cursor, too. One that is ahead of its channel sleep
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus.core.cold_reads import fetching
 from riverbus.core.counters import UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Key
 from riverbus.core.long_names import weight_of
+from riverbus.core.steps import Task
 from riverbus.messages import Kind, MessageId
 
 if TYPE_CHECKING:
@@ -37,7 +40,7 @@ KINDS = {
 class CatchUp:
     """The cursors of one session. The object is made when it is first needed."""
 
-    __slots__ = ("_cursors", "_hits", "_noted", "_pattern_cursors", "_session", "_sleeping")
+    __slots__ = ("_cursors", "_hits", "_noted", "_pattern_cursors", "_session", "_sleeping", "_task")
 
     def __init__(self, session: Subscriber, hits: list[tuple[CatchUp, bytes]]) -> None:
         self._session = session
@@ -45,6 +48,7 @@ class CatchUp:
         self._cursors: dict[Key, MessageId] = {}
         self._sleeping: dict[Key, MessageId] = {}  # cursors ahead of their channel's last id
         self._noted: dict[Key, CaughtUp] = {}  # the latest note of each cursor that has more to read
+        self._task: Task[None] | None = None  # a round of `serve` that has waited for the disk
         self._pattern_cursors = 0  # counts those in both dicts; only a pattern can have more than one cursor
 
     @property
@@ -130,28 +134,38 @@ class CatchUp:
     def clear(self) -> None:
         self._note_given_up(self._cursors)
         self._cursors = {}
+        self._task = None
         self._noted.clear()
         self._sleeping.clear()
         self._pattern_cursors = 0
 
-    def serve(self) -> None:
-        """Write what the windows hold for some cursors, BEHIND_READ_BYTES at most."""
-        budget = limits.BEHIND_READ_BYTES
+    def serve(self) -> bool:
+        """Writes what the windows hold for some cursors. False: it waits for the disk, and resumes the session then."""
+        queue = self._session.registry.queue
+        task, self._task = self._task or self._round(), None
+        if not queue.advance(task):
+            self._task = task
+        return not queue.park(self._session.want_turn)
+
+    def _round(self) -> Task[None]:
+        """BEHIND_READ_BYTES at most. A cursor stays until its read succeeds, so live messages can't pass it."""
+        budget, volume = limits.BEHIND_READ_BYTES, self._session.registry.reads.volume
         for key in list(islice(self._cursors, limits.BEHIND_VISITS_MAX)):
-            budget -= self._serve_one(key, budget)
+            if (result := (yield from fetching(volume, partial(self._read, key, budget)))) is not None:
+                budget -= self._serve_one(key, result)
             if budget <= 0:
                 break
 
-    def _serve_one(self, key: Key, bytes_max: int) -> int:
+    def _read(self, key: Key, bytes_max: int) -> ReadResult | None:
+        if (after := self._cursors.get(key)) is None:  # it has unsubscribed meanwhile
+            return None
+        return self._session.backend.history.read_after(key[1], after, bytes_max, KINDS[key[0]])
+
+    def _serve_one(self, key: Key, result: ReadResult) -> int:
         """Returns the bytes read. A cursor with more to read goes to the end of the line."""
         session = self._session
         space, channel, pattern = key
         after = self._cursors.pop(key)
-        history = session.backend.history
-        result = history.read_after(channel, after, bytes_max, KINDS[space])
-        if result is None:  # not available yet
-            self._cursors[key] = after
-            return 0
         encoder, stream = session.outbox.encoder, session.outbox.stream
         if result.gap_until is not None:
             session.counters.drop(WINDOW_PASSED, session.label)
@@ -164,7 +178,7 @@ class CatchUp:
             size += sum(map(len, payloads))
         if result.more:
             self._cursors[key] = result.cursor
-        elif after > history.end(channel):
+        elif after > session.backend.history.end(channel):
             self._sleeping[key] = after
         elif space == "pattern":
             self._pattern_cursors -= weight_of(channel)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
 from riverbus.core.cold_reads import ColdReads
-from riverbus.core.counters import REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
+from riverbus.core.counters import HISTORY_UNREADABLE, REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
@@ -45,7 +45,7 @@ class Delivery:
         self.reads = self.queue.reads
         self.blocked = BlockedReads(self.queue)
         self.scripts = KnownScripts()
-        self.topics = Topics()
+        self.topics = Topics(self.reads.report)
         self.journal = Journal()
         self.fanout = Fanout(self.counters, self.receivers, self.blocked)
         self._is_turn_asked = False
@@ -294,6 +294,11 @@ class Subscriber:
         self.output.close()
         self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
 
+    def on_unreadable(self, error: ErrorReply) -> None:
+        """To go on would leave a silent gap. The client can resume at another node."""
+        if not self.is_closed:
+            self.refuse(HISTORY_UNREADABLE, error)
+
     def count_drop(self, reason: str) -> None:
         """Counts that the client is dropped for this reason."""
         self.counters.drop(reason, self.label)
@@ -317,7 +322,10 @@ class Subscriber:
         """A connection has one task at most, however much it has to do."""
         while self.is_resumable and not self.is_closed:
             self.is_resumable = False
-            self.resume()
+            try:
+                self.resume()
+            except OSError as error:
+                self.on_unreadable(self.registry.reads.report(error))
             if self.is_resumable:
                 yield max(0, self.registry.queue.left)  # its output is written before it goes on
         self._has_task = False
@@ -343,9 +351,9 @@ class Subscriber:
         """Writes a bounded part of what its cursors have to read."""
         if catch_up.has_work and not self.outbox.is_holding and not self.is_closing:
             self.registry.fanout.spill()
-            catch_up.serve()
+            may_go_on = catch_up.serve()
             self.registry.queue.spend(600)
-            if catch_up.has_work:
+            if may_go_on and catch_up.has_work:
                 self.want_turn()
         if catch_up.is_empty:
             self.outbox.inbox = self.outbox.stream

@@ -37,7 +37,8 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Topics:
-    def __init__(self) -> None:
+    def __init__(self, on_unreadable: Callable[[OSError], object] = lambda _: None) -> None:
+        self._on_unreadable = on_unreadable
         self._tells: dict[str, Tell] = {}
 
     def add(self, topic: str, tell: Tell) -> None:
@@ -55,6 +56,9 @@ class Topics:
             json = msgspec.json.encode(found)  # UnicodeEncodeError: a client's bytes were taken for text
         except ValueError as error:
             return Told(node, refusal=shown(str(error)))
+        except OSError as error:
+            self._on_unreadable(error)
+            return Told(node, refusal=shown(f"this node can't read its history: {error}"))
         except Exception as error:  # noqa: BLE001 - all nodes are asked at once: a mistake must not end them all
             at = extract_tb(error.__traceback__)[-1]
             return Told(node, refusal=f"a mistake in Riverbus: {error!r} at {at.name}:{at.lineno}")

@@ -68,7 +68,8 @@ def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
         return "this app has no client events"
     if not name.startswith(("private-", "presence-")) or name.startswith("private-encrypted-"):
         return "client events are for private and presence channels, and not for encrypted ones"
-    if session.app.prefix + name.encode() not in session.subscribed["bus"]:
+    channel = session.app.prefix + name.encode()
+    if channel not in session.subscribed["bus"] and (channel not in session.joining or channel in session.member_of):
         return f"this client is not subscribed to {name}"
     if len(said.event) > limits.PAGE_EVENT_LENGTH_MAX:
         return f"an event's name has at most {limits.PAGE_EVENT_LENGTH_MAX} characters"

@@ -55,7 +55,6 @@ class Edge:
         registry.applied.pages = self
         self.apps: dict[str, App] = {}  # by key
         self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
-        self.deferred: dict[tuple[EdgeSession, bytes], Join] = {}  # subscriptions that wait for history
         self.sessions: dict[str, EdgeSession] = {}  # by socket id
         registry.pages = self.sessions
         self.handlers: Handlers = {

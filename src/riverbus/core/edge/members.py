@@ -33,7 +33,7 @@ from riverbus.core.presence import Present, notified_count
 from riverbus.core.queries import IsPresenceFull, PresenceMembers
 from riverbus.core.steps import Task
 from riverbus.edge_messages import Failure, Join, Told
-from riverbus.messages import BusError, OutcomeUnknown
+from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
 
 if TYPE_CHECKING:
     from riverbus.core.edge.session import EdgeSession
@@ -303,14 +303,16 @@ class Presence:
             if len(members) > most and member not in islice(members, most):  # many have come at the same time
                 self._refuse_full(session, wait.wanted, channel)
                 continue
-            if (recent := subscribing.recent_events(session, wait.wanted, channel)) is None:
-                self._look_at(pair)
-                continue
+            subscribing.with_history(session, wait.wanted, channel, partial(self._confirm, session, pair, local, wait))
+            subscribed += 1
+        return subscribed
+
+    def _confirm(self, session: EdgeSession, pair: Pair, local: _Local, wait: _Wait, recent: list[Message]) -> None:
+        channel, member = pair
+        if local.pages.get(session) is wait:
             local.pages[session] = local.info if wait.info == local.info else wait.info  # one copy for all
             self._audience.setdefault(channel, {})[session] = member
             subscribing.confirm(session, wait.wanted, channel, recent, self._list_for(session, channel))
-            subscribed += 1
-        return subscribed
 
     def _refuse_full(self, session: EdgeSession, wanted: Join, channel: bytes) -> None:
         self.quit(session, channel)
@@ -338,9 +340,13 @@ class Presence:
         if session.is_blocked:
             session.missed_members[channel] = None
             return
-        self._registry.fanout.spill()
-        name = channel[len(session.app.prefix) :].decode()
-        self._list_for(session, channel).give(session, name, self._backend.history.last_id(channel))
+
+        def tell(last_id: MessageId) -> None:
+            self._registry.fanout.spill()
+            if session in self._audience.get(channel, ()):
+                self._list_for(session, channel).give(session, channel[len(session.app.prefix) :].decode(), last_id)
+
+        self._registry.reads.call(partial(self._backend.history.last_id, channel), tell, session.on_unreadable)
 
     def on_attend(self, command: Attend, changes: Sequence[MemberChange]) -> None:
         """Some node's pages have come or gone, as the log says now."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.ports import ReplyEncoder
-from riverbus.edge_messages import Failure, Join, Said, Told
+from riverbus.edge_messages import Failure, Said, Told
 
 if TYPE_CHECKING:
     from riverbus.core.edge.session import EdgeSession
@@ -48,7 +48,6 @@ class EdgeSessions(Protocol):
     registry: Registry
     handlers: Handlers
     traffic: defaultdict[str, AppTraffic]
-    deferred: dict[tuple[EdgeSession, bytes], Join]
 
     def forget(self, session: EdgeSession) -> None: ...
 

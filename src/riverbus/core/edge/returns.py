@@ -107,7 +107,7 @@ class NamedSession(EdgeSession):
         if len(self.asked) >= _OPEN_PINGS_MAX:
             self.send(self.encoder.keepalive())
             return
-        is_late = self.is_blocked or (self.catch_up is not None and not self.catch_up.is_empty)
+        is_late = self.is_blocked or self.is_joining or (self.catch_up is not None and not self.catch_up.is_empty)
         self.asked.append(None if is_late or self.is_returning else (self.returns.mark, self.backend.time()))
         is_empty = not self.outbox.unsent
         super().ping()

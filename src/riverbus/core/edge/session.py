@@ -6,7 +6,7 @@ reads too slowly reads on from the channels' windows.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -14,7 +14,8 @@ from riverbus.core.counters import PAGE_SILENT
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.edge.rates import NOTHING
 from riverbus.core.journal.notes import Party
-from riverbus.edge_messages import App, Failure, Said, SparingFrames, Told
+from riverbus.edge_messages import App, Failure, Join, Said, SparingFrames, Told
+from riverbus.messages import Message
 
 if TYPE_CHECKING:
     from riverbus.core.edge.ports import EdgeEncoder, EdgeSessions
@@ -31,9 +32,11 @@ class EdgeSession(Subscriber):
         "encoder",
         "encoders",
         "heard_at",
+        "is_joining",
         "is_let_in",
         "is_mute",
         "is_pinged",
+        "joining",
         "member_of",
         "missed_members",
         "second",
@@ -66,6 +69,10 @@ class EdgeSession(Subscriber):
         self.sockets = {socket_id}  # also the page's earlier sockets: an event may be for all but one socket
         self.heard_at = self.backend.time()
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
+        self.joining: dict[
+            bytes, tuple[Join, Callable[[list[Message]], None]]
+        ] = {}  # these wait for the disk, in order
+        self.is_joining = False  # a task works on them
         self.is_mute = is_mute
         self.is_pinged = False  # it was pinged, and has not answered yet
         self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them

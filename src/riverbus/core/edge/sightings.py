@@ -20,7 +20,7 @@ from riverbus.core.edge.subscribing import CACHE_MISS
 from riverbus.core.edge.wanted import wants
 from riverbus.core.edge.writing import write
 from riverbus.core.levels import AT_HOME
-from riverbus.messages import NotAccepted
+from riverbus.messages import MessageId, NotAccepted
 
 if TYPE_CHECKING:
     from riverbus.core.edge.session import EdgeSession
@@ -71,14 +71,15 @@ class Sightings:
         if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
             session.tell(CACHE_MISS, {}, name)
             return
-        last = self._backend.history.last_id(channel)
+        read = partial(self._backend.history.last_id, channel)
+        last = read()  # the subscription has just made the channel resident
 
-        def tell() -> None:
-            if channel in session.subscribed["bus"] and self._backend.history.last_id(channel) == last:
+        def tell(latest: MessageId) -> None:
+            if channel in session.subscribed["bus"] and latest == last:
                 session.tell(CACHE_MISS, {}, name)
 
         waiting = self._missing.setdefault(channel, [])
-        waiting.append(tell)
+        waiting.append(partial(session.registry.reads.call, read, tell, session.on_unreadable))
         if len(waiting) == 1 and not self.add(Hook("cache_miss", channel), partial(self._on_miss_told, channel)):
             self._on_miss_told(channel, is_known=False)
 

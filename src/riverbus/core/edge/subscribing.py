@@ -12,9 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus.core.cold_reads import fetching
 from riverbus.core.counters import MEMBERS_FULL, PAGE_UNSIGNED
 from riverbus.core.edge.signatures import is_authorized
 from riverbus.core.rules import NONE
+from riverbus.core.steps import Task
 from riverbus.edge_messages import CHANNEL_NAME, USER_CHANNEL, App, Join, Quit, Told
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 
@@ -78,24 +80,41 @@ class Answer:
 
 def begin(session: EdgeSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
     """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
-    deferred, key = session.edge.deferred, (session, channel)
 
-    def retry() -> None:
-        if (latest := deferred.pop(key, None)) is not None and not session.is_closed:
-            begin(session, latest, channel, then)
-
-    if key in deferred:
-        return
-    if (recent := recent_events(session, wanted, channel)) is None:
-        deferred[key] = wanted
-        session.backend.schedule(session.backend.time(), retry)
-    else:
+    def start(recent: list[Message]) -> None:
         confirm(session, wanted, channel, recent, Answer({}))
         then()
 
+    with_history(session, wanted, channel, start)
 
-def recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message] | None:
-    """The events that decide where a subscription starts, newest first. None if they are not available yet."""
+
+def with_history(session: EdgeSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
+    """Calls `start` with the recent events, once `confirm` needs no disk. A page has one read under way at most."""
+    session.joining[channel] = wanted, start
+    if not session.is_joining:
+        session.is_joining = True
+        session.registry.reads.drive(_join_all(session))
+
+
+def _join_all(session: EdgeSession) -> Task[None]:
+    reads, joining = session.registry.reads, session.joining
+    try:
+        while joining and not session.is_closed:
+            channel, waiting = next(iter(joining.items()))
+            wanted, start = waiting
+            recent = yield from fetching(reads.volume, partial(_recent_events, session, wanted, channel))
+            if joining.get(channel) is waiting and not session.is_closed:
+                del joining[channel]
+                start(recent)
+    except OSError as error:
+        session.on_unreadable(reads.report(error))
+    joining.clear()
+    session.is_joining = False
+
+
+def _recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message]:
+    """The events that decide where a subscription starts, newest first."""
+    session.backend.history.last_id(channel)  # makes the channel resident
     if wanted.since and isinstance(wanted.since, int):
         return session.backend.history.newest(channel, min(wanted.since, HISTORY_EVENTS_MAX + 1))
     return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []
@@ -153,7 +172,8 @@ def _refusal(session: EdgeSession, wanted: Join, channel: bytes) -> tuple[str, i
     signed = f"{session.socket_id}:{name}" + ("" if wanted.channel_data is None else f":{wanted.channel_data}")
     if name.startswith(_PRIVATE) and not is_authorized(app, wanted.auth, signed):
         return f"auth is not the signature of {signed} by this app's secret", 401
-    if len(session.subscribed["bus"]) >= limits.PAGE_CHANNELS_MAX and channel not in session.subscribed["bus"]:
+    held = session.subscribed["bus"]
+    if len(held) + len(session.joining) >= limits.PAGE_CHANNELS_MAX and channel not in held:
         return f"a client may subscribe to {limits.PAGE_CHANNELS_MAX} channels", 413
     return None
 
@@ -184,7 +204,7 @@ def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> Me
 def quit_(presence: Presence, session: EdgeSession, wanted: Quit) -> None:
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
-    session.edge.deferred.pop((session, channel), None)
+    session.joining.pop(channel, None)
     session.unsubscribe("bus", channel)
     if not wanted.channel.startswith(USER_CHANNEL):  # a page that leaves its user's channel is still online
         presence.quit(session, channel)

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import (
@@ -175,13 +177,16 @@ class Explain:
     # --- a channel, and one subscriber --------------------------------------------------------------------------------
 
     def _newest(self, channel: bytes) -> Task[Newest]:
-        shard, name = self._backend.shard_of(channel), hash(machine_of(self._registry, channel).shown_log(channel))
+        registry, volume = self._registry, self._registry.reads.volume
+        log = yield from fetching(volume, lambda: machine_of(registry, channel).shown_log(channel))
+        shard, name = self._backend.shard_of(channel), hash(log)
         newest: list[Brief] = []
         for page in reversed(list(self._journal.pages.get(shard, ()))):
             yield 40
             for run in reversed(list(page.runs_of(name))):
                 for place in range(run.length - 1, max(-1, run.length - 1 - _NEWEST + len(newest)), -1):
-                    newest.append(self._brief(channel, page, run, run.first.plus(place)))
+                    brief = partial(self._brief, channel, page, run, run.first.plus(place))
+                    newest.append((yield from fetching(volume, brief)))
             if len(newest) >= _NEWEST:
                 break
         refusals = [self._refusal(each) for each in self._journal.refusals if channel in each.names]

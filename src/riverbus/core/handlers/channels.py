@@ -4,24 +4,27 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from heapq import nsmallest
-from itertools import repeat
 from typing import TYPE_CHECKING, NamedTuple
 
-from riverbus.commands import BusChannels, BusErased, Erase, Order, stored_name
+from riverbus._native import Channel
+from riverbus.commands import APART_PREFIX, OTHERS, BusChannels, BusErased, Erase, Order, stored_name
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.glob import Glob
-from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.local.state import keyspace_of, machine_of, machines_of
 from riverbus.core.queries import AppliedIndex
 from riverbus.core.refusals import ANSWER_TOO_LARGE
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.slots import PARTITIONS
-from riverbus.core.steps import NOTHING, Steps, slices
+from riverbus.core.state.scanning import Page, Scanner
+from riverbus.core.steps import NOTHING, Steps, Task, slices
 from riverbus.limits import CHANNELS_LISTED_MAX, TURN_BUDGET_US
 from riverbus.messages import BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
+    from riverbus.core.sessions.registry import Registry
     from riverbus.core.sessions.session import Session
 
 
@@ -76,34 +79,66 @@ def _listed(session: Session, command: BusChannels, others: list[census.NameCoun
         subscribers.update(dict(zip(each.names, each.counts, strict=True)))
         yield len(each.names)
     rows: list[ChannelRow] = []
-    for some in slices(_rows(session, command, subscribers)):
-        rows = nsmallest(command.limit, [*rows, *filter(None, some)])
+    for page in _pages(session.registry, command, subscribers):
+        some = yield from page
+        rows = nsmallest(command.limit, rows + some)
         if len(rows) > CHANNELS_LISTED_MAX:
             return ErrorReply(f"ERR a reply lists at most {CHANNELS_LISTED_MAX} channels: lower LIMIT or use MATCH")
-        yield len(some)
+        yield len(some) + len(rows) // 8
     return [row.shown() for row in rows]
 
 
-def _rows(session: Session, command: BusChannels, subscribers: Counter[bytes]) -> Iterator[ChannelRow | None]:
-    """The rows of all channels with messages or subscribers. It yields None for each microsecond without a row."""
+def _pages(registry: Registry, command: BusChannels, subscribers: Counter[bytes]) -> Iterator[Task[list[ChannelRow]]]:
+    """Tasks that give the rows of all channels with messages or subscribers. Each must end before the next is taken."""
     glob = None if command.pattern is None else Glob(command.pattern)
-    backend = session.backend
-    for shard, machine in enumerate(machines_of(session.registry)):
-        now_ms = backend.time_ms(shard)
-        for number in range(PARTITIONS):
-            for channel in list(machine.partition(number)):
-                if (name := machine.shown_name(channel.name)) is None:
-                    yield None
-                elif (glob is None or glob.matches(name)) and (figures := machine.figures(channel, now_ms))[0]:
-                    yield _row(command.order, name, *figures, subscribers.get(name, 0))
-                else:
-                    yield None
-                if glob is not None and name is not None:
-                    yield from repeat(None, min(glob.cost_us(len(name)) - 1, TURN_BUDGET_US))
-    for name, count in subscribers.items():
-        machine = machine_of(session.registry, name)
-        has_messages = machine.length(machine.shown_log(name))
-        yield None if has_messages else _row(command.order, name, 0, 0, 0.0, count)
+
+    def stored(shard: int, scanner: Scanner[list[Channel]]) -> Task[list[ChannelRow]]:
+        rows = []
+        for channel in (yield from scanner.next_page()):
+            name = channel.name.removeprefix(APART_PREFIX)
+            if not name.startswith(OTHERS) and (glob is None or glob.matches(name)):
+                figures = yield from _figures(registry, shard, channel)
+                if figures is not None and figures[0]:
+                    rows.append(_row(command.order, name, *figures, subscribers.get(name, 0)))
+            yield 2 if glob is None else min(1 + glob.cost_us(len(name)), TURN_BUDGET_US)
+        return rows
+
+    def silent(names: list[bytes]) -> Task[list[ChannelRow]]:
+        rows = []
+        for name in names:
+            if not (yield from fetching(registry.reads.volume, partial(_shown_length, registry, name))):
+                rows.append(_row(command.order, name, 0, 0, 0.0, subscribers[name]))
+            yield 3
+        return rows
+
+    for shard in registry.backend.view.shards:
+        scanner = Scanner(partial(keyspace_of, registry, shard), Page.channels)
+        while scanner.has_more:
+            yield stored(shard, scanner)
+    yield from map(silent, slices(subscribers))
+
+
+def _shown_length(registry: Registry, name: bytes) -> int:
+    machine = machine_of(registry, name)
+    return machine.length(machine.shown_log(name))
+
+
+def _figures(registry: Registry, shard: int, channel: Channel) -> Task[tuple[int, int, float] | None]:
+    """None for a log that is not listed. Most channels need nothing but their record."""
+    machine, name, now_ms = machines_of(registry)[shard], channel.name, registry.backend.time_ms(shard)
+    is_cut = (
+        channel.is_on_disk
+        and channel.first_id.ms <= machine.keyspace.store.cut_ms(channel, machine.time_ms) < channel.last_ms
+    )
+    if not is_cut and not name.startswith(APART_PREFIX):
+        return machine.figures(channel, now_ms)
+
+    def read() -> tuple[int, int, float] | None:
+        machine = machines_of(registry)[shard]
+        latest = machine.channel(name)
+        return None if latest is None or machine.shown_name(name) is None else machine.figures(latest, now_ms)
+
+    return (yield from fetching(registry.reads.volume, read))
 
 
 def _row(order: str, name: bytes, messages: int, size: int, rate: float, subscribers: int) -> ChannelRow:
@@ -119,7 +154,8 @@ def erase(session: Session, command: Erase) -> Reply:
 def own_stream_first(session: Session, command: Erase) -> Erase:
     """A stream of the session's database goes before the channel of that name, which all databases share."""
     stream = stored_name(command.channels[0], session.database)
-    return command._replace(channels=(stream,)) if machine_of(session.registry, stream).length(stream) else command
+    is_own = session.database and machine_of(session.registry, stream).length(stream)
+    return command._replace(channels=(stream,)) if is_own else command
 
 
 def erased(session: Session, _: BusErased) -> Reply:

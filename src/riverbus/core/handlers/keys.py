@@ -8,6 +8,7 @@ operations, KEYS reads one shard after the other. SCAN's cursor names the shard 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +28,6 @@ from riverbus.commands import (
     XClaim,
     XTrim,
 )
-from riverbus.core.glob import Glob
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal, is_across_shards
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
@@ -43,11 +43,12 @@ from riverbus.core.handlers.parts import (
 )
 from riverbus.core.handlers.reads import read_keys, read_shards
 from riverbus.core.levels import AT_HOME
-from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
 from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
 from riverbus.core.state.keys.estimate import IDS_MAX
+from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import measure
 from riverbus.core.steps import Steps
 from riverbus.core.writes import first_error
@@ -58,7 +59,6 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
-_KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
 # --- of one shard -----------------------------------------------------------------------------------------------------
@@ -164,16 +164,11 @@ def delete(session: Session, command: Del) -> Reply:
 def exists(session: Session, command: Exists) -> Reply:
     parts = by_shard(session, command)
 
-    def steps() -> Steps:
-        count = 0
-        for shard, part in parts.items():
-            some = session.backend.query(shard, part)
-            assert isinstance(some, int)
-            count += some
-            yield len(part.keys)
-        return count
+    def produce() -> Reply:
+        session.registry.queue.spend(len(command.keys))
+        return joined([session.backend.query(shard, part) for shard, part in parts.items()])
 
-    return read_shards(session, sorted(parts), steps)
+    return read_shards(session, sorted(parts), produce)
 
 
 def flush_all(session: Session, command: FlushAll) -> Reply:
@@ -210,14 +205,12 @@ def keys(session: Session, command: Keys) -> Reply:
     def steps() -> Steps:
         found: list[Reply] = []
         room = session.pipeline.room_bytes
-        for shard, machine in enumerate(machines_of(session.registry)):
-            some = yield from machine.query_in_steps(command, session.backend.time_ms(shard))
-            assert isinstance(some, list)
-            room -= sum(map(len, some)) + _KEY_BYTES * len(some)
+        for shard in _every_shard(session):
+            source = partial(keyspace_of, session.registry, shard)
+            some, room = yield from all_keys(source, command, read_time_ms(session.registry, shard), room)
             if room < 0:
                 return REPLY_TOO_LARGE
             found += some
-            yield machine.key_count
         return found
 
     return read_shards(session, _every_shard(session), steps)
@@ -239,7 +232,7 @@ def _sizes(session: Session, database: int) -> list[int]:
 def random_key(session: Session, command: RandomKey) -> Reply:
     """Each key is as likely as any other."""
 
-    def produce() -> Reply:
+    def produce() -> Steps:
         sizes = _sizes(session, command.database)
         total = sum(sizes)
         if not total:
@@ -247,8 +240,8 @@ def random_key(session: Session, command: RandomKey) -> Reply:
         number, choice = divmod(new_seed(session), total)
         for shard, size in enumerate(sizes):
             if choice < size:
-                chosen = command._replace(choice=number)
-                return session.backend.query(shard, chosen)
+                source, chosen = partial(keyspace_of, session.registry, shard), command._replace(choice=number)
+                return (yield from any_key(source, chosen, read_time_ms(session.registry, shard)))
             choice -= size
         return None
 
@@ -265,14 +258,13 @@ def scan(session: Session, command: Scan) -> Reply:
     first_inner, first = divmod(command.cursor, shards)
     limit = min(command.limit, SCAN_KEYS_MAX)
 
-    def page() -> list[Any]:
+    def page() -> Steps:
         found: list[Reply] = []
         inner, room = first_inner, limit
         for shard in range(first, shards):
             size = session.backend.query(shard, KeyCount(command.database))
-            reply = session.backend.query(shard, command._replace(cursor=inner, limit=room, pattern=None))
-            assert isinstance(reply, list)
-            next_inner, some = reply
+            source, part = partial(keyspace_of, session.registry, shard), command._replace(cursor=inner, limit=room)
+            next_inner, some = yield from some_keys(source, part, read_time_ms(session.registry, shard))
             found += some
             if next_inner:
                 return [b"%d" % (next_inner * shards + shard), found]
@@ -282,9 +274,4 @@ def scan(session: Session, command: Scan) -> Reply:
             inner = 0
         return [b"0", found]
 
-    def matching() -> Steps:
-        assert command.pattern is not None
-        cursor, names = page()
-        return [cursor, (yield from Glob(command.pattern).select(names))]
-
-    return read_shards(session, range(first, shards), page if command.pattern is None else matching)
+    return read_shards(session, range(first, shards), page)

@@ -62,9 +62,9 @@ class BlockingPop(BlockingWrite):
 
     # --- what the replicas have ---------------------------------------------------------------------------------------
 
-    def _summary(self, key: bytes) -> StoredKey | None:
+    def _summary(self, key: bytes, skips_disk: bool = True) -> StoredKey | None:
         backend = self._session.backend
-        return backend.query(backend.shard_of(key), KeySummary(key))
+        return backend.query(backend.shard_of(key), KeySummary(key, skips_disk))
 
     def supply(self, key: bytes, arrived: int = 0) -> int:
         if (summary := self._summary(key)) is None or summary.type != self.group:
@@ -78,12 +78,20 @@ class BlockingPop(BlockingWrite):
         self._session.backend.await_read_index(self._shards, self._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
+        if error is None:
+            self._session.registry.reads.call(self._key_of_wrong_type, self._on_looked_up, self._on_looked_up)
+        else:
+            self._on_looked_up(error)
+
+    def _on_looked_up(self, key: bytes | BusError | ErrorReply | None) -> None:
         self.is_asking = False
         if self._has_left:
             return
-        if error is not None:
-            self._on_refused(error)
-        elif (key := self._key_of_wrong_type()) is not None and self._last_reply in (None, NULL_ARRAY):
+        if isinstance(key, BusError):
+            self._on_refused(key)
+        elif isinstance(key, ErrorReply):
+            self._end(key)
+        elif key is not None and self._last_reply in (None, NULL_ARRAY):
             self._submit(key)  # the answer is WRONGTYPE, unless the key has expired
         else:
             self._go_on(may_try_last=True)
@@ -100,7 +108,7 @@ class BlockingPop(BlockingWrite):
 
     def _key_of_wrong_type(self) -> bytes | None:
         for key in self.channels:
-            if (summary := self._summary(key)) is not None:
+            if (summary := self._summary(key, skips_disk=False)) is not None:
                 return None if summary.type == self.group else key
         return None
 
@@ -129,7 +137,7 @@ class BlockingPop(BlockingWrite):
             if len(self._shards) > 1:
                 command = command._replace(keys=(key,))
         self.is_asking = True
-        summary = self._summary(key)
+        summary = self._summary(key, skips_disk=False)  # it was just looked up
         assert summary is not None
         done = partial(self._on_written, claim, summary.expire_ms)
         grace_s = 0.0 if command.timeout_ms is None else limits.POP_GRACE_S

@@ -7,6 +7,7 @@ asked for (core/delivery/census.py). PUBSUB NUMPAT is the number of distinct pat
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from riverbus.commands import (
@@ -25,6 +26,7 @@ from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
+from riverbus.core.handlers.reads import answer_after
 from riverbus.core.refusals import (
     ANSWER_TOO_LARGE,
     NO_HISTORY,
@@ -41,7 +43,7 @@ from riverbus.limits import (
     QUANTUM_US,
     SUBSCRIPTIONS_PER_SESSION_MAX,
 )
-from riverbus.messages import ErrorReply, Push, Reply, Several
+from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
@@ -169,7 +171,15 @@ def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
         return SUBSCRIPTIONS_FULL
     if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
         return NO_HISTORY if since is not None else _bus_subscribe_ephemeral(session, channel)
-    start = session.backend.history.end(channel) if since is None else since
+    begin = partial(_bus_subscribe_after, session, channel)
+    if since is not None:
+        return begin(since)
+    return answer_after(session, command, partial(session.backend.history.end, channel), begin)
+
+
+def _bus_subscribe_after(session: Session, channel: bytes, start: MessageId) -> Reply:
+    if not _is_ready(session):
+        return NOTHING
     session.subscribe("bus", channel)
     session.need_catch_up().restart(("bus", channel, None), start)
     session.want_turn()

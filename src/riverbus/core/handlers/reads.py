@@ -1,6 +1,7 @@
 """How a command that reads is answered: behind a read barrier, from the local replica, when there is room for it.
 
 A `produce` returns the reply. If that may be long (XRANGE, XPENDING, KEYS), it returns a task (core/steps.py).
+It must be safe to repeat, because it begins again when it has missed the cache (core/cold_reads.py).
 """
 
 from __future__ import annotations
@@ -8,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from riverbus._native import NotYet
 from riverbus.commands import Command, Order
+from riverbus.core.cold_reads import fetching, without_blocking
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.queries import KeyVersion
-from riverbus.core.steps import NOTHING, Steps
-from riverbus.messages import BusError, Reply, Status
+from riverbus.core.sessions.long_replies import lookups
+from riverbus.core.steps import NOTHING, Made, Steps, Task
+from riverbus.messages import BusError, Reply, Several, Status
 
 if TYPE_CHECKING:
     from riverbus.core.ports import Done
@@ -30,6 +34,31 @@ def answer_by_task(session: Session, make: Callable[[], Steps], *, is_alone: boo
     else:
         session.pipeline.expect(pending)
     session.pipeline.answer_with(pending, make)
+    return NOTHING
+
+
+def answer_after(session: Session, command: Command, read: Callable[[], Made], act: Callable[[Made], Reply]) -> Reply:
+    """Answers with `act(read())`, for a command that changes its session. Later commands wait for the disk with it."""
+    reads = session.registry.reads
+    try:
+        made = without_blocking(reads.volume, read)
+    except NotYet:
+        pending = PendingReply(session.pipeline.owner, Order.FREE)
+    else:
+        return act(made)
+
+    def task() -> Task[None]:
+        try:
+            made = yield from fetching(reads.volume, read, lookups(session.backend, command))
+            reply = None if session.is_closed else act(made)
+        except OSError as error:
+            reply = reads.report(error)
+        if not session.is_closed:
+            pending.is_muted &= type(reply) is not Several  # CLIENT REPLY OFF does not hold pushes back
+            pending.resolve(reply)
+
+    session.pipeline.expect_alone(pending)
+    session.registry.spawn(task())
     return NOTHING
 
 

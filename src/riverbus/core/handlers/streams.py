@@ -10,21 +10,22 @@ it doesn't wait. Trimmed history is skipped, as in Redis; a client that wants to
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from riverbus._native import Channel, Excerpt
+from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, XLen, XRange, XRead
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
 from riverbus.core.rules import APART
-from riverbus.core.sessions.long_replies import CHUNK_BYTES
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
 from riverbus.core.state.channels.history import View, visible_length
 from riverbus.core.state.replies import WRONG_TYPE
-from riverbus.core.steps import NOTHING, LazyArray, Steps, entries_per_quantum, streamed
+from riverbus.core.steps import NOTHING, LazyArray, Steps, Task, streamed
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
 from riverbus.messages import (
     ID_MAX,
@@ -45,22 +46,16 @@ if TYPE_CHECKING:
 
 
 _Tail = tuple[bytes, View, MessageId]  # a stream that has entries above this id
+_Starts = tuple[MessageId, ...]
 _SHARED_MAX = 16  # distinct replies that are kept while the readers of a key are woken
 _new = tuple.__new__  # makes a named tuple in half the time
 
 
-def _chunks(view: View, first: MessageId, last: MessageId, limit: int, reverse: bool) -> Iterator[list[Reply]]:
-    """The entries of a range, as they are when the first chunk is read."""
-    most, frozen = entries_per_quantum(view.body_bytes), None
-    while first <= last and (found := view.range(first, last, min(most, limit), reverse)):
-        limit, end = limit - len(found), found[-1].id
-        has_more = limit and len(found) == most and end != (first if reverse else last)
-        if has_more:
-            view = frozen = frozen or view.frozen()
-        yield [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in found]
-        if not has_more:
-            return
-        first, last = (first, end.previous()) if reverse else (end.next(), last)
+def _entries(session: Session, view: View, first: MessageId, last: MessageId, limit: int, reverse: bool) -> LazyArray:
+    return LazyArray(
+        page if isinstance(page, int) else [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in page]
+        for page in view.pages(session.registry.reads.volume, first, last, limit, reverse)
+    )
 
 
 def expects_one_log(session: Session, name: bytes) -> bool:
@@ -102,7 +97,7 @@ def channel_range(session: Session, command: ChannelRange) -> Reply:
     def produce() -> Reply:
         if limit == 0 or (view := _channel_history(session, name)) is None:
             return []
-        return streamed(LazyArray(_chunks(view, first, last, limit or SEQ_MAX, reverse)))
+        return streamed(_entries(session, view, first, last, limit or SEQ_MAX, reverse))
 
     return read_keys(session, (name,), produce)
 
@@ -127,7 +122,7 @@ def xrange(session: Session, command: XRange) -> Reply:
             return []
         if limit == 0:
             return query(session, name, command)
-        return streamed(LazyArray(_chunks(view, first, last, limit or SEQ_MAX, reverse)))
+        return streamed(_entries(session, view, first, last, limit or SEQ_MAX, reverse))
 
     return read_keys(session, (name,), produce)
 
@@ -143,14 +138,21 @@ def xlen(session: Session, command: XLen) -> Reply:
 
 def xread(session: Session, command: XRead) -> Reply:
     if command.block_ms is None or session.pipeline.execution is not None:
-        return read_keys(session, command.channels, lambda: _read(session, command, starts_of(session, command)))
+
+        def produce() -> Reply:
+            starts = starts_of(session, command)
+            return (
+                _read_cold(session, command, starts) if (reply := _read(session, command, starts)) is NOTHING else reply
+            )
+
+        return read_keys(session, command.channels, produce)
     session.backend.await_read_index(
         map(session.backend.shard_of, command.channels), TailReader(session, command).on_read_index
     )
     return NOTHING
 
 
-def starts_of(session: Session, command: XRead) -> tuple[MessageId, ...]:
+def starts_of(session: Session, command: XRead) -> _Starts:
     """After which id each channel is read; `$` is what it has now, `+` begins with its newest entry."""
     if None not in command.after and NEWEST not in command.after:
         return command.after  # type: ignore[return-value]
@@ -169,8 +171,44 @@ def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> M
     return newest[0].id.previous() if newest else machine.last_id(log)
 
 
-def _read(session: Session, command: XRead, starts: tuple[MessageId, ...], is_woken: bool = False) -> Reply:
-    """The entries above `starts`, or NULL_ARRAY."""
+def _read(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Reply:
+    """The entries above `starts`, or NULL_ARRAY. NOTHING: that takes `_read_cold`."""
+    volume = session.registry.reads.volume
+    before, volume.may_block = volume.may_block, False
+    try:
+        tails, error = _tails(session, command, starts, is_exact=True)
+        if not tails:
+            return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
+        limit = command.limit or SEQ_MAX
+        return error or _copied(session, tails, limit) or streamed(_lazy(session, _frozen(tails), limit))
+    except NotYet:
+        return NOTHING
+    finally:
+        volume.may_block = before
+
+
+def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Steps:
+    """Like `_read`, one stream at a time. NULL_ARRAY is still true in the last step, so the reader may block then."""
+    volume = session.registry.reads.volume
+    empty: list[tuple[bytes, MessageId, int]] = []  # candidates that turned out to have nothing
+    read = partial(_tails, session, command, starts, is_exact=False)
+    while True:
+        candidates, error = yield from fetching(volume, read, lookups(session.backend, command))
+        ends = [(name, view.channel.last_id, view.channel.added) for name, view, _ in candidates]
+        if ends == empty:
+            return NULL_ARRAY if is_woken else error or NULL_ARRAY
+        tails = []
+        for name, view, after in _frozen(candidates):
+            if (yield from fetching(volume, partial(Excerpt, view.channel, after, 1, 0))):
+                tails.append((name, view, after))
+            yield 5
+        if tails:
+            return error or _lazy(session, tails, command.limit or SEQ_MAX)
+        empty = ends
+
+
+def _tails(session: Session, command: XRead, starts: _Starts, is_exact: bool) -> tuple[list[_Tail], ErrorReply | None]:
+    """Unless `is_exact`, it reads no message, and includes streams whose newer entries were all deleted."""
     tails: list[_Tail] = []
     error = None
     for at, name in enumerate(command.channels):
@@ -180,13 +218,10 @@ def _read(session: Session, command: XRead, starts: tuple[MessageId, ...], is_wo
             continue
         after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
         channel = view.channel
-        is_behind = after < (channel.last_ms, channel.last_seq) and Excerpt(channel, after, 1, 0)
+        is_behind = after < (channel.last_ms, channel.last_seq) and (not is_exact or Excerpt(channel, after, 1, 0))
         if is_behind and not _has_expired(session, channel):
             tails.append((name, view, after))
-    if not tails:
-        return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
-    limit = command.limit or SEQ_MAX
-    return error or _copied(session, tails, limit) or _lazy(tails, limit)
+    return tails, error
 
 
 def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
@@ -204,11 +239,14 @@ def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
     return _new(Pairs, (tuple(items),))
 
 
-def _lazy(tails: list[_Tail], limit: int) -> Steps:
+def _frozen(tails: list[_Tail]) -> list[_Tail]:
     views = {name: view for name, view, _ in tails}  # a stream may be named many times
     frozen = {name: view.frozen() for name, view in views.items()}
-    items = [(name, LazyArray(_chunks(frozen[name], after.next(), ID_MAX, limit, False))) for name, _, after in tails]
-    return streamed(Pairs(tuple(items)))
+    return [(name, frozen[name], after) for name, _, after in tails]
+
+
+def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
+    return Pairs(tuple((name, _entries(session, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen))
 
 
 class TailReader(BlockingCommand):
@@ -219,17 +257,49 @@ class TailReader(BlockingCommand):
     def __init__(self, session: Session, command: XRead) -> None:
         BlockingCommand.__init__(self, session, command.channels, Order.READ, command.block_ms)
         self._command = command
+        self._starts: _Starts = ()
 
     def on_read_index(self, error: BusError | None) -> None:
         session = self._session
         if session.is_closed:
             return
-        self._starts = starts_of(session, self._command)
-        reply = _read(session, self._command, self._starts) if error is None else error_reply(error)
+        if error is not None:
+            self.unblock(error_reply(error))
+            return
+        volume = session.registry.reads.volume
+        volume.may_block = False
+        try:
+            self._starts = starts_of(session, self._command)
+            reply = _read(session, self._command, self._starts)
+        except NotYet:
+            reply = NOTHING
+        finally:
+            volume.may_block = True
         if reply is NULL_ARRAY:
             self.block()
+        elif reply is NOTHING:
+            session.registry.spawn(self._fetch(is_woken=False))
         else:
             self.unblock(reply)
+
+    def _fetch(self, is_woken: bool) -> Task[None]:
+        """It is not blocked meanwhile, so a timeout can't hide entries that are there."""
+        session, command, reads = self._session, self._command, self._session.registry.reads
+        try:
+            if not self._starts:
+                parts = (
+                    partial(_start_of, session, *each) for each in zip(command.channels, command.after, strict=True)
+                )
+                self._starts = yield from fetching(reads.volume, partial(starts_of, session, command), parts)
+            reply = yield from _read_cold(session, command, self._starts, is_woken)
+        except OSError as error:
+            reply = reads.report(error)
+        if session.is_closed:
+            return
+        self.block()
+        session.pipeline.judge_blocked()
+        if session.blocked_read is self and (reply is not NULL_ARRAY or session.is_closing):
+            self.unblock(streamed(reply))
 
     def wake(self, shared: dict[Hashable, Reply]) -> None:
         encoder = self._session.outbox.encoder
@@ -240,5 +310,8 @@ class TailReader(BlockingCommand):
                 reply = _new(Encoded, (encoder.encode(reply),))
                 if len(shared) < _SHARED_MAX:
                     shared[request] = reply
-        if reply is not NULL_ARRAY:
+        if reply is NOTHING:
+            self.give_up()
+            self._session.registry.spawn(self._fetch(is_woken=True))
+        elif reply is not NULL_ARRAY:
             self.unblock(reply)

@@ -8,13 +8,15 @@ client knows it. A client of Redis Sentinel uses the node that has been up for l
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Keys, Role, Sentinel
+from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Role, Sentinel
 from riverbus.core.handlers.reads import read_shards
-from riverbus.core.local.state import machines_of
+from riverbus.core.local.state import keyspace_of, read_time_ms
 from riverbus.core.ports import NodeAddress, Topology
 from riverbus.core.slots import slot_of, slots_of
+from riverbus.core.state.scanning import Page, Scanner, key_names
 from riverbus.core.steps import Steps
 from riverbus.limits import SLOTS
 from riverbus.messages import ErrorReply, Reply, Status, Verbatim
@@ -151,11 +153,16 @@ def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
     shard = command.slot * len(session.backend.view.shards) // SLOTS
 
     def steps() -> Steps:
-        machine = machines_of(session.registry)[shard]
-        names = yield from machine.query_in_steps(Keys(b"*"), session.backend.time_ms(shard))
-        assert isinstance(names, list)
-        found: list[Reply] = [name for name in names if isinstance(name, bytes) and slot_of(name) == command.slot]
-        return len(found) if command.limit is None else found[: command.limit]
+        scanner = Scanner(partial(keyspace_of, session.registry, shard), Page.keys)
+        found: list[bytes] = []
+        count = 0
+        while scanner.has_more and len(found) != command.limit:
+            names = key_names((yield from scanner.next_page()), 0, read_time_ms(session.registry, shard))
+            some = [name for name in names if slot_of(name) == command.slot]
+            count += len(some)
+            found += some[: (command.limit or 0) - len(found)]
+            yield len(names)
+        return count if command.limit is None else found
 
     return read_shards(session, (shard,), steps)
 

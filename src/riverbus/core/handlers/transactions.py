@@ -27,7 +27,7 @@ from riverbus.core.handlers.admission import first_refusal, long_name_refusal
 from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import put_together
-from riverbus.core.handlers.reads import version_of
+from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
 from riverbus.core.refusals import (
     DISCARD_WITHOUT_MULTI,
@@ -84,11 +84,16 @@ def watch(session: Session, command: Watch) -> Reply:
         session.watched_bytes = 0
     if session.watched_bytes + sum(map(len, command.keys)) > limits.WATCHED_BYTES_MAX:
         return TOO_MANY_WATCHED
-    for key in command.keys:
-        if key not in watched:
-            watched[key] = version_of(session, key)
-            session.watched_bytes += len(key) + 128
-    return OK
+
+    def read() -> dict[bytes, int]:
+        return {key: version_of(session, key) for key in command.keys if key not in watched}
+
+    def note(versions: dict[bytes, int]) -> Reply:
+        watched.update(versions)
+        session.watched_bytes += sum(map(len, versions)) + 128 * len(versions)
+        return OK
+
+    return answer_after(session, command, read, note)
 
 
 def unwatch(session: Session, _: Unwatch) -> Reply:

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import GeneratorType
 from typing import Any
+from zlib import crc32
 
 from riverbus._native import node_entries
 from riverbus.commands import OTHERS
 from riverbus.core import queries
+from riverbus.core.glob import Glob
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.history import dropped_until, pieces_from
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.scanning import Page
+
+_PARTITION_COST = 4  # an empty one costs as much as a look at so many channels
 
 
 def _subscriber_lag(
@@ -38,14 +45,33 @@ def _subscriber_lag(
 
 
 def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: int) -> queries.Changes:
-    channels = machine.partition(query.partition)
+    page = Page(machine.keyspace, query.start, query.count)
+    channels = page.channels(Glob(query.pattern).matches)
     last_ids = [(channel.name, channel.last_id) for channel in channels if channel.last_ms > query.after.ms]
-    last_ids += machine.forgotten_after(query.after, query.partition)
+    for number in page.partitions:
+        forgotten = machine.forgotten_after(query.after, number)
+        last_ids += [each for each in forgotten if page.start <= (number, each[0]) < page.end]
     last_ids = [each for each in last_ids if not each[0].startswith(OTHERS)]  # the logs of streams are no channels
-    return queries.Changes(last_ids, len(channels), machine.forgotten_until)
+    scanned = len(channels) + 4 * page.cost_us + _PARTITION_COST * len(page.partitions)
+    return queries.Changes(last_ids, scanned, page.end, machine.forgotten_until)
+
+
+def _look_up(machine: StateMachine, query: queries.LookUp, _: int) -> None:
+    machine.channel(query.key)
+    machine.stream_view(query.key)
+
+
+def _long_read(machine: StateMachine, query: queries.LongRead, now_ms: int) -> object:
+    command: Any = query.command
+    reply = machine.query_in_steps(command, now_ms)
+    if type(reply) is GeneratorType and machine.keyspace.store.absent:
+        machine.keyspace.find(command.key)  # here a miss can be retried, which it can't in the task's first step
+    return reply
 
 
 def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.StoredKey | None:
+    if query.skips_disk and query.key not in machine.keyspace.partitions[crc32(query.key) % PARTITIONS]:
+        return None
     if (key := machine.keyspace.see(query.key, machine.time_ms)) is None:
         return None
     length = len(key.items) if isinstance(key, CollectionKey) else 0
@@ -55,7 +81,8 @@ def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> qu
 ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.AppliedIndex: lambda machine, *_: machine.applied_index,
     queries.AppliedTime: lambda machine, *_: machine.time_ms,
-    queries.LongRead: lambda machine, query, now_ms: machine.query_in_steps(query.command, now_ms),
+    queries.LongRead: _long_read,
+    queries.LookUp: _look_up,
     queries.KeyVersion: lambda machine, query, now_ms: machine.version(query.key, now_ms),
     queries.KeySummary: _key_summary,
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),

@@ -1,18 +1,19 @@
 """Reports on consumer groups: how many entries wait for them, and for how long.
 
 Only the leader of a stream's shard reports on it, so each group is reported once. To find the streams that have groups,
-all keys are looked at, but no more than LOOKED_AT_PER_S of them a second, however often somebody asks.
+all keys in memory are looked at, but no more than LOOKED_AT_PER_S a second, however often somebody asks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import partial
 from heapq import nlargest
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from riverbus.commands import XInfoGroups, split_name
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, limit_of, text_of
 from riverbus.core.local.state import LocalState
 from riverbus.core.slots import PARTITIONS
@@ -58,53 +59,54 @@ class Groups:
         if self._backend.time() >= self._look_at:
             yield from self._look()
         found: list[GroupTold] = []
+        volume = self._local.machines[0].catalog.archive.volume
         for shard, name in self._streams:
             if self._backend.leads(shard):
-                for group in self._groups_of(shard, name):
-                    found.append(group)
+                for head in (yield from fetching(volume, partial(self._heads, shard, name))):
+                    if group := (yield from fetching(volume, partial(self._group, shard, name, head))):
+                        found.append(group)
                     yield 80
         return nlargest(limit, found, key=lambda group: group.weight)
 
     def _look(self) -> Task[None]:
         streams: list[tuple[int, bytes]] = []
         looked_at = 0
-        for shard, machine in enumerate(self._local.machines):
+        for shard in self._local.view.shards:
             for number in range(PARTITIONS):
-                keys = machine.keyspace.partitions[number].values()
+                keys = self._local.machines[shard].keyspace.partitions[number].values()
                 streams += [(shard, key.name) for key in keys if isinstance(key, StreamKey) and key.groups]
                 looked_at += len(keys)
                 yield 1 + len(keys)
         self._streams = streams
         self._look_at = self._backend.time() + looked_at / LOOKED_AT_PER_S
 
-    def _groups_of(self, shard: int, name: bytes) -> Iterator[GroupTold]:
-        machine, now_ms = self._local.machines[shard], self._backend.time_ms(shard)
-        heads = machine.query(XInfoGroups(name), now_ms)
-        channel = machine.keyspace.store.log_of(name)
-        if not isinstance(heads, list) or channel is None or not isinstance(stream := channel.stream, StreamKey):
-            return  # it was deleted since
+    def _heads(self, shard: int, name: bytes) -> list[dict[bytes, Any]]:
+        heads = self._local.query(shard, XInfoGroups(name))
+        return heads if isinstance(heads, list) else []
+
+    def _group(self, shard: int, name: bytes, head: dict[bytes, Any]) -> GroupTold | None:
+        channel, now_ms = self._local.machines[shard].keyspace.store.log_of(name), self._backend.time_ms(shard)
+        if channel is None or (stream := channel.stream) is None or head[b"name"] not in stream.groups:
+            return None  # removed between two steps
         database, shown = split_name(name)
-        for head in cast(list[dict[bytes, Any]], heads):
-            if channel.stream is not stream or head[b"name"] not in stream.groups:
-                continue  # removed between two steps
-            group = stream.groups[head[b"name"]]
-            waiting = None
-            if head[b"lag"] != 0 and group.last_id < channel.last_id:
-                waiting = next(pieces_from(channel, *group.last_id.next()), None)
-            seen_ms = max((consumer.seen_ms for consumer in group.consumers.values()), default=None)
-            oldest = group.pending.longest_held()
-            yield GroupTold(
-                stream=text_of(shown),
-                group=text_of(group.name),
-                consumers=head[b"consumers"],
-                pending=head[b"pending"],
-                lag=head[b"lag"],
-                waits_s=None if waiting is None else _seconds(now_ms - waiting.ms),
-                silent_s=None if seen_ms is None else _seconds(now_ms - seen_ms),
-                oldest_s=None if oldest is None else _seconds(now_ms - oldest[0]),
-                oldest_consumer="" if oldest is None else text_of(group.numbers[oldest[1]].name),
-                database=database,
-            )
+        group = stream.groups[head[b"name"]]
+        waiting = None
+        if head[b"lag"] != 0 and group.last_id < channel.last_id:
+            waiting = next(pieces_from(channel, *group.last_id.next()), None)
+        seen_ms = max((consumer.seen_ms for consumer in group.consumers.values()), default=None)
+        oldest = group.pending.longest_held()
+        return GroupTold(
+            stream=text_of(shown),
+            group=text_of(group.name),
+            consumers=head[b"consumers"],
+            pending=head[b"pending"],
+            lag=head[b"lag"],
+            waits_s=None if waiting is None else _seconds(now_ms - waiting.ms),
+            silent_s=None if seen_ms is None else _seconds(now_ms - seen_ms),
+            oldest_s=None if oldest is None else _seconds(now_ms - oldest[0]),
+            oldest_consumer="" if oldest is None else text_of(group.numbers[oldest[1]].name),
+            database=database,
+        )
 
 
 def _seconds(ms: int) -> float:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import chain
 from typing import Any
 
 from riverbus.commands import OTHERS
@@ -10,13 +12,17 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.history import ReadResult
 from riverbus.core.local.answers import ANSWERS
 from riverbus.core.sessions.registry import Registry
+from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.scanning import Page
 from riverbus.core.view import ClusterView
+from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 
 
 class LocalState:
-    """Implements `History`. All messages are in memory, so no read has to wait."""
+    """Implements `History`."""
 
     def __init__(self, shards: int, shard_of: Callable[[bytes], int], time_ms: Callable[[int], int]) -> None:
         self.machines: list[StateMachine] = []
@@ -81,13 +87,58 @@ def machines_of(registry: Registry) -> list[StateMachine]:
     return registry.replicas.machines
 
 
+def keyspace_of(registry: Registry, shard: int) -> Keyspace:
+    return machines_of(registry)[shard].keyspace
+
+
+def read_time_ms(registry: Registry, shard: int) -> int:
+    """The time that decides which keys have expired for a read."""
+    return max(registry.backend.time_ms(shard), machines_of(registry)[shard].time_ms)
+
+
 def report_replacement(registry: Registry, shard: int, old: StateMachine, new: StateMachine) -> None:
-    """Tells the sessions which messages a snapshot has brought."""
+    """Tells the sessions which messages a snapshot has brought. It blocks: no later entry may be delivered first."""
     known = max(ID_MIN, MessageId(old.time_ms, 0).previous())  # every message published since then has a higher id
     # If a channel's messages came and grew too old meanwhile, only its last id is left: that is a gap.
-    names = [*new.names(), *(name for name, _ in new.forgotten_after(known))]
+    names = [name for name, _ in new.forgotten_after(known)]
     if new.forgotten_until > known:
         names += registry.on_channels_forgotten(shard, known, new.forgotten_until)
-    names = [name for name in names if not name.startswith(OTHERS)]  # the logs of streams are no channels
-    missed = {name: after for name in names if new.last_id(name) > (after := old.last_id(name))}
+    missed: dict[bytes, MessageId] = {}
+    try:
+        forgotten = [(name, new.last_id(name)) for name in names if _is_received(registry, name)]
+        for name, last_id in chain(_subscribed(registry, shard, old, new), forgotten):
+            if last_id > (after := old.last_id(name)):
+                missed[name] = after
+    except OSError as error:
+        for session in [*registry.by_id.values(), *registry.pages.values()]:
+            if session.is_subscriber:
+                session.on_unreadable(registry.reads.report(error))
     registry.on_state_replaced(shard, missed)
+
+
+def _is_received(registry: Registry, name: bytes) -> bool:
+    return not name.startswith(OTHERS) and any(registry.fanout.receiving((name,)))  # logs of streams are no channels
+
+
+def _subscribed(
+    registry: Registry, shard: int, old: StateMachine, new: StateMachine
+) -> Iterator[tuple[bytes, MessageId]]:
+    """The channels that have state and a subscriber, with their last ids. Only patterns need a scan."""
+    fanout, is_received = registry.fanout, partial(_is_received, registry)
+    if not fanout.patterns():
+        for name in filter(is_received, [*fanout.names(shard=False), *fanout.names(shard=True)]):
+            if registry.backend.shard_of(name) == shard and new.channel(name) is not None:
+                yield name, new.last_id(name)
+        return
+    store, position = new.keyspace.store, (0, b"")
+    if new.applied_index < old.applied_index:  # a rewind: the old state had seen all that the new one has on disk
+        names = [name for table in (*store.partitions, *(store.resident or ())) for name in table if table[name]]
+        yield from ((name, new.last_id(name)) for name in filter(is_received, names))
+        return
+    while position[0] < PARTITIONS:
+        page = Page(new.keyspace, position, SCAN_NAMES_PER_STEP)
+        for channel in page.channels(is_received):
+            if is_received(name := channel.name):
+                yield name, new.last_id(name) if store.is_hidden(channel) else channel.last_id
+        old.catalog.evict(0, SCAN_NAMES_PER_STEP)  # what the comparison has loaded
+        position = page.end

@@ -7,12 +7,14 @@ second or more. So you have to ask twice to get rates: in the first answer they 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from heapq import nlargest
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, limit_of, name_of_text, shown, text_of
 from riverbus.core.queries import SubscriberLag
 from riverbus.core.steps import Task
@@ -193,12 +195,14 @@ class Clients:
     def _shown(self, rated: list[_Rated]) -> Task[list[ClientTold]]:
         found = []
         for each in rated:
-            if not each.client.is_closed:
-                found.append(self._row(each))
+            if row := (yield from fetching(self._node.reads.volume, partial(self._row, each))):
+                found.append(row)
             yield 40
         return found
 
-    def _row(self, rated: _Rated) -> ClientTold:
+    def _row(self, rated: _Rated) -> ClientTold | None:
+        if rated.client.is_closed:
+            return None
         client, party = rated.client, rated.client.party
         library, idle_s = client.manner
         names = [name for held in client.subscribed.values() for name in islice(held, _CHANNELS_SHOWN)]

@@ -5,11 +5,14 @@ Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES,
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain
 from typing import Any, Protocol
 
-from riverbus.commands import Pairs
+from riverbus.commands import Command, Pairs, touched_by
+from riverbus.core.ports import Backend
+from riverbus.core.queries import LookUp
 from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.steps import LazyArray, Steps, Wrap, slices
 from riverbus.limits import BYTES_PER_US, QUANTUM_US
@@ -39,6 +42,12 @@ class BoundedEncoder(Protocol):
     def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
         """None if the reply takes more bytes."""
         ...
+
+
+def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:
+    """The parts of a read (cold_reads.py): each looks one of its keys up."""
+    for key in () if command is None else touched_by(command):
+        yield partial(backend.query, backend.shard_of(key), LookUp(key))
 
 
 class _ReplyTooLarge(Exception):
@@ -89,12 +98,15 @@ class StreamingEncoder:
             return (yield from self._array(slices(entries)))
         return (yield from self._array([reply])) if type(reply) is list else reply
 
-    def _array(self, chunks: Iterable[list[Any]], wrap: Wrap = None, *, is_limited: bool = False) -> Steps:
-        if wrap is Couples and self._encoder.key == "resp2":
-            chunks = (list(chain.from_iterable(couples)) for couples in chunks)
+    def _array(self, chunks: Iterable[list[Any] | int], wrap: Wrap = None, *, is_limited: bool = False) -> Steps:
         parts: list[bytes] = []
         length, count = 0, QUANTUM_US
-        for items in chunks:
+        is_flat = wrap is Couples and self._encoder.key == "resp2"
+        for chunk in chunks:
+            if isinstance(chunk, int):
+                yield chunk
+                continue
+            items = list(chain.from_iterable(chunk)) if is_flat else chunk
             at = 0
             while some := items[at : at + count]:
                 size, data = self._size, self._encoder.encode_within(Several(tuple(some)), CHUNK_BYTES)

@@ -14,10 +14,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from inspect import GEN_SUSPENDED, getgeneratorstate
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from riverbus import limits
+from riverbus._native import NotYet
 from riverbus.commands import (
     FACTS,
     Answered,
@@ -29,15 +31,17 @@ from riverbus.commands import (
     Pairs,
     Publish,
     Reset,
+    XRead,
     in_database,
     name_of,
     touched_by,
 )
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
-from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder, lookups
 from riverbus.core.sessions.transaction import Execution, exec_refused, may_write, names_of_exec
 from riverbus.core.sessions.writing import start_batch
 from riverbus.core.steps import NOTHING, Task
@@ -45,6 +49,7 @@ from riverbus.messages import ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
+    from riverbus.core.ports import Cancellable
     from riverbus.core.sessions.session import Session
 
 
@@ -69,14 +74,17 @@ class Pipeline:
         "_exclusive",
         "_handlers",
         "_is_muted",
+        "_is_parked",
         "_is_plain",
         "_long_bytes",
         "_long_replies",
         "_name",
         "_outbox",
+        "_overdue",
         "_queue",
         "_rights",
         "_session",
+        "_timer",
         "_waiting",
         "_warming",
         "execution",
@@ -101,6 +109,9 @@ class Pipeline:
         self._queue = session.registry.queue
         self._long_replies: list[Task[None]] = []  # made one at a time: that keeps reads in order, and bounds memory
         self._long_bytes = 0  # of the first of them, so far
+        self._is_parked = False  # the first of them waits for the disk
+        self._overdue = 0  # so many of them are made even if the connection is congested
+        self._timer: Cancellable | None = None  # it sets `_overdue`
         self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
         self._waiting: Command | None = None  # the command of `_exclusive`
         self._is_plain = False
@@ -329,11 +340,14 @@ class Pipeline:
     def resume(self) -> None:
         """A quantum of the connection's task: whatever can go on now, goes on."""
         replies, backlog = self._long_replies, self._backlog
-        while replies and self._queue.left > 0 and not self.is_congested:
+        while replies and self._queue.left > 0 and self._may_make_reply():
             if self._queue.advance(replies[0]):
                 del replies[:1]  # it is empty if the connection was closed meanwhile
+                self._overdue = max(0, self._overdue - 1)
+            else:
+                self._is_parked = self._queue.park(self._on_fetched)
         self._session.wants_room = bool(replies)
-        if replies and not self.is_congested:
+        if replies and self._may_make_reply():
             self._session.want_resume()
         self._admission.let_in(self._session)
         if self.execution is not None:
@@ -353,8 +367,7 @@ class Pipeline:
 
     def on_taken(self) -> None:
         """The outbox was written out. What waited for that goes on, unless too much is held behind some reply."""
-        is_full = self.is_congested if self._long_replies else self._outbox.reply_bytes > limits.OUTBOX_HIGH_BYTES
-        if not is_full:
+        if self._may_make_reply() if self._long_replies else self._outbox.reply_bytes <= limits.OUTBOX_HIGH_BYTES:
             self._session.wants_room = False
             self._session.want_turn()
 
@@ -370,25 +383,63 @@ class Pipeline:
         return limits.OUTBOX_REPLIES_BYTES_MAX if self.execution is None else self.execution.room_bytes
 
     def answer_with(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
-        """Calls `produce` once there is time and room. It returns the reply, or a task that returns the reply."""
+        """Calls `produce` once there is time and room. It returns the reply, or a task that returns the reply.
+
+        `produce` is a read (cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
+        """
         if self._long_replies or self._queue.left <= 0 or self.is_congested:
             self._enqueue(self._long_reply(pending, produce))
-        elif type(reply := produce()) is not GeneratorType:
+            return
+        volume = self._queue.reads.volume
+        volume.may_block = False  # `without_blocking`, inlined to save every read a call
+        try:
+            reply = produce()
+        except NotYet:
+            reply = NOTHING
+        finally:
+            volume.may_block = True
+        if reply is not NOTHING and type(reply) is not GeneratorType:
             pending.resolve(reply)
-        elif not self._queue.advance(task := self._long_reply(pending, lambda: reply)):
+        elif not self._queue.advance(task := self._long_reply(pending, produce if reply is NOTHING else lambda: reply)):
+            self._is_parked = self._queue.park(self._on_fetched)
             self._enqueue(task)
 
     def _enqueue(self, task: Task[None]) -> None:
         self._long_replies.append(task)
         self._session.wants_room = True
         self._session.mark_dirty()
+        if self._timer is None:
+            self._set_timer()
+
+    def _may_make_reply(self) -> bool:
+        return not self._is_parked and (self._overdue > 0 or not self.is_congested)
+
+    def _on_fetched(self) -> None:
+        self._is_parked = False
+        self._session.want_turn()
+
+    def _set_timer(self) -> None:
+        self._timer = self._backend.schedule(self._backend.time() + limits.LONG_REPLY_PAUSE_S, self._on_overdue)
+
+    def _on_overdue(self) -> None:
+        """Finishes the replies that may hold frozen channels: one that has begun, and that of a blocking command."""
+        self._timer = None
+        if replies := self._long_replies:
+            is_blocking = type(self._waiting) is XRead and self._exclusive is not None
+            self._overdue = len(replies) if is_blocking else int(getgeneratorstate(replies[0]) == GEN_SUSPENDED)
+            self._session.want_turn()
+            self._set_timer()
 
     def _long_reply(self, pending: PendingReply, produce: Callable[[], Reply]) -> Task[None]:
-        reply = produce()
-        if type(reply) is GeneratorType:
-            reply = yield from reply
-        encoder: BoundedEncoder = self._outbox.encoder  # type: ignore[assignment]
-        reply = yield from StreamingEncoder(encoder, self.room_bytes, self._on_long_bytes).encode(reply)
+        reads = self._queue.reads
+        try:
+            reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
+            if type(reply) is GeneratorType:
+                reply = yield from reply
+            encoder: BoundedEncoder = self._outbox.encoder  # type: ignore[assignment]
+            reply = yield from StreamingEncoder(encoder, self.room_bytes, self._on_long_bytes).encode(reply)
+        except OSError as error:
+            reply = reads.report(error)
         self._long_bytes = 0
         pending.resolve(reply)
 
@@ -409,6 +460,8 @@ class Pipeline:
         self.is_closed = True
         self.close()
         self._long_replies.clear()
+        if self._timer is not None:
+            self._timer.cancel()
         execution, self.execution = self.execution, None
         if execution is not None:
             execution.on_closed()

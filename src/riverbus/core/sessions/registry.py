@@ -113,6 +113,7 @@ class Registry(Delivery):
 
     def look(self) -> None:
         """Call it at each tick."""
+        self.reads.on_tick()
         topology = self.backend.topology()
         self.masters.look(topology.nodes[0])
         if not topology.is_led:  # this node may not hear of changes

@@ -67,6 +67,8 @@ def _read_at_once(array: LazyArray) -> Reply:
     items: list[Reply] = []
     room = limits.OUTBOX_REPLIES_BYTES_MAX
     for chunk in array.chunks:
+        if isinstance(chunk, int):
+            continue
         if (room := room - size_of((chunk,), _ITEM_BYTES)) < 0:
             return REPLY_TOO_LARGE
         items += chunk

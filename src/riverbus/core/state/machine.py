@@ -10,7 +10,7 @@ stops.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Any
 
@@ -233,10 +233,6 @@ class StateMachine:
         """All channels that have state, in no meaningful order."""
         return (channel.name for channel in self._store)
 
-    def partition(self, number: int) -> Collection[Channel]:
-        """The channels whose `crc32(name) % PARTITIONS` is this number."""
-        return [*self._store.partitions[number].values(), *self.catalog.scan(number, number + 1)]
-
     @property
     def forgotten_until(self) -> MessageId:
         """A channel with neither state nor a tombstone never had an id above this."""
@@ -306,7 +302,9 @@ class StateMachine:
         count = history.visible_length(channel, cut_ms)
         if not count:
             return 0, 0, 0.0
-        first_ms = next(history.pieces_from(channel, cut_ms + 1, 0)).ms
+        first_ms = (
+            channel.first_id if count == channel.length else next(history.pieces_from(channel, cut_ms + 1, 0))
+        ).ms
         return count, channel.retained_bytes * count // channel.length, count * 1000 / max(1000, now_ms - first_ms)
 
     def last_id(self, name: bytes) -> MessageId:

@@ -7,8 +7,9 @@ that they hold up nobody.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 import msgspec
@@ -22,7 +23,7 @@ from riverbus.core.glob import literal
 from riverbus.core.roster import name_of
 from riverbus.core.steps import Task, slices
 from riverbus.edge_messages import CHANNEL_NAME, App
-from riverbus.messages import ID_MAX, ID_MIN, Kind
+from riverbus.messages import ID_MAX, ID_MIN, Kind, Unavailable
 from riverbus.runtime.turn import Turn
 from riverbus.wire.pusher.encoder import read_event, text_of
 
@@ -81,8 +82,12 @@ class ChannelInfo:
             if "user_count" in attributes and name.startswith(PRESENCE):
                 found[name]["user_count"] = len(members_of(engine, channel))
             if "cache" in attributes:
-                found[name]["cache"] = self._newest(channel)
+                found[name]["cache"] = await self._turn.told(self._read_newest, channel)
         return found
+
+    def _read_newest(self, channel: bytes, tell: Callable[[object], None]) -> None:
+        read = partial(self._newest, channel)
+        self._engine.registry.reads.call(read, tell, lambda error: tell(Unavailable(error.text.removeprefix("ERR "))))
 
     async def users(self, app: App, name: str) -> list[str]:
         channel = app.prefix + name.encode()

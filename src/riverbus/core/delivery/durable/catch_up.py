@@ -8,16 +8,19 @@ finds them in the windows: so nothing is missed or doubled between the two.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
 
 from riverbus.commands import DurablePlace
+from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.glob import Glob
 from riverbus.core.history import ReadResult
 from riverbus.core.journal.notes import Key
-from riverbus.core.queries import ChangedChannels
+from riverbus.core.queries import ChangedChannels, Changes
 from riverbus.core.slots import PARTITIONS
+from riverbus.core.steps import Task
 from riverbus.limits import DURABLE_SCAN_CHANNELS, DURABLE_SCAN_CURSORS
 from riverbus.messages import MessageId
 
@@ -25,13 +28,13 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
     from riverbus.core.delivery.subscriber import Subscriber
 
-_STEP_COST = 16  # an empty part of the registry costs as much as a look at so many channels
+_PAGES_PER_ROUND = 16
 
 
 class PatternScan:
-    """The scan of one shard for one pattern. The parts below `partition` are done."""
+    """The scan of one shard for one pattern. The channels before `position` are done."""
 
-    __slots__ = ("exact", "glob", "partition", "pattern", "shard", "whole")
+    __slots__ = ("exact", "glob", "pattern", "position", "shard", "whole")
 
     def __init__(self, pattern: bytes, shard: int, place: DurablePlace) -> None:
         self.pattern = pattern
@@ -39,11 +42,11 @@ class PatternScan:
         self.glob = Glob(pattern)
         self.whole = place.id
         self.exact = dict(place.exact)
-        self.partition = 0
+        self.position = 0, b""
 
     def is_before(self, channel: bytes) -> bool:
-        """Does the scan still have to reach the channel's part?"""
-        return crc32(channel) % PARTITIONS >= self.partition
+        """Does the scan still have to reach the channel?"""
+        return (crc32(channel) % PARTITIONS, channel) >= self.position
 
     def after(self, channel: bytes) -> MessageId:
         return max(self.exact.get(channel, self.whole), self.whole)
@@ -96,11 +99,18 @@ class DurableCatchUp(CatchUp):
         super().clear()
         self._scans.clear()
 
-    def serve(self) -> None:
-        budget = DURABLE_SCAN_CHANNELS
+    def _round(self) -> Task[None]:
+        budget, backend = DURABLE_SCAN_CHANNELS, self._session.backend
         while self._scans and budget > 0 and len(self._cursors) < DURABLE_SCAN_CURSORS:
-            budget -= self._step(next(iter(self._scans.values())))
-        super().serve()
+            scan = next(iter(self._scans.values()))
+            query = ChangedChannels(scan.position, scan.whole, scan.pattern, DURABLE_SCAN_CHANNELS // _PAGES_PER_ROUND)
+            changes = yield from fetching(
+                self._session.registry.reads.volume, partial(backend.query, scan.shard, query)
+            )
+            if self._scans.get((scan.pattern, scan.shard)) is scan:
+                self._step(scan, changes)
+            budget -= changes.scanned
+        yield from super()._round()
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
         if result.runs or result.gap_until is not None:
@@ -136,20 +146,18 @@ class DurableCatchUp(CatchUp):
         scan = self._scans.get((pattern, self._session.backend.shard_of(channel)))
         return scan is not None and scan.is_before(channel)
 
-    def _step(self, scan: PatternScan) -> int:
+    def _step(self, scan: PatternScan, changes: Changes) -> None:
         """Scans one part of the registry, and meets each of its channels once: as a channel or as a tombstone.
 
-        From here on the part's live messages are not left to the scan. Returns about how many channels it looked at.
+        From here on the part's live messages are not left to the scan.
         """
-        changes = self._session.backend.query(scan.shard, ChangedChannels(scan.partition, scan.whole))
-        scan.partition += 1
+        scan.position = changes.end
         for name, last_id in changes.last_ids:
             after = scan.after(name)
             if last_id > after and scan.glob.matches(name):
                 self.fall_behind(("pattern", name, scan.pattern), after)
-        if scan.partition == PARTITIONS:
+        if scan.position[0] == PARTITIONS:
             self._end_scan(scan, changes.forgotten_until)
-        return _STEP_COST + changes.scanned
 
     def _end_scan(self, scan: PatternScan, forgotten_until: MessageId) -> None:
         del self._scans[scan.pattern, scan.shard]

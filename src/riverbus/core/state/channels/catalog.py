@@ -155,10 +155,13 @@ class Catalog:
         """The channels of some partitions. Those that are not resident are copies, which must not be changed."""
         store = self._store
         records = self.archive.records(start, stop) if store.absent else []
-        records = [record for record in records if record[0] not in self._table(record[0])]
+        copies = self.copies(records)
         yield from [each for table in (store.resident or [])[start:stop] for each in table.values() if each is not None]
-        for name, record in records:
-            yield self._decode(name, record)
+        yield from copies
+
+    def copies(self, records: list[tuple[bytes, bytes]]) -> list[Channel]:
+        """The channels of those records whose names are not resident. They must not be changed."""
+        return [self._decode(name, record) for name, record in records if name not in self._table(name)]
 
     def evict(self, bytes_max: int, steps: int) -> None:
         """Frees what the archive has, while more than `bytes_max` is resident. Never call it within an entry."""

@@ -7,19 +7,23 @@ on ids: messages of the millisecond `cut_ms` and before are too old. A read chan
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from riverbus import _native
-from riverbus._native import Channel
+from riverbus._native import Channel, NotYet, Volume
 from riverbus.commands.bounds import I64_MAX
+from riverbus.core.cold_reads import fetching, without_blocking
 from riverbus.core.history import ReadResult
+from riverbus.core.steps import entries_per_quantum
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a named tuple in half the time
 
-summarize = _native.summarize
+_COLD_SHARE = 8  # a read from disk takes this part of a quantum, so that little is repeated after a miss
+
 Id = tuple[int, int]
 
 
@@ -66,8 +70,30 @@ class View(msgspec.Struct, frozen=True, gc=False):
         """Messages with first <= id <= last; the oldest `count`, or with `reverse` the newest, newest first."""
         return read_range(self.channel, self.cut_ms, first, last, count, reverse)
 
+    def pages(
+        self, volume: Volume, first: MessageId, last: MessageId, limit: int, reverse: bool
+    ) -> Iterator[list[Message] | int]:
+        """A range in parts, as it is when the first is read. Numbers are steps of `fetching`, to be yielded on."""
+        most = entries_per_quantum(self.body_bytes)
+        view, cold_most = self, max(1, most // _COLD_SHARE)
+        while first <= last:
+            try:
+                found = without_blocking(volume, partial(view.range, first, last, min(most, limit), reverse))
+            except NotYet:
+                found = None
+            if found is None:
+                view, most = self.frozen() if view is self else view, cold_most
+                found = yield from fetching(volume, partial(view.range, first, last, min(most, limit), reverse))
+            limit -= len(found)
+            if not limit or len(found) < most or (end := found[-1].id) == (first if reverse else last):
+                yield found
+                return
+            view = self.frozen() if view is self else view
+            yield found
+            first, last = (first, end.previous()) if reverse else (end.next(), last)
+
     def frozen(self) -> View:
-        """The channel as it is now, whatever happens to it later."""
+        """The channel as it is now, whatever happens to it later. Its files stay on disk as long as the copy lives."""
         return View(self.channel.frozen(), self.cut_ms)
 
 

@@ -29,24 +29,23 @@ from riverbus.commands import (
     StrLen,
     Ttl,
     Type,
-    plain_name,
     split_name,
     stored_name,
     touched_by,
 )
 from riverbus.commands.bounds import I64_MAX
-from riverbus.core.glob import Glob
 from riverbus.core.levels import AT_HOME
+from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.results import CREATED
 from riverbus.core.slots import PARTITIONS
-from riverbus.core.state import replies
+from riverbus.core.state import replies, scanning
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
 from riverbus.core.state.keys.numbers import parse_integer
-from riverbus.core.steps import Steps, slices
-from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
+from riverbus.core.steps import Steps
+from riverbus.limits import DATABASES, OUTBOX_REPLIES_BYTES_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
@@ -65,45 +64,16 @@ def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
 
 
 def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
-    glob = Glob(command.pattern)
-    held: list[Key] = []
-    for number in range(PARTITIONS):
-        held += space.partition(number)
-    found: list[Reply] = []
-    for some in slices(held):
-        page = space.of(command.database, some)
-        names = [key.name for key in page if not NO_EXPIRY < key.expire_ms <= now_ms]
-        if command.database:
-            names = list(map(plain_name, names))
-        found += yield from glob.select(names)
-        yield len(some) // 3
-    return found
+    names, room = yield from scanning.all_keys(lambda: space, command, now_ms, OUTBOX_REPLIES_BYTES_MAX)
+    return REPLY_TOO_LARGE if room < 0 else names
 
 
-def scan(space: Keyspace, command: Scan, now_ms: int) -> Reply:
-    """Each call reads whole partitions, since nodes have the keys of a partition in different orders."""
-    matches = Glob(command.pattern).matches if command.pattern is not None else None
-    wanted = None if command.type is None else command.type.decode("utf-8", "replace")
-    found: list[Reply] = []
-    looked_at = 0
-    number = command.cursor
-    while number < PARTITIONS and looked_at < command.limit:
-        for key in space.names(now_ms, number, command.database):
-            looked_at += 1
-            name = plain_name(key.name)
-            if (matches is None or matches(name)) and (wanted is None or wanted == key.type_name):
-                found.append(name)
-        number += 1
-    return [number if number < PARTITIONS else 0, found]
+def scan(space: Keyspace, command: Scan, now_ms: int) -> Steps:
+    return list((yield from scanning.some_keys(lambda: space, command, now_ms)))
 
 
-def randomkey(space: Keyspace, command: RandomKey, now_ms: int) -> Reply:
-    for step in range(PARTITIONS):
-        number = (command.choice + step) % PARTITIONS
-        found = [plain_name(key.name) for key in space.names(now_ms, number, command.database)]
-        if found:
-            return found[command.choice // PARTITIONS % len(found)]
-    return None
+def randomkey(space: Keyspace, command: RandomKey, now_ms: int) -> Steps:
+    return (yield from scanning.any_key(lambda: space, command, now_ms))
 
 
 def dbsize(space: Keyspace, command: DbSize, now_ms: int) -> Reply:

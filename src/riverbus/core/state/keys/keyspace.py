@@ -15,7 +15,7 @@ Streams in the catalog (disk_keys.py) stay hidden until a sweep names them.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from zlib import crc32
 
 from riverbus.commands import (
@@ -175,12 +175,6 @@ class Keyspace:
             return self.partitions[number].values()
         on_disk = map(self.disk_keys.of, self.store.catalog.scan(number, number + 1))
         return [*self.partitions[number].values(), *filter(None, on_disk)]
-
-    def names(self, now_ms: int, partition: int, database: int) -> Iterator[Key]:
-        """The keys of a partition that are of one database."""
-        for key in self.of(database, self.partition(partition)):
-            if not NO_EXPIRY < key.expire_ms <= now_ms:
-                yield key
 
     def of(self, database: int, keys: Iterable[Key]) -> Iterable[Key]:
         """Selects the keys of one database."""

@@ -19,6 +19,7 @@ from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.history import View
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -27,7 +28,7 @@ from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
 from riverbus.core.steps import Steps, whole
 from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
-from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, XADD, ErrorReply, Message, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # messages that are read at a time
 
@@ -278,14 +279,18 @@ def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Re
     ]
 
 
-def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Steps:
+def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | Steps:
+    """It is no generator, so that it can be repeated until the head is cached (cold_reads.py)."""
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    try:
-        return (yield from _stream_full(space, command, channel) if command.full else _stream_plain(space, channel))
-    except _TooLarge:
-        return REPLY_TOO_LARGE
+    reply, key, view = _stream_head(space, channel), _key_of(channel), View(channel, _cut_ms(space, channel))
+    if not command.full:
+        reply[b"groups"] = len(key.groups) if key is not None else 0
+        return _stream_plain(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
+    groups = [_GroupThen(each, _group_head(space.level, key, channel, each)) for each in _groups(key)] if key else []
+    pages = view.frozen().pages(space.store.catalog.archive.volume, ID_MIN, ID_MAX, command.limit or SEQ_MAX, False)
+    return _stream_full(reply, pages, groups, command.limit or None)
 
 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
@@ -316,38 +321,36 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     return reply
 
 
-def _stream_plain(space: Keyspace, channel: Channel) -> Steps:
+def _stream_plain(reply: Map, ends: list[list[Message]]) -> Steps:
     room = _Room()
-    reply = _stream_head(space, channel)
-    key = _key_of(channel)
-    reply[b"groups"] = len(key.groups) if key is not None else 0
-    for name, is_reverse in ((b"first-entry", False), (b"last-entry", True)):
-        found = _entries(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, is_reverse), room)
-        reply[name] = found[0] if found else None
+    try:
+        for name, messages in zip((b"first-entry", b"last-entry"), ends, strict=True):
+            reply[name] = next(iter(_entries(iter(messages), room)), None)
+    except _TooLarge:
+        return REPLY_TOO_LARGE
     yield (OUTBOX_REPLIES_BYTES_MAX - room.bytes) // 10  # the cost of taking them apart, if their fields are short
     return reply
 
 
-def _stream_full(space: Keyspace, command: XInfoStream, channel: Channel) -> Steps:
-    reply = _stream_head(space, channel)
-    key, cut_ms = _key_of(channel), _cut_ms(space, channel)
-    groups = (
-        []
-        if key is None
-        else [_GroupThen(group, _group_head(space.level, key, channel, group)) for group in _groups(key)]
-    )
+def _stream_full(
+    reply: Map, pages: Iterator[list[Message] | int], groups: list[_GroupThen], limit: int | None
+) -> Steps:
     room = _Room()
-    limit = command.limit or None
     entries: list[Reply] = []
-    for message in _messages(channel.frozen(), cut_ms, ID_MIN, ID_MAX, limit, False):
-        entries += _entries(iter((message,)), room)
-        yield 3 + len(message.body) // BYTES_PER_US
-    reply[b"entries"] = entries
     described: list[Reply] = []
-    for group in groups:
-        described.append((yield from group.described(limit, room)))
-    reply[b"groups"] = described
-    return reply
+    try:
+        for page in pages:
+            if isinstance(page, int):
+                yield page
+                continue
+            for message in page:
+                entries += _entries(iter((message,)), room)
+                yield 3 + len(message.body) // BYTES_PER_US
+        for group in groups:
+            described.append((yield from group.described(limit, room)))
+    except _TooLarge:
+        return REPLY_TOO_LARGE
+    return reply | {b"entries": entries, b"groups": described}
 
 
 class _GroupThen:

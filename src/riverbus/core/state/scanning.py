@@ -1,0 +1,145 @@
+"""Pages through the channels or keys of a shard, whether they are in memory or in the catalog.
+
+A page covers a range of (partition, name), at one moment. The ranges don't overlap, so what exists during a whole scan
+is found exactly once, even if it is loaded, evicted or flushed between two pages, or a snapshot replaces the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Generic, TypeVar
+
+from riverbus import limits
+from riverbus._native import Channel, catalog_partition
+from riverbus.commands import OTHERS, Keys, RandomKey, Scan, split_name
+from riverbus.commands.bounds import I64_MAX
+from riverbus.core.cold_reads import fetching
+from riverbus.core.glob import Glob
+from riverbus.core.slots import PARTITIONS, Position
+from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.steps import Task, slices
+
+Item = TypeVar("Item")
+Found = TypeVar("Found")
+Source = Callable[[], Keyspace]  # the shard's present state
+Filter = Callable[[bytes], object] | None
+_RECORD_US = 8  # to decode one
+_KEY_BYTES = 8  # about the bytes of framing around a key in a reply
+
+
+class Page:
+    """From `start` up to `end`: about `count` names, or fewer of those on disk. It is valid until the next entry."""
+
+    def __init__(self, space: Keyspace, start: Position, count: int, of_keys: bool = False) -> None:
+        store = space.store
+        total = max(space.count, store.catalog.channels) if of_keys else store.channels + len(store.tombstones)
+        stop = min(PARTITIONS, start[0] + max(1, count * PARTITIONS // max(1, total)))
+        self.space, self.start, self.end = space, start, (stop, b"")
+        self._records: list[tuple[bytes, bytes]] = []
+        if store.absent and (space.cataloged or not of_keys):
+            self._records = store.catalog.archive.records(start[0], stop, start[1], limits.SCAN_RECORDS_MAX + 1)
+        if len(self._records) > limits.SCAN_RECORDS_MAX:
+            name, _ = self._records.pop()
+            self.end = catalog_partition(name), name
+        self.partitions = range(start[0], self.end[0] + bool(self.end[1]))
+        self.cost_us = 10 + len(self._records)  # it grows with what is taken from the page
+
+    def _within(self, tables: list[dict[bytes, Item]]) -> list[Item]:
+        if not self.start[1] and not self.end[1]:
+            return list(chain.from_iterable(map(dict.values, tables[self.start[0] : self.end[0]])))
+        self.cost_us += sum(len(tables[number]) for number in self.partitions) // 4
+        return [
+            item
+            for number in self.partitions
+            for name, item in tables[number].items()
+            if self.start <= (number, item.log_name if type(item) is StreamKey else name) < self.end
+        ]
+
+    def _on_disk(self, is_wanted: Filter = None) -> Iterator[Channel]:
+        store = self.space.store
+        records = self._records if is_wanted is None else [each for each in self._records if is_wanted(each[0])]
+        self.cost_us += _RECORD_US * len(records)
+        resident = () if store.resident is None else self._within(store.resident)
+        return chain(filter(None, resident), store.catalog.copies(records))
+
+    def channels(self, is_wanted: Filter = None) -> list[Channel]:
+        """Records whose names are not wanted are not decoded. Channels in memory are all there."""
+        return [*self._within(self.space.store.partitions), *self._on_disk(is_wanted)]
+
+    def keys(self) -> list[Key]:
+        space = self.space
+        cataloged = map(space.disk_keys.of, self._on_disk()) if space.cataloged else ()
+        return [*self._within(space.partitions), *filter(None, cataloged)]
+
+
+class Scanner(Generic[Found]):
+    """`take` is a read (cold_reads.py) that gets what is wanted from a page."""
+
+    def __init__(self, source: Source, take: Callable[[Page], Found], partition: int = 0) -> None:
+        self.position: Position = partition, b""
+        self._source = source
+        self._take = take
+
+    @property
+    def has_more(self) -> bool:
+        return self.position[0] < PARTITIONS
+
+    def next_page(self, count: int = limits.SCAN_NAMES_PER_STEP) -> Task[Found]:
+        def read() -> tuple[Found, Position, int]:
+            page = Page(self._source(), self.position, count, of_keys=self._take is Page.keys)
+            return self._take(page), page.end, page.cost_us
+
+        found, self.position, cost_us = yield from fetching(self._source().store.catalog.archive.volume, read)
+        yield cost_us
+        return found
+
+
+def key_names(keys: list[Key], database: int, now_ms: int) -> list[bytes]:
+    """The names of those that are in this database, and have not expired."""
+    names = [key.name for key in keys if not NO_EXPIRY < key.expire_ms <= now_ms]
+    if not database:
+        return [name for name in names if not name.startswith(OTHERS) or not split_name(name)[0]]
+    return [name for number, name in map(split_name, names) if number == database]
+
+
+def all_keys(source: Source, command: Keys, now_ms: int, room: int) -> Task[tuple[list[bytes], int]]:
+    """The names, and what they leave of `room` bytes: it gives up below 0. Without disk streams, there is one page."""
+    glob, scanner = Glob(command.pattern), Scanner(source, Page.keys)
+    found: list[bytes] = []
+    while scanner.has_more and room >= 0:
+        keys = yield from scanner.next_page(limits.SCAN_NAMES_PER_STEP if source().cataloged else I64_MAX)
+        for some in slices(keys):
+            names = yield from glob.select(key_names(some, command.database, now_ms))
+            room -= sum(map(len, names)) + _KEY_BYTES * len(names)
+            found += names
+            yield len(some) // 3
+    return found, room
+
+
+def some_keys(source: Source, command: Scan, now_ms: int) -> Task[tuple[int, list[bytes]]]:
+    """The next cursor, and names. It reads whole partitions, because a cursor has no room for a name."""
+    wanted = None if command.type is None else command.type.decode("utf-8", "replace")
+    scanner, left = Scanner(source, Page.keys, command.cursor), command.limit
+    found: list[bytes] = []
+    while scanner.has_more and (left > 0 or scanner.position[1]):
+        keys = yield from scanner.next_page(min(max(1, left // 2), limits.SCAN_NAMES_PER_STEP) if left > 0 else 0)
+        names = key_names(keys, command.database, now_ms)
+        left -= len(names)
+        if wanted is not None:
+            names = key_names([key for key in keys if key.type_name == wanted], command.database, now_ms)
+        found += names
+        yield len(keys) // 2
+    if command.pattern is not None:
+        found = yield from Glob(command.pattern).select(found)
+    return scanner.position[0] if scanner.has_more else 0, found
+
+
+def any_key(source: Source, command: RandomKey, now_ms: int) -> Task[bytes | None]:
+    choice, partition = divmod(command.choice, PARTITIONS)
+    for cursor in (partition, 0):
+        _, names = yield from some_keys(source, Scan(cursor, limit=1, database=command.database), now_ms)
+        if names:
+            return sorted(names)[choice % len(names)]
+    return None
