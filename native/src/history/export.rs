@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 
 use crate::channel::chunks::{id_at, joined};
 use crate::history::archive::Archive;
-use crate::history::rows::{key, live_pieces, split_key, HOLE, MESSAGES, SUMMARY};
+use crate::history::rows::{key, live_pieces, split_key, HOLE, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::merged;
 use crate::history::volume::{Row, Tree};
 
@@ -66,7 +66,7 @@ impl Export {
     #[staticmethod]
     fn whole(tree: Tree) -> Export {
         let rows = tree.map().range(&[0], &[SUMMARY]);
-        Export::new(vec![tree], rows, |row| Ok(Some(row)))
+        Export::new(vec![tree], rows, |row| Ok((*row.0 != [SAMPLE]).then_some(row)))
     }
 
     #[staticmethod]

@@ -387,7 +387,6 @@ class StateMachine:
         """The state that `Restore` has read."""
         machine = cls.__new__(cls)
         machine._store, machine.keyspace = keyspace.store, keyspace
-        machine.catalog.has_cold = machine.catalog.channels > 0
         machine.applied_index = applied_index
         machine.time_ms = time_ms
         machine.running_hash = running_hash

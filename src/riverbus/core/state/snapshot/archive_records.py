@@ -92,6 +92,7 @@ class ArchiveRestore:
         """Opens the trees. Raises HistoryDamaged."""
         space, catalog = self._space, self._space.store.catalog
         catalog.archive.open(self.manifest)
+        catalog.has_cold = catalog.channels > 0
         space.store.absent = catalog.channels - len(catalog.pinned)
         space.others = self.totals.others
         space.disk_keys.reset(self.totals.expiring - space.expiring_count)
