@@ -220,8 +220,12 @@ impl Channel {
     }
 
     fn stored(&self, py: Python<'_>) -> u64 {
+        u64::from(self.is_on_disk()) * self.disk_cost(py)
+    }
+
+    fn disk_cost(&self, py: Python<'_>) -> u64 {
         let record = STORED_CHANNEL_COST + self.name.as_bytes(py).len() as u64;
-        u64::from(self.is_on_disk()) * (record + self.retained_bytes + STORED_MESSAGE_COST * self.length)
+        record + self.retained_bytes + STORED_MESSAGE_COST * self.length
     }
 
     fn resident_memory(&self, py: Python<'_>) -> PyResult<usize> {

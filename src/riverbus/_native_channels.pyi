@@ -92,6 +92,8 @@ class Channel:
     def drop_all(self, garbage: list[bytes | None]) -> int: ...
     def stored(self) -> int:
         """What it counts against `limits.stored`."""
+    def disk_cost(self) -> int:
+        """What it would count as a disk channel."""
     def resident_memory(self) -> int: ...
     def set_archive(self, archive: Archive | None) -> None: ...
     def take_messages(self, source: Channel) -> None:
@@ -131,6 +133,8 @@ class Cut:
     bytes: int
     memory: int
     memory_ms: int  # time of the newest message that was dropped for lack of memory
+    disk: int  # near `limits.stored`
+    disk_ms: int
     refused: int  # writes to keys and streams, for which not even history could make room
     def refuse(self) -> bool:
         """Returns False: there is no room."""
@@ -180,6 +184,7 @@ class ChannelStore:
     explicit_bytes: int  # the part of memory_bytes that keys and streams hold, which are never dropped
     dropped: int  # messages that were ever dropped
     stored_bytes: int  # what disk channels count, in place of memory
+    cuttable_bytes: int  # the part of stored_bytes that belongs to no stream
     stored_max: int  # 0: nothing is kept on disk
     disk_messages: int  # a part of `messages`
     disk_bytes: int

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.consensus.retention import fair_level
+from riverbus.core.consensus.shares import fair_level
 from riverbus.core.engine import Engine
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.sim.scenario import Story
@@ -59,7 +59,7 @@ def test_what_is_over_the_budget_is_taken_from_the_shards_that_hold_most_and_sai
     assert BUDGET * 0.8 < 1000 * sum(kept) < BUDGET
     for engine in engines(story):
         assert sum(machine.memory_bytes for machine in engine.machines) <= BUDGET
-        assert engine.upkeep.retention.cut == {"count": 0, "bytes": 0, "age": 0, "memory": 130 - sum(kept)}
+        assert engine.upkeep.retention.cut == {"count": 0, "bytes": 0, "age": 0, "memory": 130 - sum(kept), "disk": 0}
         assert "raise limits.retained" in engine.warnings()["history"]
         assert engine.unready() == []
 

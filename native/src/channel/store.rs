@@ -50,6 +50,8 @@ pub struct Cut {
     bytes: u64,
     memory: u64,
     memory_ms: u64,
+    disk: u64,
+    disk_ms: u64,
     refused: u64,
 }
 
@@ -97,6 +99,8 @@ pub struct ChannelStore {
     #[pyo3(get, set)]
     stored_max: i64,
     #[pyo3(get, set)]
+    cuttable_bytes: i64,
+    #[pyo3(get, set)]
     disk_messages: i64,
     #[pyo3(get, set)]
     disk_bytes: i64,
@@ -130,6 +134,7 @@ impl ChannelStore {
             wipes: 0,
             stored_bytes: 0,
             stored_max: 0,
+            cuttable_bytes: 0,
             disk_messages: 0,
             disk_bytes: 0,
             resident_bytes: 0,
@@ -395,7 +400,9 @@ impl ChannelStore {
         if let Some(disk) = &mut channel.disk {
             self.disk_messages += messages;
             self.disk_bytes += bytes;
-            self.stored_bytes += bytes + messages * STORED_MESSAGE_COST as i64;
+            let stored = bytes + messages * STORED_MESSAGE_COST as i64;
+            self.stored_bytes += stored;
+            self.cuttable_bytes += if channel.is_explicit { 0 } else { stored };
             self.resident_bytes += memory;
             self.unflushed_bytes += memory.max(0);
             if channel.length == 0 {

@@ -96,5 +96,5 @@ class Sweep(NamedTuple):
     """Applies their rules to these channels (core/state/sweeping.py)."""
 
     names: tuple[Name, ...] = ()
-    cut_ms: Count = 0  # to make room, those that are no streams also lose their messages up to this time
+    cut_ms: Count = 0  # while room is short, those that are no streams also lose messages up to this time
     scanned_ms: Count = 0  # if not 0, a scan of all channels has ended that began at this time

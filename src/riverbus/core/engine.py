@@ -552,6 +552,7 @@ class Engine:
             **self.registry.reads.warnings,
             **self.upkeep.agreement.warnings(),
             **self.upkeep.retention.warnings(),
+            **self.upkeep.disk_budget.warnings(),
             **self.clocks.warnings(),
             **self.count_watcher.warnings(),
             **self.leaving.warnings(),

@@ -96,9 +96,14 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         streams, storage = rule.streams or self.default.streams, rule.storage or self.default.storage
         return msgspec.structs.replace(rule, streams=streams, storage=storage)
 
+    def fields_above(self, level: int) -> list[str]:
+        """The fields of configured rules that are set, and need a higher level."""
+        unknown = (field for field, since in _FIELD_LEVELS.items() if level < since)
+        return [field for field in unknown if any(getattr(rule, field) for rule in (self.default, *self.channels))]
+
     def at_level(self, level: int) -> Rules:
         """Configured rules, without what the nodes of this level can't read."""
-        unknown = {field: msgspec.UNSET for field, since in _FIELD_LEVELS.items() if level < since}
+        unknown = dict.fromkeys(self.fields_above(level), msgspec.UNSET)
         if not unknown:
             return self
         default, *rest = (msgspec.structs.replace(it, **unknown) for it in (self.default, *self.channels))

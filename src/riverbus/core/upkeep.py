@@ -16,11 +16,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus import limits
-from riverbus.commands import Attend, LevelSet, MemoryShare, PagesLost, RulesCopy, StoredShare, Tear
+from riverbus.commands import Attend, LevelSet, MemoryShare, PagesLost, RulesCopy, StoredShare, Sweep, Tear
 from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.cleaning import Cleaning
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.departed import Departed
+from riverbus.core.consensus.disk_budget import DiskBudget
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.history.upkeep import HistoryUpkeep
 from riverbus.core.consensus.membership import read_group
@@ -28,7 +29,8 @@ from riverbus.core.consensus.reclaiming import Reclaiming
 from riverbus.core.consensus.retention import Retention
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.consensus.successors import SETTLED_S, Successors
-from riverbus.core.levels import LINKS, ON_DISK, ROSTER
+from riverbus.core.consensus.sweeper import Sweeper
+from riverbus.core.levels import LINKS, ROSTER
 from riverbus.core.ports import Links
 from riverbus.core.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.state.entries import encode_batch
@@ -72,6 +74,8 @@ class Upkeep:
             settings, ask, self.on_agreement, lambda: any(shard.replica.machine.torn_ms for shard in shards)
         )
         self.retention = Retention(shards, timers, self.agreement, self._write)
+        self.disk_budget = DiskBudget(shards, self.agreement, self._write)
+        self.sweeper = Sweeper(shards, settings.storage, timers, clocks, self._write)
         self._departed = Departed(self._write)
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
         self._clock_entry_at: dict[int, float] = {}  # by shard
@@ -127,11 +131,6 @@ class Upkeep:
             self._maybe_raise_level(shard)
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
-            storage = self._settings.storage
-            if (
-                stored := storage.stored_setting or storage.stored_bytes
-            ) and self._settings.members.roster.level >= ON_DISK:
-                self._write(shard, StoredShare(stored // len(self._shards)))
 
     def _look_who_led(self, shard: Shard) -> None:
         """A node that is told to stop is not the preferred leader any more when it hands over its shards."""
@@ -154,12 +153,13 @@ class Upkeep:
 
     def _follow_budget(self) -> None:
         for shard in self._shards:
-            if shard.replica.is_leader and shard.replica.has_committed_in_term:
+            if shard.is_in_charge:
                 self._maybe_propose_rules(shard)
 
     def _maybe_raise_level(self, shard: Shard) -> None:
         if shard.replica.machine.level < (level := self._settings.members.roster.level):
             self._write(shard, LevelSet(level))
+        self.disk_budget.maybe_begin(shard)
 
     def _maybe_tear(self, shard: Shard) -> None:
         if shard.replica.machine.awaits_tear:
@@ -168,7 +168,7 @@ class Upkeep:
     def _write(
         self,
         shard: Shard,
-        command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | StoredShare | Tear,
+        command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | StoredShare | Sweep | Tear,
     ) -> None:
         """Nobody waits for the outcome: no batch of clients has the number 0."""
         shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))
@@ -196,6 +196,8 @@ class Upkeep:
                 if has_departed and shard.replica.has_committed_in_term and not shard.replica.has_submitted:
                     self._departed.go_on(shard)
         self.retention.on_tick()
+        self.disk_budget.on_tick()
+        self.sweeper.on_tick()
         if self.agreement.is_budget_fitted:
             self._follow_budget()
         self.cleaning.on_tick(now)

@@ -17,9 +17,9 @@ from functools import partial
 
 import msgspec
 
-from riverbus.core.consensus.budget import Capacity
+from riverbus.core.consensus.budget import Capacity, DiskCapacity
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.levels import FITTED_BUDGET, UPGRADE_IS_UNDER_WAY
+from riverbus.core.levels import FITTED_BUDGET, ON_DISK, UPGRADE_IS_UNDER_WAY
 from riverbus.core.roster import OLDER, NodeFacts, name_of
 from riverbus.core.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
 
@@ -37,6 +37,7 @@ class Statement(msgspec.Struct, tag=True, frozen=True):
     facts: NodeFacts = OLDER
     started_ms: int = 0  # by its own clock
     capacity: Capacity | msgspec.UnsetType = msgspec.UNSET
+    disk: DiskCapacity | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -95,6 +96,19 @@ class Agreement:
     def capacities(self) -> list[int | None]:
         """The bytes that each voter can retain, or None if it has not said so."""
         known = [each.capacity.retained for each in self._voters_statements if each is not None and each.capacity]
+        return [*known, *[None] * (len(self._settings.members.voters) - len(known))]
+
+    @property
+    def own_disk(self) -> DiskCapacity | None:
+        """None if this node has no disk, or the level keeps history in memory."""
+        storage = self._settings.storage
+        is_used = storage.stored_bytes and self._settings.members.roster.level >= ON_DISK
+        return DiskCapacity(storage.stored_bytes, storage.stored_setting) if is_used else None
+
+    @property
+    def disks(self) -> list[DiskCapacity | None]:
+        """Like `capacities`."""
+        known = [each.disk for each in self._voters_statements if each is not None and each.disk]
         return [*known, *[None] * (len(self._settings.members.voters) - len(known))]
 
     def restate(self, settings: Settings, capacity: Capacity | None = None) -> None:
@@ -163,8 +177,8 @@ class Agreement:
                 found[f"configuration of node {name_of(peer)}"] = (
                     f"the configuration of node {name_of(peer)} differs from this node's: {shown}"
                 )
-        if self.own_rules != self._settings.rules:
-            found["rule streams"] = f"the setting `streams` has no effect yet, because {UPGRADE_IS_UNDER_WAY}"
+        for field in self._settings.rules.fields_above(self._settings.members.roster.level):
+            found[f"rule {field}"] = f"the setting `{field}` has no effect yet, because {UPGRADE_IS_UNDER_WAY}"
         if self._is_omission and self.is_complete:
             found["channel rules"] = (
                 "most nodes of this restored cluster have no [history] or [[channel]] in their configuration: the "
@@ -197,7 +211,8 @@ class Agreement:
         settings = self._settings
         rules = rules_to_bytes(self.own_rules)
         capacity = self._capacity if settings.members.roster.level >= FITTED_BUDGET else None
-        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, capacity or msgspec.UNSET)
+        room = capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
+        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *room)
 
     def _on_answers(self, peer: int, answers: Sequence[bytes]) -> None:
         for answer in answers:

@@ -1,6 +1,6 @@
-"""Without `limits.retained`, the memory budget is what the smallest voter can hold.
+"""Without `limits.retained` or `limits.stored`, the budget of memory or of disk is what the smallest voter can hold.
 
-The budget is part of the replicated rules, so it outlasts restarts and changes of leader. Nobody chose it, so it never
+The budget is replicated state, so it outlasts restarts and changes of leader. Nobody chose it, so it never
 falls below what is stored: after an upgrade, a restore, or a move to smaller machines, it follows the data down.
 """
 
@@ -17,6 +17,13 @@ class Capacity(NamedTuple):
 
     retained: int  # the bytes that it can retain
     is_followed: bool  # its configuration sets no budget
+
+
+class DiskCapacity(NamedTuple):
+    """What a node says about its disk."""
+
+    fitting: int  # the bytes that it can store
+    setting: int  # its `limits.stored`
 
 
 def fitted_budget(current: int, stored: int | None, capacities: Sequence[int | None]) -> int:

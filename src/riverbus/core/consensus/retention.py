@@ -1,18 +1,10 @@
-"""All shards of a node share one budget of memory, and warnings say what happens because it is used up.
+"""All shards of a node share one budget of memory (shares.py). Warnings say what a lack of memory or disk has cost.
 
-Replicas must drop the same messages. So the state of each shard has a limit of its own, which only entries change. Each
-leader sees from its own replicas what all shards hold, and moves the limits of the shards that it leads:
-
-- While the budget has room, a shard may grow into all of it.
-- Once the budget is passed, the largest shards shrink to one common level. So a shard always keeps an equal part.
-
-New messages may pass the budget until the next tick. Keys and streams are never dropped: history makes room for them.
-Until every node is known to read these entries, each shard has its equal part.
+Until every node is known to read `MemoryShare`, each shard has its equal part.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from math import inf
 
@@ -20,28 +12,25 @@ from riverbus.commands import MemoryShare
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.budget import fitted_budget
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.shares import Share, new_limits
 from riverbus.core.levels import FITTED_BUDGET, LARGEST_FIRST
-from riverbus.core.rules import UNLIMITED, Rules
+from riverbus.core.rules import Rules
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.store import RANKED_FROM
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.timers import Timers
 from riverbus.limits import MIB
 
-REASONS = ("count", "bytes", "age", "memory")
+LACKS = ("memory", "disk")
+REASONS = ("count", "bytes", "age", *LACKS)
 RECENT_S = 60.0  # a warning stays for so long after the last cut or refusal
 _COUNT_S = 0.5
 _RANKED_PER_TICK = 8192  # channels, which take some milliseconds
-_CUT_PARTS, _GROW_PARTS = 32, 16  # cut to 31/32 of the budget, but let grow only below 15/16: limits don't swing
-
-
-def fair_level(shards: Sequence[tuple[int, int]], room: int) -> int:
-    """The highest limit with which all shards fit into `room`. `shards`: what each holds, and what it can't drop."""
-    return bisect_right(range(room + 1), room, key=lambda level: sum(max(k, min(u, level)) for u, k in shards)) - 1
+_MARGIN_PARTS = 32
 
 
 class Retention:
-    """Each node has one. `cut` counts the messages dropped since the start, by reason."""
+    """Each node has one. `cut` counts the messages dropped since the start, and `refused` the writes, by reason."""
 
     def __init__(
         self,
@@ -55,12 +44,13 @@ class Retention:
         self._agreement = agreement
         self._propose = propose
         self.cut = dict.fromkeys(REASONS, 0)
+        self.refused = dict.fromkeys(LACKS, 0)
         self._count_at = 0.0
         # By shard: its state, and the state's counts, when they were looked at last.
         self._seen: dict[int, tuple[StateMachine, tuple[int, ...]]] = {}
-        # By shard: when memory was short last, and how many milliseconds its history then reached back.
-        self._short: dict[int, tuple[float, int]] = {}
-        self._refused_at = -inf  # when a write to a key or stream was refused last
+        # By lack and shard: when it cut history last, and how many milliseconds the history then reached back.
+        self._short: dict[str, dict[int, tuple[float, int]]] = {lack: {} for lack in LACKS}
+        self._refused_at = dict.fromkeys(LACKS, -inf)  # when a write to a key or stream was refused last
 
     def on_tick(self) -> None:
         self._balance([shard for shard in self._shards if shard.replica.is_leader])
@@ -86,7 +76,7 @@ class Retention:
 
     def _stored(self) -> int | None:
         """The lowest budget that drops nothing. None while a replica is catching up."""
-        if not all(shard.replica.has_committed_in_term and not shard.install.is_under_way for shard in self._shards):
+        if not all(shard.is_current for shard in self._shards):
             return None
         machines = [shard.replica.machine for shard in self._shards]
         if any(machine.level < FITTED_BUDGET for machine in machines):
@@ -113,40 +103,30 @@ class Retention:
             return
         machines = [shard.replica.machine for shard in self._shards]
         budget = led[0].replica.machine.rules.shard_bytes_max * len(machines)
-        used = sum(machine.memory_bytes for machine in machines)
-        if used > budget:
-            held = [(machine.memory_bytes, machine.explicit_bytes) for machine in machines]
-            level = max(1, fair_level(held, budget - budget // _CUT_PARTS))
-            for shard in led:
-                machine = shard.replica.machine
-                if machine.memory_max > level or machine.memory_bytes > max(level, machine.explicit_bytes):
-                    self._propose(shard, MemoryShare(level))
-        elif lowered := [shard for shard in led if shard.replica.machine.memory_max > budget]:
-            for shard in lowered:
-                self._propose(shard, MemoryShare(budget))
-        elif used < budget - budget // _GROW_PARTS:
-            level = min(UNLIMITED, max(machine.memory_bytes for machine in machines) + budget - used)
-            for shard in led:
-                if shard.replica.machine.memory_max < level - budget // _GROW_PARTS:
-                    self._propose(shard, MemoryShare(level))
+        shares = [Share(machine.memory_bytes, machine.explicit_bytes, machine.memory_max) for machine in machines]
+        for number, limit in new_limits(shares, [it.number for it in led], budget, budget // _MARGIN_PARTS).items():
+            self._propose(self._shards[number], MemoryShare(limit))
 
     # --- what is cut --------------------------------------------------------------------------------------------------
 
     def _count(self, shard: Shard) -> None:
         replica = shard.replica
         machine, cut = replica.machine, replica.machine.cut
-        counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.refused)
+        counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, cut.refused, shard.store.disk_refusals)
         seen = self._seen.get(shard.number)
         self._seen[shard.number] = machine, counts
         if seen is None or seen[0] is not machine or not replica.has_committed_in_term:
             return  # entries that a start replays were counted in an earlier life
-        *dropped, refused = (now - before for now, before in zip(counts, seen[1], strict=True))
-        for reason, count in zip(REASONS, dropped, strict=True):
+        *dropped, by_memory, by_disk = (now - before for now, before in zip(counts, seen[1], strict=True))
+        newly = dict(zip(REASONS, dropped, strict=True))
+        for reason, count in newly.items():
             self.cut[reason] += count
-        if dropped[-1]:
-            self._short[shard.number] = self._timers.now, machine.time_ms - cut.memory_ms
-        if refused:
-            self._refused_at = self._timers.now
+        for lack, newest_ms, refused in (("memory", cut.memory_ms, by_memory), ("disk", cut.disk_ms, by_disk)):
+            if newly[lack]:
+                self._short[lack][shard.number] = self._timers.now, machine.time_ms - newest_ms
+            if refused:
+                self.refused[lack] += refused
+                self._refused_at[lack] = self._timers.now
 
     def warnings(self) -> dict[str, str]:
         now, found = self._timers.now, {}
@@ -160,15 +140,21 @@ class Retention:
                     f"more is stored than fits the memory of the smallest voter, which has room for {fitting:.4g} "
                     "MiB: give it more memory, delete data, or set limits.retained to cut history"
                 )
-        if now - self._refused_at < RECENT_S:
+        if now - self._refused_at["memory"] < RECENT_S:
             found["memory"] = (
                 "keys and streams have used up their memory: SET, XADD and other writes that need more are refused; "
                 f"delete some, or {cure}"
             )
-        reach_ms = min((reach for at, reach in self._short.values() if now - at < RECENT_S), default=None)
-        if reach_ms is not None:
-            found["history"] = (
-                f"history is cut for want of memory: in some channels it reaches back {reach_ms / 1000:g} s and "
-                f"no further, whatever their rules say; {cure}"
+        disk_cure = f"raise limits.stored, which is {self._shards[0].store.stored_budget / MIB:.7g} MiB"
+        if now - self._refused_at["disk"] < RECENT_S:
+            found["disk budget"] = (
+                "history on disk has used up its space: XADD and publishes to channels on disk are refused; "
+                f"trim or delete streams, or {disk_cure}"
             )
+        for lack, subject, advice in (("memory", "history", cure), ("disk", "history on disk", disk_cure)):
+            if reaches := [reach_ms for at, reach_ms in self._short[lack].values() if now - at < RECENT_S]:
+                found[subject] = (
+                    f"history is cut for want of {lack}: in some channels it reaches back {min(reaches) / 1000:g} s "
+                    f"and no further, whatever their rules say; {advice}"
+                )
         return found

@@ -28,6 +28,7 @@ from riverbus.core.ports import Links, Snapshots
 from riverbus.core.roster import NodeFacts
 from riverbus.core.rules import Rules
 from riverbus.core.state.backup import Section
+from riverbus.core.state.channels.store import Store
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, restore_all
 from riverbus.core.storage import Storage
@@ -71,6 +72,20 @@ class Shard:
     memory_acks: MemoryAcks
     early: EarlyApplier
     recovery: Recovery
+
+    @property
+    def store(self) -> Store:
+        return self.replica.machine.keyspace.store
+
+    @property
+    def is_current(self) -> bool:
+        """Its state has all entries of earlier terms."""
+        return self.replica.has_committed_in_term and not self.install.is_under_way
+
+    @property
+    def is_in_charge(self) -> bool:
+        """This node leads it, and may decide by its state."""
+        return self.replica.is_leader and self.replica.has_committed_in_term
 
     def before_tick(self) -> bool:
         """True if its Raft group rests: a node that recovers begins no election."""

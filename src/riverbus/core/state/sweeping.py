@@ -1,6 +1,9 @@
 """Disk channels are in no heap. A leader scans them, and names in a `Sweep` those that have something to give back.
 
 A sweep also moves channels to the disk: after an upgrade, or when their rule has changed.
+
+Streams are never cut. The other channels share what the streams leave of `stored_max`. A cut is due when they fill
+15/16 of that, early enough for a scan to end before appends are refused. It stops at 7/8.
 """
 
 from __future__ import annotations
@@ -11,6 +14,24 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.messages import OK, Reply
+
+
+def claimed_bytes(store: Store) -> int:
+    """The lowest share with which no cut is due."""
+    return store.stored_bytes + store.cuttable_bytes // 15
+
+
+def is_short(store: Store) -> bool:
+    return store.cuttable_bytes > 0 and claimed_bytes(store) > store.stored_max
+
+
+def excess_bytes(store: Store) -> int:
+    """What a cut has still to free."""
+    return store.cuttable_bytes - max(0, store.stored_max - store.stored_bytes + store.cuttable_bytes) // 8 * 7
+
+
+def belongs_on_disk(store: Store, channel: Channel) -> bool:
+    return store.keeps_on_disk(channel.name if channel.stream is None else channel.stream.name, channel.is_explicit)
 
 
 def stored_share(space: Keyspace, command: StoredShare) -> Reply:
@@ -27,10 +48,13 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
     for channel in filter(None, map(store.get, command.names)):
         if store.is_hidden(channel):
             make_implicit(store, channel, space.time_ms)
+            _forget(store, channel)
         elif not channel.is_on_disk:
             _move_to_disk(space, channel)
         elif not channel.is_explicit:
             _trim(store, channel, space.time_ms, command.cut_ms)
+    if command.names:
+        store.last_sweep = command
     if command.scanned_ms:
         store.past_cuts = store.past_cuts.since(command.scanned_ms)
     return OK
@@ -38,7 +62,7 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
 
 def _move_to_disk(space: Keyspace, channel: Channel) -> None:
     store, key = space.store, channel.stream
-    if not store.keeps_on_disk(channel.name if key is None else key.name, channel.is_explicit):
+    if not belongs_on_disk(store, channel):
         return
     if key is None:
         store.to_disk(store.open(channel.name, space.time_ms))
@@ -49,10 +73,24 @@ def _move_to_disk(space: Keyspace, channel: Channel) -> None:
 
 
 def _trim(store: Store, channel: Channel, time_ms: int, room_ms: int) -> None:
+    cut_ms = store.cut_ms(channel, time_ms)
     store.open(channel.name, time_ms)
-    cut_ms = max(store.cut_ms(channel, time_ms), min(room_ms, time_ms))
     store.expire(channel, cut_ms)
     store.trim(channel, channel.length, channel.retained_bytes)
+    if room_ms and (excess := excess_bytes(store)) > 0:
+        room_ms = min(room_ms, time_ms)
+        enough = -(-excess * channel.length // channel.stored())  # the leader has only estimated the time
+        if count := min(enough, channel.count_below((room_ms + 1, 0))):
+            store.cut.disk += store.drop_messages(channel, count)
+            store.cut.disk_ms = max(store.cut.disk_ms, channel.dropped_ms)
+        cut_ms = max(cut_ms, room_ms)
     if not channel.length and (channel.last_ms <= cut_ms or not store.keeps_on_disk(channel.name, False)):
-        store.to_memory(channel)
-        store.forget(channel)
+        _forget(store, channel)
+
+
+def _forget(store: Store, empty: Channel) -> None:
+    if empty.is_on_disk:
+        store.to_memory(empty)
+    elif empty.home is not None:
+        empty.home.remove(empty)
+    store.forget(empty)

@@ -90,17 +90,19 @@ class Catalog:
         self._put(channel.name, channel)
         self.channels += 1
         store.stored_bytes += channel.stored()
+        store.cuttable_bytes += 0 if channel.is_explicit else channel.stored()
         if channel.length:
             store.disk_messages += channel.length
             store.disk_bytes += channel.retained_bytes
             store.unflushed_bytes += channel.retained_bytes
 
     def remove(self, channel: Channel) -> None:
-        """The reverse of `add`, for an empty channel."""
+        """The reverse of `add`, for an empty channel that is no stream."""
         self.mark(channel.name)
         self._put(channel.name, None)
         self.channels -= 1
         self._store.stored_bytes -= channel.stored()
+        self._store.cuttable_bytes -= channel.stored()
         channel.set_archive(None)
 
     # --- residency ----------------------------------------------------------------------------------------------------
@@ -278,6 +280,7 @@ class Catalog:
         resident = {name: channel for table in store.resident or () for name, channel in table.items()}
         assert len(channels) == self.channels == store.absent + sum(each is not None for each in resident.values())
         assert sum(channel.stored() for channel in channels) == store.stored_bytes
+        assert sum(channel.stored() for channel in channels if not channel.is_explicit) == store.cuttable_bytes
         assert sum(channel.length for channel in channels) == store.disk_messages
         assert sum(channel.retained_bytes for channel in channels) == store.disk_bytes
         assert sum(map(_cost, resident, resident.values())) == store.resident_bytes

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from zlib import crc32
 
 from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
-from riverbus.commands import APART_PREFIX, OTHERS
+from riverbus.commands import APART_PREFIX, OTHERS, Sweep
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.long_names import weight_of
@@ -65,6 +65,7 @@ class Store(ChannelStore):
         self.past_cuts = PastCuts()
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
         self.stored_budget = 0  # what all shards together may keep on disk; `stored_max` is this one's share
+        self.last_sweep = Sweep()  # the last one that had names; not replicated
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.partitions: list[dict[bytes, Channel]] = [{} for _ in range(PARTITIONS)]
         self.ranking = Ranking(self.partitions)
@@ -298,6 +299,13 @@ class Store(ChannelStore):
         self.memory_bytes += memory
         if channel.is_explicit:
             self.explicit_bytes += memory
+
+    def set_explicit(self, channel: Channel, is_explicit: bool) -> None:
+        """Makes a stream of a channel, or the reverse, as far as the counters go."""
+        sign = is_explicit - channel.is_explicit
+        self.explicit_bytes += sign * channel.memory()
+        self.cuttable_bytes -= sign * channel.stored()
+        channel.is_explicit = is_explicit
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
         """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""

@@ -245,8 +245,7 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     floor = max(key.floor, target.last_id)
     memory = key.memory - len(key.name) + len(new_name)
     renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)
-    store.explicit_bytes += target.memory()
-    target.is_explicit = True
+    store.set_explicit(target, True)
     target.stream = renamed
     move(store, source, target)
     make_implicit(store, source, space.time_ms)

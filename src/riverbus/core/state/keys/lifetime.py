@@ -19,8 +19,7 @@ def make_explicit(store: Store, channel: Channel, time_ms: int) -> MessageId:
     """
     if channel.length:
         store.expire(channel, store.cut_ms(channel, time_ms))
-    store.explicit_bytes += channel.memory()
-    channel.is_explicit = True
+    store.set_explicit(channel, True)
     floor = channel.last_id
     if not channel.length:
         channel.last_ms = channel.last_seq = channel.dropped_ms = channel.dropped_seq = channel.added = 0
@@ -31,11 +30,10 @@ def make_implicit(store: Store, channel: Channel, time_ms: int) -> None:
     """Makes a stream an ordinary channel, without messages: its key is deleted."""
     store.preserve(channel)
     store.discard(channel)
-    store.explicit_bytes -= channel.memory()
     last = last_id_without_key(channel, time_ms)
     channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = last
     channel.added = 0
-    channel.is_explicit = False
+    store.set_explicit(channel, False)
     if channel.is_on_disk and store.is_hidden(channel):
         store.on_freed(channel)
     channel.stream = None

@@ -37,6 +37,7 @@ class Totals(NamedTuple):
     may_have_apart: bool
     past_cuts: tuple[PastCut, ...]
     stored_budget: int
+    cuttable_bytes: int
 
     @classmethod
     def of(cls, space: Keyspace) -> Totals:
@@ -44,7 +45,9 @@ class Totals(NamedTuple):
         channels = store.catalog.channels, store.disk_messages, store.disk_bytes, store.hidden
         keys = space.cataloged, space.expiring_count, dict(sorted(space.others.items()))
         rules = store.flushes, store.wipes, store.may_have_apart, store.past_cuts.changes
-        return cls(store.stored_max, store.stored_bytes, *channels, *keys, *rules, store.stored_budget)
+        return cls(
+            store.stored_max, store.stored_bytes, *channels, *keys, *rules, store.stored_budget, store.cuttable_bytes
+        )
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -73,7 +76,7 @@ class ArchiveRestore:
         store.bytes = store.disk_bytes = totals.bytes
         space.count = space.cataloged = totals.keys
         store.flushes, store.wipes, store.past_cuts = totals.flushes, totals.wipes, PastCuts(totals.past_cuts)
-        store.stored_budget = totals.stored_budget
+        store.stored_budget, store.cuttable_bytes = totals.stored_budget, totals.cuttable_bytes
         store.may_have_apart |= totals.may_have_apart
 
     def take_pinned(self, payload: bytes) -> Channel:

@@ -52,8 +52,8 @@ def separate(space: Keyspace, key: StreamKey, channel: Channel) -> None:
         make_implicit(store, channel, space.time_ms)
         return
     store.drop_messages(channel, channel.count_below(channel.dropped_id.next()))  # those that BUS.ACK left behind
-    store.explicit_bytes -= channel.memory()
-    channel.is_explicit, channel.stream = False, None
+    store.set_explicit(channel, False)
+    channel.stream = None
     channel.rule = store.window_for(channel.name)
     if channel.home is None:
         store.push(channel, channel.rule)

@@ -103,6 +103,8 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
         setattr(cut, reason, getattr(cut, reason) + oldest.length)
         if reason == "memory":
             cut.memory_ms = max(cut.memory_ms, oldest.last[0])
+        elif reason == "disk":
+            cut.disk_ms = max(cut.disk_ms, oldest.last[0])
         chunks_max -= 1
     if channel.length < length:
         space.changed(key)
@@ -140,5 +142,5 @@ def _reason_to_drop(
         return "bytes"
     # A full shard refuses new messages of streams, and nothing else makes room among them.
     if channel.is_on_disk:
-        return "bytes" if store.stored_bytes > store.stored_max // 8 * 7 else None
+        return "disk" if store.stored_bytes > store.stored_max // 8 * 7 else None
     return "memory" if store.explicit_bytes > store.memory_max // 2 else None

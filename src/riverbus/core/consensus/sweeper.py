@@ -1,0 +1,269 @@
+"""A leader scans its shard's channels, and proposes a `Sweep` of those that need one (core/state/sweeping.py).
+
+A scan begins only if counters say that it may find something, so streams alone are never scanned. Each scan notes when
+the next channel will be overdue. A node takes one step at a time, whatever the number of its shards, and hurries only
+while clients may be waiting for room, or channels move to the disk.
+
+A scan goes on when its last `Sweep` has been applied, and flushes have kept up. It ends with its leader's term.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from riverbus import limits
+from riverbus.commands import Sweep
+from riverbus.core.cold_reads import Fetch, fetching
+from riverbus.core.consensus.ages import Ages
+from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.rules import DISK, MEMORY, UNLIMITED
+from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short
+from riverbus.core.steps import Task
+from riverbus.core.storage import Storage
+from riverbus.core.timers import Timers
+
+_HURRIED_STEP_S = 0.01
+_PROPOSE_AGAIN_S = 2.0
+_REST_S, _REST_AFTER_FAILURE_S = 1.0, 60.0
+_MOVE_AGAIN_S = 60.0  # for channels that found no room, or got their name by RENAME
+_SLACK_PARTS = 8
+_WAITED, _WORKED = 0, 1  # what the steps of a scan yield
+
+
+class Sweeper:
+    def __init__(
+        self,
+        shards: Sequence[Shard],
+        storage: Storage,
+        timers: Timers,
+        clocks: Clocks,
+        propose: Callable[[Shard, Sweep], None],
+    ) -> None:
+        self.shards = shards
+        self.storage = storage
+        self.timers = timers
+        self.clocks = clocks
+        self.propose = propose
+        self.scanned = 0  # channels, since the start
+        self._scanners: dict[int, _Scanner] = {}  # by shard
+        self._busy: deque[_Scanner] = deque()
+        self._is_scheduled = False
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._busy
+
+    @property
+    def flushes_keep_up(self) -> bool:
+        unflushed = sum(shard.store.catalog.unflushed_bytes for shard in self.shards)
+        return unflushed <= max(limits.SWEEP_BYTES_MAX, self.storage.cache_bytes // 2)
+
+    def on_tick(self) -> None:
+        self._scanners = {number: scanner for number, scanner in self._scanners.items() if scanner.is_valid}
+        for shard in self.shards:
+            if shard.is_in_charge and shard.store.stored_max:
+                if (scanner := self._scanners.get(shard.number)) is None:
+                    scanner = self._scanners[shard.number] = _Scanner(self, shard)
+                if scanner.maybe_begin():
+                    self._busy.append(scanner)
+        if self._busy and not self._is_scheduled:
+            self._step()
+
+    def _step(self) -> None:
+        for _ in range(len(self._busy)):
+            scanner = self._busy.popleft()
+            if (step := scanner.step()) is not None:
+                self._busy.append(scanner)
+            if step == _WORKED:
+                break
+        self._is_scheduled = any(scanner.is_hurried for scanner in self._busy)
+        if self._is_scheduled:
+            self.timers.schedule(self.timers.now + _HURRIED_STEP_S, self._step)
+
+
+class _Scanner:
+    """For one shard, in one term."""
+
+    def __init__(self, node: Sweeper, shard: Shard) -> None:
+        self._node = node
+        self._shard = shard
+        self._store = shard.store
+        self._term = shard.replica.term
+        self._task: Task[None] | None = None
+        self._rests_until = 0.0
+        self._due_ms = 0  # before this time no disk channel is overdue, under the rules of `_generation`
+        self._generation = self._store.generation
+        self._move_at = 0.0
+        self._is_urgent = False  # this scan has moved channels to the disk, or makes room
+
+    @property
+    def is_valid(self) -> bool:
+        shard = self._shard
+        return shard.is_in_charge and shard.replica.term == self._term and shard.store is self._store
+
+    @property
+    def is_hurried(self) -> bool:
+        return self._is_urgent or self._needs_room
+
+    @property
+    def _needs_room(self) -> bool:
+        return self._store.hidden > 0 or is_short(self._store)
+
+    @property
+    def _now_ms(self) -> int:
+        return self._node.clocks.time_ms(self._shard.number)
+
+    def maybe_begin(self) -> bool:
+        store, now = self._store, self._node.timers.now
+        if self._task is not None or now < self._rests_until:
+            return False
+        if self._generation != store.generation:
+            self._generation, self._due_ms, self._move_at = store.generation, 0, 0.0
+        self._is_urgent = False
+        if self._needs_room:
+            self._task = self._make_room()
+        elif now >= self._move_at and self._may_have_misplaced():
+            self._task = self._move()
+        elif store.past_cuts.changes or (store.cuttable_bytes and self._now_ms >= self._due_ms):
+            self._task = self._tidy()
+        return self._task is not None
+
+    def step(self) -> int | None:
+        """None: the scan has ended."""
+        reads, step = self._node.storage.reads, None
+        try:
+            if self._task is not None and self.is_valid:
+                step = next(self._task, None)
+        except OSError as error:
+            reads.report(error)
+            self._rest(_REST_AFTER_FAILURE_S)
+        if type(step) is Fetch:
+            reads.parks(step, None)
+        elif step is None:
+            self._task = None
+        return step
+
+    def _rest(self, seconds: float) -> None:
+        self._rests_until = self._node.timers.now + seconds
+
+    def _carry_out(self, sweep: Sweep) -> Task[None]:
+        """Returns when it has been applied. A leader may drop a proposal, if too much is waiting."""
+        node, store, again_at = self._node, self._store, 0.0
+        while not node.flushes_keep_up:
+            yield _WAITED
+        before = store.last_sweep
+        while store.last_sweep is before or store.last_sweep != sweep:
+            if is_due := node.timers.now >= again_at and not self._shard.replica.is_transferring:
+                again_at = node.timers.now + _PROPOSE_AGAIN_S
+                node.propose(self._shard, sweep)
+            yield _WORKED if is_due else _WAITED
+
+    # --- disk channels ------------------------------------------------------------------------------------------------
+
+    def _scan(self, picks: Callable[[Channel, int], bool], room_ms: int = 0) -> Task[None]:
+        """Sweeps the streams that FLUSHALL has hidden, and the other channels for which `picks` is true."""
+        node, store, cursor = self._node, self._store, 0
+        while store.hidden or store.cuttable_bytes:
+            page, cursor = yield from fetching(node.storage.volume, partial(store.catalog.page, cursor))
+            node.scanned += len(page)
+            now_ms = self._now_ms
+            names = [it.name for it in page if (store.is_hidden(it) if it.is_explicit else picks(it, now_ms))]
+            for at in range(0, len(names), limits.SWEEP_NAMES_MAX):
+                yield from self._carry_out(Sweep(tuple(names[at : at + limits.SWEEP_NAMES_MAX]), room_ms))
+            if not names:
+                yield _WORKED
+            if not cursor:
+                return
+
+    def _tidy(self, ages: Ages | None = None) -> Task[None]:
+        """Applies the rules. `ages` gets all channels that are no streams."""
+        store, replica = self._store, self._shard.replica
+        if store.past_cuts.changes and store.past_cuts.changes[-1].time_ms == replica.machine.time_ms:
+            index = replica.applied_index  # a scan covers only the changes of rules before its millisecond
+            while replica.applied_index == index:
+                replica.want_clock_entry()
+                yield _WAITED
+        began_ms = replica.machine.time_ms
+        age_ms = min((window.age_ms for window in store.windows if window.rule.storage == DISK), default=UNLIMITED)
+        due_ms = self._now_ms + age_ms + age_ms // _SLACK_PARTS  # of channels that are made from now on
+
+        def picks(channel: Channel, now_ms: int) -> bool:
+            nonlocal due_ms
+            age_ms = store.window_for(channel.name).age_ms
+            is_due = self._is_overdue(channel, now_ms)
+            expiry_ms = now_ms if is_due else store.tears.due_ms(_oldest_ms(channel), age_ms)
+            due_ms = min(due_ms, expiry_ms + age_ms // _SLACK_PARTS)
+            if ages is not None:
+                ages.add(_oldest_ms(channel), channel.last_ms, channel.stored())
+            return is_due
+
+        yield from self._scan(picks)
+        self._due_ms = max(due_ms, self._now_ms + int(1000 * _REST_S))
+        if store.past_cuts.changes:
+            self._node.propose(self._shard, Sweep(scanned_ms=began_ms))
+            self._rest(_REST_S)
+
+    def _is_overdue(self, channel: Channel, now_ms: int) -> bool:
+        store = self._store
+        window = store.window_for(channel.name)
+        if _oldest_ms(channel) <= store.cut_ms(channel, now_ms - window.age_ms // _SLACK_PARTS):
+            return True
+        if not channel.length:
+            return not store.keeps_on_disk(channel.name, False)
+        is_over = channel.length > window.count or channel.retained_bytes > window.bytes
+        return is_over and bool(store.past_cuts.changes)  # under unchanged rules, appends trim
+
+    def _make_room(self) -> Task[None]:
+        """One scan frees what nobody misses, and finds how far history must be cut. A second one cuts."""
+        store, ages, began = self._store, Ages(self._now_ms), self._node.timers.now
+        yield from self._tidy(ages)
+        if store.hidden or not is_short(store):
+            return
+        self._is_urgent = True
+        room_ms = ages.cut_ms(excess_bytes(store))
+        yield from self._scan(lambda channel, _: _oldest_ms(channel) <= room_ms and excess_bytes(store) > 0, room_ms)
+        if store.cuttable_bytes < store.stored_bytes // _SLACK_PARTS:  # nearly all is streams: scans gain little
+            self._rest(min(_REST_AFTER_FAILURE_S, self._node.timers.now - began))
+
+    # --- memory channels ----------------------------------------------------------------------------------------------
+
+    def _may_have_misplaced(self) -> bool:
+        store = self._store
+        self._move_at = self._node.timers.now + _MOVE_AGAIN_S
+        classes = {window.rule.storage for window in store.windows}
+        has_streams = store.explicit_bytes > self._shard.replica.machine.keyspace.memory
+        return store.channels > store.catalog.channels and (DISK in classes or (has_streams and classes != {MEMORY}))
+
+    def _move(self) -> Task[None]:
+        """Channels stay in memory if they would fill over 3/4 of the disk's budget: a move must cut nothing."""
+        node, store = self._node, self._store
+        partitions, waiting, began = iter(store.partitions), deque[Channel](), node.timers.now
+        while not self._needs_room:
+            while len(waiting) < limits.SWEEP_NAMES_MAX and (partition := next(partitions, None)) is not None:
+                waiting.extend(partition.values())
+            if not waiting:
+                break
+            room = store.stored_budget // 4 * 3 - sum(shard.store.stored_bytes for shard in node.shards)
+            room = min(room, store.stored_max // 4 * 3 - store.stored_bytes)
+            names, size = [], 0
+            for _ in range(min(len(waiting), limits.SWEEP_NAMES_MAX)):
+                node.scanned += 1
+                channel = waiting.popleft()
+                if belongs_on_disk(store, channel) and size + (cost := channel.disk_cost()) <= room:
+                    names.append(channel.name)
+                    if (size := size + cost) >= limits.SWEEP_BYTES_MAX:
+                        break
+            if names:
+                self._is_urgent, self._due_ms = True, 0
+                yield from self._carry_out(Sweep(tuple(names)))
+            else:
+                yield _WORKED
+        self._move_at = node.timers.now + _MOVE_AGAIN_S + _SLACK_PARTS * (node.timers.now - began)
+
+
+def _oldest_ms(channel: Channel) -> int:
+    return channel.first_id.ms if channel.length else channel.last_ms
