@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from riverbus.commands import LevelSet, RosterSet
 from riverbus.core import levels
-from riverbus.core.levels import Levels
+from riverbus.core.levels import LEVEL, Levels
 from riverbus.core.roster import (
     NODE_BITS,
     NodeFacts,
@@ -149,16 +149,16 @@ def test_a_row_is_written_only_if_its_node_says_something_new() -> None:
     [
         RosterSet(
             to_bytes(
-                msgspec.structs.replace(THREE.correct({1: NodeFacts(release="0.9", levels=Levels(8, 9))}), level=9)
+                msgspec.structs.replace(THREE.correct({1: NodeFacts(release="0.9", levels=Levels(LEVEL, LEVEL + 1))}), level=LEVEL + 1)
             )
         ),
-        LevelSet(9),
+        LevelSet(LEVEL + 1),
     ],
 )
 def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to_install(noun: NamedTuple) -> None:
     machine = StateMachine(Rules())
     with pytest.raises(
-        UnknownEntry, match="level 9 is in force, and this release knows levels up to 8: install"
+        UnknownEntry, match=f"level {LEVEL + 1} is in force, and this release knows levels up to {LEVEL}: install"
     ) as caught:
         machine.apply(1, entry_of(1, noun))
     assert isinstance(noun, LevelSet) or "install Riverbus 0.9" in str(caught.value)

@@ -250,11 +250,11 @@ async def test_an_older_release_can_use_the_directory_until_a_roster_is_in_force
 async def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_install(tmp_path: Path) -> None:
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C})
-    facts = dict.fromkeys((1, 2, 3), NodeFacts(release="0.9.1", levels=Levels(8, 9)))
+    facts = dict.fromkeys((1, 2, 3), NodeFacts(release="0.9.1", levels=Levels(LEVEL, LEVEL + 1)))
     upgraded = founded(identity.incarnations, {}).correct(facts)
     identity.adopt(upgraded)
     await adopt_and_close(identity, upgraded.finalize(facts))
-    with pytest.raises(IdentityError, match=rf"level 9 is in force, .* levels up to {LEVEL}: install Riverbus 0.9.1"):
+    with pytest.raises(IdentityError, match=rf"level {LEVEL + 1} is in force, .* levels up to {LEVEL}: install Riverbus 0.9.1"):
         open_fresh(tmp_path)
 
 

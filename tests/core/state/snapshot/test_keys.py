@@ -16,6 +16,7 @@ from riverbus.commands import (
     XGroupCreate,
     XReadGroup,
 )
+from riverbus.core.levels import LEVEL
 from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys import pending
@@ -175,6 +176,6 @@ def as_version_1(framed: bytes, machine: StateMachine) -> bytes:
 
 def test_a_snapshot_of_a_newer_level_is_refused_and_says_so() -> None:
     machine = StateMachine(Rules())
-    machine.keyspace.level = 9
-    with pytest.raises(DamagedSnapshot, match="level 9 is in force, and this release knows levels up to 8: install"):
+    machine.keyspace.level = LEVEL + 1
+    with pytest.raises(DamagedSnapshot, match=f"level {LEVEL + 1} is in force, and this release knows levels up to {LEVEL}: install"):
         restore(slices_of(machine))
