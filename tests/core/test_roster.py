@@ -149,7 +149,9 @@ def test_a_row_is_written_only_if_its_node_says_something_new() -> None:
     [
         RosterSet(
             to_bytes(
-                msgspec.structs.replace(THREE.correct({1: NodeFacts(release="0.9", levels=Levels(LEVEL, LEVEL + 1))}), level=LEVEL + 1)
+                msgspec.structs.replace(
+                    THREE.correct({1: NodeFacts(release="0.9", levels=Levels(LEVEL, LEVEL + 1))}), level=LEVEL + 1
+                )
             )
         ),
         LevelSet(LEVEL + 1),

@@ -254,7 +254,9 @@ async def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_insta
     upgraded = founded(identity.incarnations, {}).correct(facts)
     identity.adopt(upgraded)
     await adopt_and_close(identity, upgraded.finalize(facts))
-    with pytest.raises(IdentityError, match=rf"level {LEVEL + 1} is in force, .* levels up to {LEVEL}: install Riverbus 0.9.1"):
+    with pytest.raises(
+        IdentityError, match=rf"level {LEVEL + 1} is in force, .* levels up to {LEVEL}: install Riverbus 0.9.1"
+    ):
         open_fresh(tmp_path)
 
 

@@ -11,27 +11,27 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from functools import partial
 
 from riverbus import limits
 from riverbus.commands import Sweep
-from riverbus.core.cold_reads import Fetch, fetching
+from riverbus.core.cold_reads import Fetch
 from riverbus.core.consensus.ages import Ages
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.rules import DISK, MEMORY, UNLIMITED
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.scanning import Page, Scanner
 from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short
 from riverbus.core.steps import Task
 from riverbus.core.storage import Storage
 from riverbus.core.timers import Timers
 
-_HURRIED_STEP_S = 0.01
+_HURRIED_STEP_S = 0.005
 _PROPOSE_AGAIN_S = 2.0
 _REST_S, _REST_AFTER_FAILURE_S = 1.0, 60.0
 _MOVE_AGAIN_S = 60.0  # for channels that found no room, or got their name by RENAME
 _SLACK_PARTS = 8
-_WAITED, _WORKED = 0, 1  # what the steps of a scan yield
+_WAITED, _WORKED = 0, 1  # the cost of a step: only whether there was any matters
 
 
 class Sweeper:
@@ -49,43 +49,40 @@ class Sweeper:
         self.clocks = clocks
         self.propose = propose
         self.scanned = 0  # channels, since the start
-        self._scanners: dict[int, _Scanner] = {}  # by shard
-        self._busy: deque[_Scanner] = deque()
+        self._by_shard: dict[int, _ShardSweeper] = {}  # by shard
+        self._busy: deque[_ShardSweeper] = deque()
         self._is_scheduled = False
 
     @property
-    def is_idle(self) -> bool:
-        return not self._busy
-
-    @property
     def flushes_keep_up(self) -> bool:
-        unflushed = sum(shard.store.catalog.unflushed_bytes for shard in self.shards)
-        return unflushed <= max(limits.SWEEP_BYTES_MAX, self.storage.cache_bytes // 2)
+        """The bound is above where a flush begins, and below where clients' writes wait (history/cache.py)."""
+        unwritten = sum(shard.store.catalog.unwritten_bytes for shard in self.shards)
+        return unwritten <= max(limits.UNFLUSHED_BYTES_MIN // 2, self.storage.cache_bytes // 8 * 3)
 
     def on_tick(self) -> None:
-        self._scanners = {number: scanner for number, scanner in self._scanners.items() if scanner.is_valid}
+        self._by_shard = {number: sweeper for number, sweeper in self._by_shard.items() if sweeper.is_valid}
         for shard in self.shards:
             if shard.is_in_charge and shard.store.stored_max:
-                if (scanner := self._scanners.get(shard.number)) is None:
-                    scanner = self._scanners[shard.number] = _Scanner(self, shard)
-                if scanner.maybe_begin():
-                    self._busy.append(scanner)
+                if (sweeper := self._by_shard.get(shard.number)) is None:
+                    sweeper = self._by_shard[shard.number] = _ShardSweeper(self, shard)
+                if sweeper.maybe_begin():
+                    self._busy.append(sweeper)
         if self._busy and not self._is_scheduled:
             self._step()
 
     def _step(self) -> None:
         for _ in range(len(self._busy)):
-            scanner = self._busy.popleft()
-            if (step := scanner.step()) is not None:
-                self._busy.append(scanner)
-            if step == _WORKED:
+            sweeper = self._busy.popleft()
+            if (step := sweeper.step()) is not None:
+                self._busy.append(sweeper)
+            if step:
                 break
-        self._is_scheduled = any(scanner.is_hurried for scanner in self._busy)
+        self._is_scheduled = any(sweeper.is_hurried for sweeper in self._busy)
         if self._is_scheduled:
             self.timers.schedule(self.timers.now + _HURRIED_STEP_S, self._step)
 
 
-class _Scanner:
+class _ShardSweeper:
     """For one shard, in one term."""
 
     def __init__(self, node: Sweeper, shard: Shard) -> None:
@@ -166,18 +163,18 @@ class _Scanner:
 
     def _scan(self, picks: Callable[[Channel, int], bool], room_ms: int = 0) -> Task[None]:
         """Sweeps the streams that FLUSHALL has hidden, and the other channels for which `picks` is true."""
-        node, store, cursor = self._node, self._store, 0
-        while store.hidden or store.cuttable_bytes:
-            page, cursor = yield from fetching(node.storage.volume, partial(store.catalog.page, cursor))
-            node.scanned += len(page)
-            now_ms = self._now_ms
-            names = [it.name for it in page if (store.is_hidden(it) if it.is_explicit else picks(it, now_ms))]
+        store, space = self._store, self._shard.replica.machine.keyspace
+
+        def take(page: Page) -> list[bytes]:
+            channels, now_ms = [it for it in page.channels() if it.is_on_disk], self._now_ms
+            self._node.scanned += len(channels)
+            return [it.name for it in channels if (store.is_hidden(it) if it.is_explicit else picks(it, now_ms))]
+
+        scanner = Scanner(lambda: space, take)
+        while scanner.has_more and (store.hidden or store.cuttable_bytes):
+            names = yield from scanner.next_page(limits.SWEEP_NAMES_MAX)
             for at in range(0, len(names), limits.SWEEP_NAMES_MAX):
                 yield from self._carry_out(Sweep(tuple(names[at : at + limits.SWEEP_NAMES_MAX]), room_ms))
-            if not names:
-                yield _WORKED
-            if not cursor:
-                return
 
     def _tidy(self, ages: Ages | None = None) -> Task[None]:
         """Applies the rules. `ages` gets all channels that are no streams."""

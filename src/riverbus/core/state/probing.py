@@ -22,6 +22,7 @@ from riverbus.core.state.keys.estimate import ByType, Estimate
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
 from riverbus.core.state.streams.deliveries import candidates
 from riverbus.core.state.streams.done import read_done
+from riverbus.core.state.sweeping import count_to_cut
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 Use = tuple[bytes, Any]  # a name, and an operation on it or None
@@ -242,9 +243,11 @@ def _bus_ack(probe: _Probe, command: commands.BusAck, channel: Channel) -> None:
 @_READS.register
 def _sweep(probe: _Probe, command: commands.Sweep, channel: Channel) -> None:
     if not channel.is_explicit:
-        cut_ms = max(probe.space.store.cut_ms(channel, probe.time_ms), min(command.cut_ms, probe.time_ms))
-        probe.scratch.expire(probe.copy(channel), cut_ms)
+        store, copy = probe.space.store, probe.copy(channel)
+        probe.scratch.expire(copy, store.cut_ms(channel, probe.time_ms))
         probe.apply_rule(channel)
+        if command.cut_ms:
+            probe.scratch.drop_messages(copy, count_to_cut(store, copy, min(command.cut_ms, probe.time_ms)))
 
 
 @_READS.register

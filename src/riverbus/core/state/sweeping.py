@@ -30,6 +30,12 @@ def excess_bytes(store: Store) -> int:
     return store.cuttable_bytes - max(0, store.stored_max - store.stored_bytes + store.cuttable_bytes) // 8 * 7
 
 
+def count_to_cut(store: Store, channel: Channel, cut_ms: int) -> int:
+    """The leader has only estimated the time, so a cut stops earlier if it has freed enough."""
+    enough = -(-max(0, excess_bytes(store)) * channel.length // channel.stored())
+    return min(enough, channel.count_below((cut_ms + 1, 0)))
+
+
 def belongs_on_disk(store: Store, channel: Channel) -> bool:
     return store.keeps_on_disk(channel.name if channel.stream is None else channel.stream.name, channel.is_explicit)
 
@@ -52,7 +58,7 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
         elif not channel.is_on_disk:
             _move_to_disk(space, channel)
         elif not channel.is_explicit:
-            _trim(store, channel, space.time_ms, command.cut_ms)
+            _trim(store, channel, space.time_ms, min(command.cut_ms, space.time_ms))
     if command.names:
         store.last_sweep = command
     if command.scanned_ms:
@@ -77,10 +83,8 @@ def _trim(store: Store, channel: Channel, time_ms: int, room_ms: int) -> None:
     store.open(channel.name, time_ms)
     store.expire(channel, cut_ms)
     store.trim(channel, channel.length, channel.retained_bytes)
-    if room_ms and (excess := excess_bytes(store)) > 0:
-        room_ms = min(room_ms, time_ms)
-        enough = -(-excess * channel.length // channel.stored())  # the leader has only estimated the time
-        if count := min(enough, channel.count_below((room_ms + 1, 0))):
+    if room_ms and excess_bytes(store) > 0:
+        if count := count_to_cut(store, channel, room_ms):
             store.cut.disk += store.drop_messages(channel, count)
             store.cut.disk_ms = max(store.cut.disk_ms, channel.dropped_ms)
         cut_ms = max(cut_ms, room_ms)

@@ -1,0 +1,51 @@
+"""What earlier levels stored is whole after `upgrade finalize`, when its streams have moved to the disk."""
+
+from __future__ import annotations
+
+import pytest
+
+from riverbus.commands import Keys, Ttl, XInfoStream
+from riverbus.core.levels import ON_DISK
+from riverbus.core.state.backup import BackupReader, states
+from riverbus.messages import ID_MAX, ID_MIN
+from tests.core.state.shard import plain
+from tests.core.sweeping_node import SweepingNode
+from tests.golden.test_golden import SETS, snapshot_of
+
+EARLIER = [stored for stored in SETS if stored.name < f"zzz-level-{ON_DISK}"]
+FILES = [file for stored in EARLIER for file in (stored / "snapshot.txt", stored / "data.backup") if file.exists()]
+
+
+def state_in(file):
+    if file.suffix == ".txt":
+        return snapshot_of(file.parent)
+    with file.open("rb") as opened:
+        return next(states(BackupReader(opened)))[1]
+
+
+def streams_of(machine, now_ms):
+    keys = [channel.stream for channel in machine.keyspace.store if channel.is_explicit]
+    return {
+        key.log_name: (
+            machine.range(key.log_name, ID_MIN, ID_MAX),
+            [plain(machine.query(each, now_ms)) for each in (XInfoStream(key.name, True, 0), Ttl(key.name, False))],
+        )
+        for key in keys
+    }
+
+
+@pytest.mark.parametrize("file", FILES, ids=lambda file: f"{file.parent.name}/{file.name}")
+def test_streams_move_to_the_disk_whole(file, monkeypatch):
+    before, machine = state_in(file), state_in(file)
+    monkeypatch.setattr(SweepingNode, "start_ms", machine.time_ms - 100_000)
+    node = SweepingNode(machine.rules, level=machine.level)
+    machine.keyspace.roster = None  # that of the story has three nodes
+    node.replace_state(0, machine)
+    assert node.after(0.3).on_disk() == []
+    node.finalize()
+    node.after(1.5).make_cold()
+    now_ms = machine.time_ms
+    assert node.on_disk() == sorted(streams_of(before, now_ms)) != []
+    assert streams_of(machine, now_ms) == streams_of(before, now_ms)
+    assert sorted(machine.query(Keys(b"*"), now_ms)) == sorted(before.query(Keys(b"*"), now_ms))
+    machine.invariants()
