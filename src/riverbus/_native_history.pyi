@@ -130,10 +130,8 @@ class Import:
 @final
 class Mending:
     has_damaged_layer: bool
-    def readable(self, is_segment: bool, tree: Tree) -> Export:
+    def readable(self, volume: Volume, is_segment: bool, id_: int, flushes: tuple[int, int], /) -> Export:
         """Skips damage, and remembers where. Also skips the rows that a flush derives from records."""
-    def lose(self, is_segment: bool, flushes: tuple[int, int]) -> None:
-        """A tree can't be opened."""
     def lacks_records(self, partition: int) -> bool: ...
     def lost_ids(self, channel: Channel) -> list[tuple[tuple[int, int], tuple[int, int]]]:
         """The ranges in which it may lack messages. Ask before `recount`."""

@@ -107,7 +107,9 @@ impl Channel {
         (cold.count, cold.bytes) = (cold.count - gone.count, cold.bytes - gone.bytes);
         (self.length, self.retained_bytes) = (self.length - gone.count, self.retained_bytes - gone.bytes);
         cold.extent.first = gone.next.unwrap_or_default();
-        (self.dropped_ms, self.dropped_seq) = gone.last;
+        // A channel that is no stream has messages below its dropped id only after a salvage, and that gap must stay.
+        let gap = if self.is_explicit { (0, 0) } else { (self.dropped_ms, self.dropped_seq) };
+        (self.dropped_ms, self.dropped_seq) = gone.last.max(gap);
         Ok(gone)
     }
 

@@ -12,7 +12,8 @@ use crate::channel::Channel;
 use crate::history::export::Export;
 use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SUMMARY};
 use crate::history::version::Extent;
-use crate::history::volume::{SortedMap, Tree};
+use crate::history::volume::{SortedMap, Volume};
+use crate::history::HistoryDamaged;
 use crate::nouns::Id;
 use crate::payloads::damaged;
 
@@ -33,6 +34,12 @@ impl Span {
     fn touches(&self, is_segment: bool, low: &[u8], high: &[u8]) -> bool {
         self.is_segment == is_segment && *self.after < *high && *low < *self.before
     }
+}
+
+/// Other errors, such as a lack of descriptors, are no reason to give up rows.
+fn unless_damaged<T>(result: PyResult<T>) -> Option<PyResult<T>> {
+    let is_damage = |error: &PyErr| Python::attach(|py| error.is_instance_of::<HistoryDamaged>(py));
+    (!result.as_ref().is_err_and(is_damage)).then_some(result)
 }
 
 /// The key, as a number of PROBE_BYTES, plus a power of two.
@@ -101,24 +108,24 @@ impl Mending {
         Mending::default()
     }
 
-    fn lose(&self, is_segment: bool, flushes: (u64, u64)) {
-        self.spans.lock().unwrap().push(Span { is_segment, flushes, after: START.into(), before: END.into() });
-    }
-
-    fn readable(&self, is_segment: bool, tree: Tree) -> Export {
+    fn readable(&self, volume: Volume, is_segment: bool, id: u64, flushes: (u64, u64)) -> PyResult<Export> {
         let (spans, mut last) = (self.spans.clone(), if is_segment { vec![MESSAGES] } else { START.to_vec() });
-        let mut rest = Some(tree.map().range(&last, END));
+        let lose = move |after, before| spans.lock().unwrap().push(Span { is_segment, flushes, after, before });
+        let map = unless_damaged(volume.0.medium.open_remains(id)).transpose()?;
+        if map.is_none() {
+            lose(START.into(), END.into());
+        }
+        let mut rest = map.as_ref().map(|map| map.range(&last, END));
         let rows = std::iter::from_fn(move || loop {
-            if let Ok(row) = rest.as_mut()?.next()? {
-                row.0[..].clone_into(&mut last);
-                return Some(Ok(row));
+            if let Some(row) = unless_damaged(rest.as_mut()?.next()?) {
+                return Some(row.inspect(|(key, _)| key[..].clone_into(&mut last)));
             }
-            let before = resume_after(tree.map(), &last);
-            rest = (before != END).then(|| tree.map().range(&before, END));
-            let after = std::mem::replace(&mut last, before.clone());
-            spans.lock().unwrap().push(Span { is_segment, flushes: tree.flushes, after, before });
+            let map = map.as_deref()?;
+            let before = resume_after(map, &last);
+            rest = (before != END).then(|| map.range(&before, END));
+            lose(std::mem::replace(&mut last, before.clone()), before);
         });
-        Export::new(Vec::new(), rows, |row| Ok((![EXPIRY, FIRST].contains(&row.0[0])).then_some(row)))
+        Ok(Export::new(Vec::new(), rows, |row| Ok((![EXPIRY, FIRST].contains(&row.0[0])).then_some(row))))
     }
 
     #[getter]

@@ -44,6 +44,14 @@ impl Directory {
         self.path.join(format!("{id:016x}"))
     }
 
+    fn files(&self, id: u64) -> PyResult<Files> {
+        let path = self.path_of(id);
+        let Seal { kind, tables, .. } = Seal::read(&path.join(SEAL), id)?;
+        let open = |(number, entry)| Table::new(table_path(&path, number), entry, self.caches.clone());
+        let tables = tables.into_iter().enumerate().map(open).collect();
+        Ok(Files { id, kind, path, tables })
+    }
+
     fn write_files(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()> {
         let (path, mut tables, mut current) = (self.path_of(id), Vec::new(), None);
         fill(&mut |key, value| {
@@ -73,11 +81,13 @@ impl Medium for Directory {
     }
 
     fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>> {
-        let path = self.path_of(id);
-        let Seal { kind, tables, .. } = Seal::read(&path.join(SEAL), id)?;
-        let open = |(number, entry)| Table::new(table_path(&path, number), entry, self.caches.clone());
-        let tables = tables.into_iter().enumerate().map(open).collect::<PyResult<_>>()?;
-        Ok(Box::new(Files { id, kind, path, tables }))
+        let files = self.files(id)?;
+        files.tables.iter().try_for_each(Table::check)?;
+        Ok(Box::new(files))
+    }
+
+    fn open_remains(&self, id: u64) -> PyResult<Box<dyn SortedMap>> {
+        Ok(Box::new(self.files(id)?))
     }
 
     fn ids(&self) -> PyResult<Vec<u64>> {

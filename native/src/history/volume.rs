@@ -39,6 +39,10 @@ pub trait Medium: Send + Sync {
     /// The tree is durable when this returns. After an error, nothing of it is left.
     fn write(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()>;
     fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>>;
+    /// For a salvage: a part that is missing or cut short fails only the reads of that part.
+    fn open_remains(&self, id: u64) -> PyResult<Box<dyn SortedMap>> {
+        self.open(id)
+    }
     fn ids(&self) -> PyResult<Vec<u64>>;
     fn remove(&self, id: u64) -> PyResult<()>;
     /// The simulator's checkers are reading, which must leave no trace.

@@ -491,7 +491,9 @@ class Node(Driver):
         engine = self._ready_engine()
         failures = [shard.install.last_failure for shard in engine.shards if shard.install.last_failure]
         trouble = "its disk is full" if engine.disk.is_full else ""
-        if failures and not engine.regrouping.is_seated:
+        if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
+            trouble = f"it is fetching {self.links.bulk.progress}"
+        elif failures and not engine.regrouping.is_seated:
             trouble = f"it can't get all shards: {failures[0]}"
         return Seen([] if self.links is None else self.links.visitors.tell(), trouble)
 

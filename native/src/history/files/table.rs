@@ -80,11 +80,13 @@ pub struct Table {
 }
 
 impl Table {
-    pub fn new(path: PathBuf, entry: Entry, caches: Arc<Caches>) -> PyResult<Table> {
+    pub fn new(path: PathBuf, entry: Entry, caches: Arc<Caches>) -> Table {
         let cache_key = caches.next_key.fetch_add(1, Relaxed);
-        let table = Table { entry, path: path.into(), caches, cache_key, id: OnceLock::new() };
-        table.check_size().map_err(unreadable(&table.path))?;
-        Ok(table)
+        Table { entry, path: path.into(), caches, cache_key, id: OnceLock::new() }
+    }
+
+    pub fn check(&self) -> PyResult<()> {
+        self.check_size().map_err(unreadable(&self.path))
     }
 
     fn check_size(&self) -> io::Result<()> {

@@ -2,6 +2,8 @@
 
 All readable rows are copied. Then each channel is counted again, and the catalog's indexes and the shard's totals are
 made anew. Where a record is lost, an older layer may have an outdated one: it is used unless its name is taken.
+
+A channel's dropped id moves to the end of its last loss, so subscribers get a gap. XRANGE still finds what is before.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
-from riverbus._native import Channel, Flush, HistoryDamaged, Import, Job, Mending, Volume
+from riverbus._native import Channel, Flush, Import, Job, Mending, Volume
 from riverbus.commands import APART_PREFIX, split_name
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.keys.key import NO_EXPIRY, Key
@@ -36,12 +38,8 @@ def mended(
     (_, _, layers, segments), mending, copies = restore.archive.manifest, Mending(), []
     for is_segment, named in ((False, layers), (True, segments)):
         for id_, flushes in named:
-            try:
-                blocks = mending.readable(is_segment, source.open_tree(id_, flushes))
-            except HistoryDamaged:
-                mending.lose(is_segment, flushes)
-            else:
-                copies.append((is_segment, Import(target).tree(is_segment, flushes, watched(blocks))))
+            blocks = watched(mending.readable(source, is_segment, id_, flushes))
+            copies.append((is_segment, Import(target).tree(is_segment, flushes, blocks)))
     restore.archive.replace_trees(copies)
     machine = restore.finish()
     recount = _Recount(machine.keyspace, mending)
@@ -105,8 +103,11 @@ class _Recount:
         self._mending.recount(channel)
         if channel.length >= length:
             return
-        if channel.stream is not None and lost:  # as after XDEL, so that groups don't trust their lag
-            channel.stream.max_deleted = max(channel.stream.max_deleted, lost[-1][1])
+        if lost:
+            end = min(lost[-1][1], channel.last_id)
+            channel.dropped_ms, channel.dropped_seq = max(channel.dropped_id, end)
+            if channel.stream is not None:  # as after XDEL, so that groups don't trust their lag
+                channel.stream.max_deleted = max(channel.stream.max_deleted, end)
         if len(self.losses) < SALVAGE_LOSSES_MAX:
             name, ids = redis_word(channel.name.removeprefix(APART_PREFIX)), [f", from {a} to {b}" for a, b in lost]
             self.losses.append(f"{name} has lost {length - channel.length} of {length} messages{''.join(ids)}")

@@ -68,18 +68,20 @@ class FullDiskError(HopelessError):
 
 
 class _Progress:
-    """Logs how far a long fetch is. Sizes are those on the serving node's disk."""
+    """Tells how far a long fetch is. Sizes are those on the serving node's disk."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, shard: int, total: int) -> None:
         self.left = self._total = total  # `left` includes all of the part that is arriving
         self._loop = loop
         self._shard = shard
+        self.text = ""
         self._told_at = loop.time()
 
     def tell(self, of_part: int) -> None:
         if self._loop.time() - self._told_at >= _PROGRESS_S:
             self._told_at, done = self._loop.time(), self._total - self.left + of_part
             log.info("fetching a snapshot", shard=self._shard, bytes=done, total_bytes=self._total)
+            self.text = f"shard {self._shard}: {done // limits.MIB} of {self._total // limits.MIB} MiB"
 
 
 class Bulk:
@@ -95,12 +97,18 @@ class Bulk:
         self._sent: dict[Source, int] = {}  # what several peers fetch stays in the page cache until the last has it
         self._fetching: set[tuple[int, int]] = set()
         self._intakes: dict[int, TreeIntake] = {}  # by shard
+        self._progress: dict[int, _Progress] = {}
         self._fetch_slots = asyncio.Semaphore(limits.SNAPSHOT_FETCHES_MAX)
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     @property
     def has_room(self) -> bool:
         return self._serving < limits.SNAPSHOT_SERVES_MAX
+
+    @property
+    def progress(self) -> str:
+        """Of the fetches that take long."""
+        return ", ".join(each.text for each in self._progress.values() if each.text)
 
     def serve(self, connection: PeerConnection) -> None:
         """Send a snapshot to a peer that has dialed for one and has authenticated."""
@@ -180,6 +188,7 @@ class Bulk:
                 trees = await intake.lacking(trees)
             file = await self._store.open_fetched(shard, index, offer.digest)
             progress = _Progress(self._loop, shard, offer.size - file.size + sum(tree.size for tree in trees))
+            self._progress[shard] = progress
             for tree in trees:
                 assert intake is not None, "a node with peers has a volume"
                 await self._check_room(file, progress.left)
@@ -194,6 +203,7 @@ class Bulk:
                 raise FullDiskError(failure)
         finally:
             connection.drop("the fetch is over")
+            self._progress.pop(shard, None)
             if file is not None:
                 file.release()
             if intake is not None:

@@ -30,8 +30,9 @@ def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:
     return MessageId(time_ms, 0) if last.ms > time_ms else last
 
 
-def check_invariants(channel: Channel) -> None:
-    previous = (-1, 0) if channel.is_explicit else (channel.dropped_ms, channel.dropped_seq)  # see streams/done.py
+def check_invariants(channel: Channel, is_restored: bool = False) -> None:
+    may_be_behind = channel.is_explicit or (is_restored and channel.is_on_disk)  # see streams/done.py, mending.py
+    previous = (-1, 0) if may_be_behind else (channel.dropped_ms, channel.dropped_seq)
     assert all(chunk is None for chunk in (channel.chunks or ())[: channel.base])
     assert channel.chunks is None or channel.base < len(channel.chunks)
     assert channel.is_sound()

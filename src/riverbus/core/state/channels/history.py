@@ -127,7 +127,8 @@ def dropped_until(channel: Channel, cut_ms: int) -> MessageId:
         return channel.last_id if channel.length else channel.dropped_id
     if cut_ms < channel.first_id.ms:
         return channel.dropped_id
-    return Piece(*_native.read_pieces(channel, (ID_MIN, (cut_ms, SEQ_MAX)), True)[0]).last_id
+    too_old = Piece(*_native.read_pieces(channel, (ID_MIN, (cut_ms, SEQ_MAX)), True)[0])
+    return max(too_old.last_id, channel.dropped_id)
 
 
 def visible_length(channel: Channel, cut_ms: int) -> int:

@@ -487,7 +487,7 @@ class Store(ChannelStore):
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            check_invariants(channel)
+            check_invariants(channel, bool(self.tears.places) or self.tears.due_since is not None)
         self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)
