@@ -131,7 +131,7 @@ class Import:
 class Mending:
     has_damaged_layer: bool
     def readable(self, volume: Volume, is_segment: bool, id_: int, flushes: tuple[int, int], /) -> Export:
-        """Skips damage, and remembers where. Also skips the rows that a flush derives from records."""
+        """Skips damage, and remembers where. Also skips the rows that are derived from others."""
     def lacks_records(self, partition: int) -> bool: ...
     def lost_ids(self, channel: Channel) -> list[tuple[tuple[int, int], tuple[int, int]]]:
         """The ranges in which it may lack messages. Ask before `recount`."""

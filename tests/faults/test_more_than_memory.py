@@ -63,7 +63,7 @@ async def replace(node: Node, asked: Node) -> None:
 
 @pytest.mark.timeout(600)
 async def test_every_message_survives(is_long: bool, tmp_path: Path) -> None:
-    half = 32 if is_long else 4
+    half = 32 if is_long else 2
     config = f'[limits]\nretained = "{half}MiB"\ncache = "{half}MiB"\nsnapshot_log = "2MiB"\n'
     written: Digests = {}
     async with running(tmp_path, shards=SHARDS, config=config) as cluster:

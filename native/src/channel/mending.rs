@@ -10,7 +10,7 @@ use crate::channel::cold::{Cold, Goal};
 use crate::channel::read::ID_MAX;
 use crate::channel::Channel;
 use crate::history::export::Export;
-use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SUMMARY};
+use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::Extent;
 use crate::history::volume::{SortedMap, Volume};
 use crate::history::HistoryDamaged;
@@ -125,7 +125,7 @@ impl Mending {
             rest = (before != END).then(|| map.range(&before, END));
             lose(std::mem::replace(&mut last, before.clone()), before);
         });
-        Ok(Export::new(Vec::new(), rows, |row| Ok((![EXPIRY, FIRST].contains(&row.0[0])).then_some(row))))
+        Ok(Export::new(Vec::new(), rows, |row| Ok((![EXPIRY, FIRST, SAMPLE].contains(&row.0[0])).then_some(row))))
     }
 
     #[getter]

@@ -48,6 +48,30 @@ pub fn job(archive: &Archive, trees: Vec<Tree>) -> PyResult<Job> {
     .in_background())
 }
 
+/// Finds the live messages of rows. It asks the catalog once for consecutive rows of a channel.
+pub struct Sieve {
+    version: Version,
+    has_holes: bool,
+    known: (u64, Option<Id>),
+}
+
+impl Sieve {
+    pub fn new(version: &Version) -> PyResult<Sieve> {
+        Ok(Sieve { version: version.clone(), has_holes: version.has_any(HOLE)?, known: (0, None) })
+    }
+
+    /// The row's number, and its live pieces.
+    pub fn live<'a>(&mut self, key: &[u8], row: &'a [u8]) -> PyResult<(u64, Vec<Piece<'a>>)> {
+        let (number, last) = split_key(key)?;
+        if self.known.0 != number {
+            self.known = (number, self.version.first_live(number)?);
+        }
+        let Some(first) = self.known.1.filter(|first| *first <= last) else { return Ok((number, Vec::new())) };
+        let holes = if self.has_holes { self.version.holes(number, id_at(row, 0)?, last)? } else { Vec::new() };
+        Ok((number, live_pieces(row, first, holes)?))
+    }
+}
+
 /// Visits each row of messages with its number and its live pieces. False as soon as `visit` says so.
 fn all_rows(
     version: &Version,
@@ -55,19 +79,11 @@ fn all_rows(
     progress: &Progress,
     mut visit: impl FnMut(&[u8], u64, Vec<Piece<'_>>) -> PyResult<bool>,
 ) -> PyResult<bool> {
-    let (mut known, has_holes) = ((0, None), version.has_any(HOLE)?);
+    let mut sieve = Sieve::new(version)?;
     for row in merged(trees, &[MESSAGES], &[MESSAGES + 1]) {
         let (key, value) = row?;
-        let (number, last) = split_key(&key)?;
         progress.add(value.len())?;
-        if known.0 != number {
-            known = (number, version.first_live(number)?);
-        }
-        let mut live = Vec::new();
-        if let Some(first) = known.1.filter(|first| *first <= last) {
-            let holes = if has_holes { version.holes(number, id_at(&value, 0)?, last)? } else { Vec::new() };
-            live = live_pieces(&value, first, holes)?;
-        }
+        let (number, live) = sieve.live(&key, &value)?;
         if !visit(&value, number, live)? {
             return Ok(false);
         }

@@ -4,15 +4,16 @@
 //! block := (u16 key bytes, u32 value bytes, key, value)*        big endian; a change needs a new level
 //! ```
 //!
-//! The rows are those of rows.rs, so the engine's format never leaves a node. The receiver makes its own summaries.
+//! The rows are those of rows.rs, so the engine's format never leaves a node. The receiver adds summaries and sample.
 
 use std::sync::Mutex;
 
 use pyo3::prelude::*;
 
-use crate::channel::chunks::{id_at, joined};
+use crate::channel::chunks::joined;
 use crate::history::archive::Archive;
-use crate::history::rows::{key, live_pieces, split_key, HOLE, MESSAGES, SAMPLE, SUMMARY};
+use crate::history::compaction::Sieve;
+use crate::history::rows::{key, HOLE, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::merged;
 use crate::history::volume::{Row, Tree};
 
@@ -78,16 +79,10 @@ impl Export {
 
     #[staticmethod]
     fn live_messages(py: Python<'_>, archive: Archive, segment: Tree) -> PyResult<Export> {
-        let (version, rows) = (archive.version(), segment.map().range(&[MESSAGES], &[MESSAGES + 1]));
-        let (mut known, has_holes) = ((0, None), py.detach(|| version.has_any(HOLE))?);
-        Ok(Export::new(vec![segment], rows, move |(old_key, value)| {
-            let (number, last) = split_key(&old_key)?;
-            if known.0 != number {
-                known = (number, version.first_live(number)?);
-            }
-            let Some(first) = known.1.filter(|first| *first <= last) else { return Ok(None) };
-            let holes = if has_holes { version.holes(number, id_at(&value, 0)?, last)? } else { Vec::new() };
-            let live = live_pieces(&value, first, holes)?;
+        let rows = segment.map().range(&[MESSAGES], &[MESSAGES + 1]);
+        let mut sieve = py.detach(|| Sieve::new(&archive.version()))?;
+        Ok(Export::new(vec![segment], rows, move |row| {
+            let (number, live) = sieve.live(&row.0, &row.1)?;
             let Some(newest) = live.last() else { return Ok(None) };
             Ok(Some((key(MESSAGES, number, newest.last())[..].into(), joined(&live, false)?.into())))
         }))

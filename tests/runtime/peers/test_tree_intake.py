@@ -1,6 +1,7 @@
 """A fetch brings the trees of its snapshot, each only once, whatever the serving node does meanwhile."""
 
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
@@ -91,6 +92,14 @@ async def test_both_nodes_hold_the_trees_only_while_they_need_them(tmp_path, mon
         assert (parts, parts[0] < 0.1, parts[-1]) == (sorted(parts), True, 1)
         assert (max(shown), second.links.bulk.progress) == ("shard 5: 1 of 1 MiB", "")
         await until(lambda: (trees_kept(first), trees_kept(second)) == (4, 0), "the trees are let go")
+
+
+async def test_a_block_without_rows_does_not_end_a_tree(tmp_path, monkeypatch):
+    whole = snapshot_transfer.Export.whole
+    monkeypatch.setattr(snapshot_transfer, "Export", SimpleNamespace(whole=lambda tree: [*whole(tree), b""]))
+    monkeypatch.setattr(limits, "SNAPSHOT_FETCH_RETRIES", 0)
+    async with fetching(tmp_path) as (_, _, second):
+        assert await fetch(second) is None
 
 
 async def test_a_damaged_tree_is_named_and_not_copied(tmp_path):

@@ -106,6 +106,7 @@ class SnapshotInstall:
         self._replica.advance()
         if self._restored is None:
             self.installed += 1
+            self.last_failure = None
             self._say(leader, SnapshotStatus(self._replica.shard, True))
         else:
             # Raft did not want it any more: the log had caught up, or the term was over.

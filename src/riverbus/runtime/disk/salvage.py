@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 import riverbus
+from riverbus._native import Job
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, disk_bytes_of, slices_of
@@ -151,7 +152,7 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Ite
                 first_lost = sure_ms = None
             machine.apply(index, data)
             scratch.on_bytes(len(data))
-            if machine.keyspace.store.resident_bytes > flush_above and not machine.is_flushing:
+            if machine.keyspace.store.resident_bytes > flush_above:
                 _flush(machine)
                 flush_above = machine.keyspace.store.resident_bytes + SALVAGE_RESIDENT_BYTES  # pinned channels stay
         except (DamagedEntry, UnknownEntry):
@@ -161,12 +162,12 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Ite
 
 
 def _flush(machine: StateMachine) -> None:
-    """Moves the disk channels out of memory. A flush is the first part of a snapshot."""
-    writer, archive = machine.begin_snapshot(), machine.catalog.archive
-    while writer.next_slice(1) == b"":
+    """Moves the disk channels out of memory."""
+    catalog, archive = machine.catalog, machine.catalog.archive
+    catalog.begin_flush(with_pinned=False)
+    for _ in catalog.finish_flush(Job.run):
         pass
-    writer.abort()
-    machine.catalog.evict(0, sys.maxsize)
+    catalog.evict(0, sys.maxsize)
     if len(archive.layers) > _LAYERS_MAX:
         run_now(archive.compact(archive.layers))
         run_now(archive.volume.collect())

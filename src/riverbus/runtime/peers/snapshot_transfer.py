@@ -146,8 +146,9 @@ class Bulk:
     # --- fetching -----------------------------------------------------------------------------------------------------
 
     async def _fetch(self, peer: int, shard: int, index: int, done: Done) -> None:
-        async with self._fetch_slots:
-            failure = await self._fetch_by_tries(peer, shard, index)
+        with self._intakes.setdefault(shard, TreeIntake(self._loop, self._store.volume)).holding():
+            async with self._fetch_slots:
+                failure = await self._fetch_by_tries(peer, shard, index)
         self._fetching.discard((shard, index))
         if failure is None:
             log.info("fetched a snapshot", shard=shard, index=index, peer=peer)
@@ -175,7 +176,6 @@ class Bulk:
         talk = _Talk(self._loop)
         connection = await self._connect(peer, Role.BULK, talk)
         file: SnapshotFile | None = None
-        intake: TreeIntake | None = None
         try:
             await talk.wait_ready()
             connection.send(BulkRequest(shard, index))
@@ -183,17 +183,14 @@ class Bulk:
             while isinstance(frame := await _answer(talk), BulkTree) and len(trees) < limits.SNAPSHOT_TREES_MAX:
                 trees.append(frame)
             offer = _expect(frame, BulkOffer)
-            if self._store.volume is not None and trees:
-                intake = self._intakes.setdefault(shard, TreeIntake(self._loop, self._store.volume))
-                trees = await intake.lacking(trees)
+            trees = trees and await self._intakes[shard].lacking(trees)
             file = await self._store.open_fetched(shard, index, offer.digest)
             progress = _Progress(self._loop, shard, offer.size - file.size + sum(tree.size for tree in trees))
             self._progress[shard] = progress
             for tree in trees:
-                assert intake is not None, "a node with peers has a volume"
                 await self._check_room(file, progress.left)
                 connection.send(tree)
-                await self._receive_tree(talk, intake, tree, progress)
+                await self._receive_tree(talk, self._intakes[shard], tree, progress)
             await self._check_room(file, progress.left)
             await self._receive(talk, connection, file, offer, progress)
             committed: asyncio.Future[str | None] = self._loop.create_future()
@@ -206,8 +203,6 @@ class Bulk:
             self._progress.pop(shard, None)
             if file is not None:
                 file.release()
-            if intake is not None:
-                intake.release_soon()
 
     async def _check_room(self, file: SnapshotFile, bytes_to_come: int) -> None:
         if missing := await self._store.writer.run(partial(file.missing_room, bytes_to_come)):
@@ -419,7 +414,7 @@ def _expect(frame: Frame, kind: type[F]) -> F:
 
 
 def _blocks_of(tree: Tree) -> Generator[bytes, None, None]:
-    yield from Export.whole(tree)
+    yield from filter(None, Export.whole(tree))
     yield b""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from queue import SimpleQueue
 
 from riverbus import limits
@@ -17,7 +17,7 @@ _BLOCKS_WAITING_MAX = 4
 class TreeIntake:
     """Of one shard. Its trees outlast a fetch, because the next snapshot mostly names the same ones."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, volume: Volume) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, volume: Volume | None) -> None:
         self._loop = loop
         self._volume = volume
         self._held: dict[int, Tree] = {}
@@ -27,18 +27,22 @@ class TreeIntake:
         """Holds the offered trees that this node has, and no others. Returns the rest. Raises OSError."""
 
         def look() -> None:
+            assert self._volume is not None, "a node with peers has a disk"
             for unwanted in self._held.keys() - {each.id for each in offered}:
                 del self._held[unwanted]
             for each in offered:
                 with suppress(HistoryDamaged):
                     self._held[each.id] = self._volume.open_tree(each.id, each.flushes)
 
-        if self._release is not None:
-            self._release.cancel()
         await asyncio.to_thread(look)
         return [each for each in offered if each.id not in self._held]
 
-    def release_soon(self) -> None:
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Around a fetch, including its wait for those of other shards."""
+        if self._release is not None:
+            self._release.cancel()
+        yield
         self._release = self._loop.call_later(limits.FETCHED_TREES_KEPT_S, self._held.clear)
 
     async def take(self, offered: BulkTree, next_block: Callable[[], Awaitable[bytes]]) -> None:
