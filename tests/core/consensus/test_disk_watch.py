@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch
+from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch, HistoryRoom
 from riverbus.limits import DISK_HANGS_S, MIB
 from riverbus.peer_messages import RaftMessage
 
@@ -33,6 +33,15 @@ def test_the_space_for_the_next_snapshots_is_not_spare() -> None:
     assert watching(70, [30, 30]).is_full
     assert watching(70, [30, 30], [30, 30]).spare_bytes == 20 * MIB, "one is replaced after the other"
     assert watching(45, [30, 30], [30, 30], temporary_mib=25).spare_bytes == 20 * MIB
+
+
+def test_the_space_for_a_flush_and_a_compaction_is_not_spare() -> None:
+    disk, history = DiskWatch(), HistoryRoom(flush_bytes=5 * MIB, compaction_bytes=20 * MIB)
+    disk.on_room(DiskRoom(160 * MIB, 70 * MIB, 32 * MIB, 0, {}, 0), [0], history)
+    assert (disk.spare_bytes, disk.compaction_room_bytes) == (13 * MIB, 33 * MIB)
+    disk.on_room(DiskRoom(160 * MIB, 56 * MIB, 32 * MIB, 0, {}, 0), [0], history)
+    assert disk.is_full
+    assert disk.compaction_room_bytes >= 20 * MIB
 
 
 def test_writes_between_two_measurements_are_paced_and_counted() -> None:

@@ -10,9 +10,10 @@ from riverbus._native import Log
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.rules import Rules
 from riverbus.core.state.restore import Restore
-from riverbus.limits import GIB
+from riverbus.limits import GIB, KIB, MIB
 from riverbus.peer_messages import PeerMessage, RaftMessage
 from tests.core.churn import Client, Node
+from tests.core.consensus.history.disk_node import DiskNode
 from tests.faults.churn import request
 from tests.native.raft.cluster import make_raft
 
@@ -144,3 +145,28 @@ def test_a_peer_that_waits_for_a_snapshot_gets_one_though_early_entries_are_neve
     state = restore.finish()
     assert (state.applied_index, state.retained_messages) == (replica.applied_index, 1)
     assert state.running_hash == replica.running_hash
+
+
+@pytest.mark.parametrize("end", ["the peer goes down", "the log outgrows the history"])
+def test_the_log_is_kept_for_a_peer_that_has_yet_to_fetch_the_history(monkeypatch, end) -> None:
+    up = {2}
+    monkeypatch.setattr("tests.core.lone_node.NoLinks.is_up", lambda _, peer: peer in up)
+    monkeypatch.setattr("tests.core.lone_node.NoLinks.send", lambda *_: None)
+    node = DiskNode(snapshot_log_bytes=MIB)
+    replica = node.engine.shards[0].replica
+
+    def first_after_writes() -> int:
+        for _ in range(8):
+            node.add(["s"], 600 * KIB)
+        node.snapshot()
+        return node.log.first_index(0)
+
+    first = first_after_writes()
+    replica.raft.propose_conf([("learner", 2)], b"")
+    replica.advance()
+    assert first_after_writes() == first
+    if end == "the peer goes down":
+        up.clear()
+    else:
+        node.send(("DEL", "s"))
+    assert first_after_writes() > first

@@ -115,9 +115,11 @@ class DiskWatch:
         self._room = room
         free = room.free_bytes - history.flush_bytes
         usable, needed, margin = free + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes
-        self.compaction_room_bytes = self._append_bytes = min(usable - needed, free) - margin // 2
+        self._append_bytes = min(usable - needed, free) - margin // 2
         spare_bytes = min(usable - max(room.reserve_bytes, needed + margin), self._append_bytes)
         self.spare_bytes = spare_bytes - history.compaction_bytes
+        # A compaction must not be what makes the disk full. Once it is, one may borrow the reserve.
+        self.compaction_room_bytes = spare_bytes if self.spare_bytes >= 0 else self._append_bytes
         self.is_tight = self.spare_bytes < _TIGHT_BYTES
         self._tick_bytes = max(self.spare_bytes * _TICK_SHARE, _SMALL_BYTES)
         self._judge()

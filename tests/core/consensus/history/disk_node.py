@@ -59,10 +59,10 @@ class KeptSnapshots:
 
 
 class DiskNode(LoneNode):
-    def __init__(self, cache_bytes=256 * KIB, shards=1):
+    def __init__(self, cache_bytes=256 * KIB, shards=1, **settings):
         self.trees, self.kept, self.cache_bytes = SimTrees(), KeptSnapshots(), cache_bytes
         self.cached_peak, self.counts = 0, Counter()
-        super().__init__(Rules(), shards, OpenAccess({}))
+        super().__init__(Rules(), shards, OpenAccess({}), **settings)
         self.until(lambda: all(each.keyspace.store.stored_max for each in self.engine.machines))
 
     def _open_engine(self, settings):

@@ -13,6 +13,7 @@ from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.history.flusher import Flusher
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.storage import Storage
 from riverbus.core.timers import Timers
 
@@ -67,11 +68,15 @@ class Cache:
         self._mark(0)
 
     def on_tick(self) -> None:
-        self._limit_pages()
-        self.has_turn = True
         for flusher in self.flushers:
-            if flusher.catalog.failure is not None:
-                flusher.begin()
+            if flusher.catalog.resident_bytes:
+                self.has_turn = True
+                if flusher.catalog.failure is not None:
+                    flusher.begin()
+
+    def on_replaced(self, shard: int, old: Catalog) -> None:
+        self.flushers[shard].on_replaced(old)
+        self._limit_pages()
 
     def _limit_pages(self) -> None:
         for each in self.flushers:

@@ -108,13 +108,13 @@ class Compactor:
         trees = self.archive.layers if kind == "layers" else self.archive.segments
         sizes = list(map(self.size_of, trees))
         total = sum(each.bytes for each in sizes)
-        room = min(room, 2 * total)  # finite
+        room = min(room, 2 * total)  # finite, so that no damaged tree fits
         if kind == "layers":
             chosen = policy.layers_to_merge(sizes, room)
         else:
             target = min(_MERGED_ROOM_SHARE * self._storage.stored_bytes, limits.SEGMENT_BYTES_TARGET)
             chosen = policy.segment_to_shrink(sizes, room, _dead_share_max(is_urgent))
-            if chosen is None or len(sizes) > 2 * limits.SEGMENTS_MAX:
+            if (chosen is None and not is_urgent) or len(sizes) > 2 * limits.SEGMENTS_MAX:
                 chosen = policy.segments_to_merge(sizes, min(room, max(_MERGED_SHARE * total, target))) or chosen
         return [] if chosen is None else trees[chosen]
 

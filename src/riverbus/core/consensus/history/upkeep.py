@@ -71,7 +71,7 @@ class HistoryUpkeep:
 
     def on_replaced(self, shard: int, old: StateMachine) -> None:
         self._replaced_flushes += old.catalog.flushes
-        self.cache.flushers[shard].on_replaced(old.catalog)
+        self.cache.on_replaced(shard, old.catalog)
         self._erasures[shard].on_replaced()
 
     def on_tick(self) -> None:
