@@ -13,7 +13,7 @@ from tests.faults.workload import client_of
 from tests.kit.cluster import make_cluster, running, supervised, until
 from tests.kit.disks import small_disk
 
-pytestmark = pytest.mark.timeout(150)
+pytestmark = [pytest.mark.full, pytest.mark.timeout(150)]
 
 CONFIG = '[limits]\ncache = "16MiB"\nstored = "1GiB"\ndisk_reserve = "8MiB"\n'
 SECRET = Random(0).randbytes(64)  # compression leaves it as it is

@@ -153,6 +153,7 @@ def test_the_log_is_kept_for_a_peer_that_has_yet_to_fetch_the_history(monkeypatc
     monkeypatch.setattr("tests.core.lone_node.NoLinks.is_up", lambda _, peer: peer in up)
     monkeypatch.setattr("tests.core.lone_node.NoLinks.send", lambda *_: None)
     node = DiskNode(snapshot_log_bytes=MIB)
+    monkeypatch.setattr(node.engine.regrouping, "on_tick", lambda *_: None)  # it would remove the peer
     replica = node.engine.shards[0].replica
 
     def first_after_writes() -> int:

@@ -47,6 +47,11 @@ class SnapshotInstall:
     def is_under_way(self) -> bool:
         return self._message is not None
 
+    @property
+    def is_restoring(self) -> bool:
+        """All is fetched, and the new state has yet to open its trees."""
+        return self.is_under_way and not self._is_fetching
+
     def on_raft_snapshot(self, leader: int, raft_message: bytes) -> None:
         """A snapshot message has arrived. Fetch what it describes, or give it to Raft if it brings nothing new."""
         described = Raft.peek_snapshot(raft_message)

@@ -6,6 +6,8 @@ from random import Random
 
 import pytest
 
+from riverbus._native import Export, Import
+from riverbus.core.state.snapshot.trees import trees_in
 from riverbus.limits import KIB
 from tests.core.consensus.history.disk_node import DiskNode
 
@@ -57,4 +59,23 @@ def test_an_erasure_lasts_while_a_reader_holds_the_old_trees():
     node.rest(30)
     assert node.engine.status().erased_on_disk
     del view
+    until_erased(node)
+
+
+def test_trees_from_a_peer_that_had_not_cleaned_them_are_cleaned_again():
+    node = node_with_a_secret()
+    node.storage.held.add("segments")
+    node.send(("BUS.ERASE", "s", "3-1"))
+    node.snapshot()
+    manifest = node.archive.manifest
+    copies = [(kind, tree.flushes, list(Export.whole(tree)), tree.id) for kind, tree in trees_in(node.archive)]
+    node.storage.held.clear()
+    until_erased(node)
+
+    for kind, flushes, blocks, id_ in copies:
+        if id_ not in node.trees.ids():
+            Import(node.storage.volume).tree(kind, flushes, iter(blocks), id_)
+    node.archive.open(manifest)
+    node.engine.upkeep.history.on_replaced(0, node.engine.machines[0])
+    assert b"secret" in node.trees.contents()
     until_erased(node)

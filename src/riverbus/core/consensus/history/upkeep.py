@@ -106,13 +106,13 @@ class HistoryUpkeep:
             self._collector.run(self._storage.volume.collect())
 
     def _may_collect(self) -> bool:
-        """A transfer holds the trees that it has fetched. But after a start, it has to find them first."""
+        """A fetch holds its trees only while it runs, and a little longer. After a start, it has to find them first."""
         now = self._timers.now
         if self._disk.is_full or all(shard.replica.has_committed_in_term for shard in self._shards):
             self._collect_from = now
         elif self._collect_from is None:
             self._collect_from = now + _RESUME_S
-        return now >= self._collect_from
+        return now >= self._collect_from and not any(shard.install.is_restoring for shard in self._shards)
 
     def _compact(self, kind: Kind) -> None:
         if any(each.workers[kind].job is not None for each in self._compactors):
