@@ -22,7 +22,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from riverbus._native import LogError
+from riverbus._native import HistoryDamaged, LogError
 from riverbus.core.state.entries import message_fields
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.config import load
@@ -165,5 +165,7 @@ async def content_of(data: Path, shards: int) -> Content:
             for shard in engine.shards
             for name in shard.replica.machine.names()
         }
+    except HistoryDamaged as error:
+        raise Refused(f"HistoryDamaged: {error}") from error
     finally:
         await node.close()

@@ -1,8 +1,8 @@
 """1,000 flipped bits, over all files of a node's directory: each is without effect, or refused with words (G9, C14).
 
 The directory has all kinds of files in it: log, marker, snapshots (an older one that is not needed among them),
-identity, lock. Each flip is followed by a whole start and a read of everything (`content_of`). To answer anything else
-than what was published, or less, is the one thing that must not happen.
+history, identity, lock. Each flip is followed by a whole start and a read of everything (`content_of`). To answer
+anything else than what was published, or less, is the one thing that must not happen.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ MESSAGES = 300
 async def busy_directory(path: Path, shards: int) -> Tree:
     """As SIGKILL leaves it: snapshots, a log behind and beyond them, and room allocated ahead."""
     draw = random.Random(50)
-    async with riverbus.embedded(path, {"node": {"shards": shards}, "limits": LIMITS}) as machine:
+    rules = [{"match": name, "storage": "disk"} for name in CHANNELS[:2]]
+    async with riverbus.embedded(path, {"node": {"shards": shards}, "limits": LIMITS, "channel": rules}) as machine:
         for number in range(MESSAGES):
             await machine.publish(draw.choice(CHANNELS), draw.randbytes(draw.choice([10, 300])).hex())
             if number % 50 == 49:
@@ -47,7 +48,7 @@ def files_of(image: Tree, prefix: str = "") -> dict[str, bytes]:
 
 
 def kind_of(name: str) -> str:
-    return name.rpartition(".")[2] if name.startswith(("log/0", "snapshots/")) else name
+    return Path(name).name.rpartition(".")[2] if name.startswith(("log/0", "snapshots/", "history/")) else name
 
 
 @pytest.mark.timeout(1200)
@@ -87,14 +88,14 @@ async def test_no_flipped_bit_is_served(shards, is_long):
         assert sum(map(len, expected.values())) == MESSAGES + 20
         files = {name: content for name, content in files_of(image).items() if content}
         kinds = {kind_of(name) for name in files}
-        assert kinds >= {"raftlog", "rewrite", "snap", "log/marker", "identity.json", "lock"}, kinds
+        assert kinds >= {"raftlog", "rewrite", "snap", "seal", "table", "log/marker", "identity.json", "lock"}, kinds
         outcomes: Counter[str] = Counter()
         for _ in range(3000 if is_long else 400):
             name = draw.choice(sorted(files)) if draw.random() < 0.5 else draw.choices(*_by_size(files))[0]
             outcome = await _flip_and_read(directory / "flipped", shards, image, name, draw, expected)
             outcomes[f"{kind_of(name)}: {outcome}"] += 1
     print(dict(sorted(outcomes.items())), "served: 0")
-    for kind in ("raftlog", "snap", "identity.json"):
+    for kind in ("raftlog", "snap", "seal", "table", "identity.json"):
         assert outcomes[f"{kind}: refused"], f"no flip in {kind} was found"
 
 
