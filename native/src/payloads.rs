@@ -43,7 +43,7 @@ pub fn field_count(body: &[u8]) -> Option<usize> {
     let (count, rest) = body.split_at_checked(LENGTH_BYTES)?;
     let count = length_of(count);
     let size: usize = items(rest, count)?.map(|item| Some(LENGTH_BYTES + item?.len())).sum::<Option<_>>()?;
-    (count > 0 && count % 2 == 0 && size == rest.len()).then_some(count)
+    (count > 0 && count.is_multiple_of(2) && size == rest.len()).then_some(count)
 }
 
 #[pyfunction]

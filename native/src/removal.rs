@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{Error, ErrorKind, Result};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::OnceLock;
 use std::thread;
@@ -21,8 +22,11 @@ use crate::system;
 const STEP_BYTES: u64 = 4 << 20; // holds an fdatasync for 4 ms
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 const FILES_MAX: usize = 64; // that wait for the thread. More are freed at once
+const FILES_PACED: isize = 8;
 const ROOM_BYTES_MIN: u64 = 2 << 30; // a disk with less gets its room back at once
 const LOOKS_MAX: usize = 20; // whether its readers are done, a pause apart
+
+static QUEUED: AtomicIsize = AtomicIsize::new(0);
 
 /// As `std::fs::remove_file`. Whoever has the file open can read it to its end.
 pub fn remove(path: &Path) -> Result<()> {
@@ -30,9 +34,18 @@ pub fn remove(path: &Path) -> Result<()> {
     let file = is_large.then(|| OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW).open(path));
     std::fs::remove_file(path)?;
     if let (Some(Ok(file)), Some(directory)) = (file, path.parent()) {
-        if has_room(&file) {
-            let _ = queue().try_send((file, directory.to_owned()));
+        if has_room(&file) && queue().try_send((file, directory.to_owned())).is_ok() {
+            QUEUED.fetch_add(1, Relaxed);
         }
+    }
+    Ok(())
+}
+
+/// Lets a caller with many files go at the thread's pace. An error of `check` ends the wait.
+pub fn wait_for_queue(check: impl Fn() -> PyResult<()>) -> PyResult<()> {
+    while QUEUED.load(Relaxed) >= FILES_PACED {
+        check()?;
+        thread::sleep(STEP_PAUSE);
     }
     Ok(())
 }
@@ -54,6 +67,7 @@ fn queue() -> &'static SyncSender<(File, PathBuf)> {
         let _ = thread::Builder::new().name("riverbus-remove".into()).spawn(move || {
             for (file, directory) in files {
                 let _ = shorten(&file, &directory);
+                QUEUED.fetch_sub(1, Relaxed);
             }
         });
         sender

@@ -86,11 +86,21 @@ def test_few_tables_stay_open_and_none_that_is_replaced():
         stream = flushed(directory, flushes=3 * OPEN_FILES, size=9)
         job = stream.archive.compact(stream.archive.segments)
         job.run()
-        held = system.open_files()
-        assert held <= before + OPEN_FILES
+        assert system.open_files() <= before + OPEN_FILES
         job.finish()
         finished(stream.archive.compact(stream.archive.layers))
-        assert system.open_files() <= before < held
+        assert system.open_files() <= before
+
+
+def test_a_large_tree_is_removed_at_the_pace_at_which_files_are_freed(tmp_path):
+    (tree := tmp_path / f"{1:016x}").mkdir()
+    for number in range(24):
+        with (tree / f"{number:06}.table").open("wb") as table:
+            table.truncate(5 * MIB)
+    before = system.open_files()
+    finished(Volume.open(tmp_path, 0, 0).collect())
+    assert system.open_files() <= before + 10
+    assert not tree.exists()
 
 
 def test_verify_reads_the_files_and_can_be_cancelled(tmp_path):

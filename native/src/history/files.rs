@@ -77,7 +77,7 @@ impl Medium for Directory {
     fn write(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()> {
         let path = self.path_of(id);
         DirBuilder::new().mode(0o700).create(&path).map_err(os_error(&path))?;
-        self.write_files(id, kind, fill).inspect_err(|_| drop(self.remove(id)))
+        self.write_files(id, kind, fill).inspect_err(|_| drop(self.remove(id, None)))
     }
 
     fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>> {
@@ -99,11 +99,16 @@ impl Medium for Directory {
     }
 
     /// Durable on return: what was erased must not come back after a power cut.
-    fn remove(&self, id: u64) -> PyResult<()> {
+    fn remove(&self, id: u64, progress: Option<&Progress>) -> PyResult<()> {
         let path = self.path_of(id);
         let mut files = list(&path)?;
         files.sort_by_key(|file| !file.ends_with(SEAL));
-        files.iter().try_for_each(|file| removal::remove(file).map_err(os_error(file)))?;
+        for file in &files {
+            if let Some(progress) = progress {
+                removal::wait_for_queue(|| progress.add(0))?;
+            }
+            removal::remove(file).map_err(os_error(file))?;
+        }
         unless_absent(fs::remove_dir(&path)).map_err(os_error(&path))?;
         sync_directory(&self.path)
     }

@@ -68,7 +68,7 @@ impl Medium for Memory {
         Ok(self.trees().keys().copied().collect())
     }
 
-    fn remove(&self, id: u64) -> PyResult<()> {
+    fn remove(&self, id: u64, _: Option<&Progress>) -> PyResult<()> {
         if let Some(tree) = self.trees().remove(&id) {
             tree.is_removed.store(true, Relaxed);
         }

@@ -44,7 +44,8 @@ pub trait Medium: Send + Sync {
         self.open(id)
     }
     fn ids(&self) -> PyResult<Vec<u64>>;
-    fn remove(&self, id: u64) -> PyResult<()>;
+    /// With a job's progress it takes its time, to spare the disk.
+    fn remove(&self, id: u64, progress: Option<&Progress>) -> PyResult<()>;
     /// The simulator's checkers are reading, which must leave no trace.
     fn is_inspected(&self) -> bool {
         false
@@ -129,7 +130,7 @@ impl Volume {
     pub fn write_as(&self, id: u64, kind: Kind, flushes: (u64, u64), fill: Fill<'_>) -> PyResult<Option<Tree>> {
         let (claim, mut is_empty) = (self.claim(id).map_err(|_| busy(id))?, true);
         if self.ids()?.contains(&id) {
-            self.0.medium.remove(id)?;
+            self.0.medium.remove(id, None)?;
         }
         let watched = |put: Put<'_>| {
             fill(&mut |key, value| {
@@ -139,7 +140,7 @@ impl Volume {
         };
         self.0.medium.write(id, kind, Box::new(watched))?;
         if is_empty {
-            return self.0.medium.remove(id).map(|()| None);
+            return self.0.medium.remove(id, None).map(|()| None);
         }
         self.opened(id, flushes, claim).map(Some)
     }
@@ -199,9 +200,9 @@ impl Volume {
 
     fn collect(&self) -> Job {
         let volume = self.clone();
-        let work = move |_: &_| {
+        let work = move |progress: &Progress| {
             volume.ids()?.into_iter().try_for_each(|id| match volume.claim(id) {
-                Ok(_claim) => volume.0.medium.remove(id),
+                Ok(_claim) => volume.0.medium.remove(id, Some(progress)),
                 Err(_) => Ok(()),
             })
         };

@@ -102,16 +102,16 @@ impl Parts {
                 Part::Flags => rest.iter().take_while(|arg| arg.first().is_some_and(u8::is_ascii_alphabetic)).count(),
                 Part::Scored => {
                     self.options[0] = u8::from(rest.len() > 2); // some options allow only one pair
-                    (rest.len() % 2 == 0).then_some(rest.len())?
+                    (rest.len().is_multiple_of(2)).then_some(rest.len())?
                 }
                 Part::CountedKeys => {
                     let (count, []) = number(rest.first()?)? else { return None };
                     at += 1;
                     count.try_into().ok()?
                 }
-                Part::Streams => (rest.len() % 2 == 0).then_some(rest.len() / 2)?,
+                Part::Streams => (rest.len().is_multiple_of(2)).then_some(rest.len() / 2)?,
                 Part::Offsets if !are_ids(rest) => break,
-                Part::Pairs => (rest.len() % 2 == 0).then_some(rest.len())?,
+                Part::Pairs => (rest.len().is_multiple_of(2)).then_some(rest.len())?,
                 Part::Keys | Part::Offsets | Part::Elements | Part::Values | Part::Fields | Part::Ids => rest.len(),
             };
             let taken = args[at..].get(..count)?;
@@ -134,7 +134,7 @@ impl Parts {
                 Part::Elements | Part::Pairs => count > 0 && taken.iter().all(|each| each.len() <= limits.value_bytes),
                 Part::Fields => {
                     let size = taken.iter().fold(LENGTH_BYTES, |size, field| size + LENGTH_BYTES + field.len());
-                    count > 0 && count % 2 == 0 && size <= limits.value_bytes
+                    count > 0 && count.is_multiple_of(2) && size <= limits.value_bytes
                 }
                 Part::Ids => are_ids(taken),
                 Part::Scored => {
