@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -37,7 +38,9 @@ async def busy_directory(path: Path, shards: int) -> Tree:
                 await asyncio.sleep(0.15)  # a tick, and with it a snapshot
         for number in range(20):
             await machine.publish(draw.choice(CHANNELS), f"tail {number}")
-        return read_image(path)
+        while True:  # the event loop stands still, but a thread may be removing files
+            with suppress(FileNotFoundError):
+                return read_image(path)
 
 
 def files_of(image: Tree, prefix: str = "") -> dict[str, bytes]:
@@ -66,7 +69,7 @@ def test_no_flipped_bit_of_a_log_that_was_rewritten_is_served(is_long):
         files = {name: content for name, content in files_of(image).items() if content}
         outcomes: Counter[str] = Counter()
         for _ in range(3000 if is_long else 600):
-            name = draw.choice(sorted(files)) if draw.random() < 0.5 else draw.choices(*_by_size(files))[0]
+            name = _some_file(files, draw)
             bit = _flip(directory / "flipped", image, name, draw)
             try:
                 refusal = judge(directory / "flipped" / "log", promise)
@@ -91,7 +94,7 @@ async def test_no_flipped_bit_is_served(shards, is_long):
         assert kinds >= {"raftlog", "rewrite", "snap", "seal", "table", "log/marker", "identity.json", "lock"}, kinds
         outcomes: Counter[str] = Counter()
         for _ in range(3000 if is_long else 400):
-            name = draw.choice(sorted(files)) if draw.random() < 0.5 else draw.choices(*_by_size(files))[0]
+            name = _some_file(files, draw)
             outcome = await _flip_and_read(directory / "flipped", shards, image, name, draw, expected)
             outcomes[f"{kind_of(name)}: {outcome}"] += 1
     print(dict(sorted(outcomes.items())), "served: 0")
@@ -99,9 +102,12 @@ async def test_no_flipped_bit_is_served(shards, is_long):
         assert outcomes[f"{kind}: refused"], f"no flip in {kind} was found"
 
 
-def _by_size(files: dict[str, bytes]) -> tuple[list[str], list[int]]:
-    """What is used counts: a file made in advance ends in zeros."""
-    return list(files), [len(content.rstrip(b"\0")) for content in files.values()]
+def _some_file(files: dict[str, bytes], draw: random.Random) -> str:
+    """By kind, or by the size that is used: a file made in advance ends in zeros."""
+    if draw.random() < 0.5:
+        kind = draw.choice(sorted(set(map(kind_of, files))))
+        return draw.choice([name for name in sorted(files) if kind_of(name) == kind])
+    return draw.choices(list(files), [len(content.rstrip(b"\0")) for content in files.values()])[0]
 
 
 def _flip(path: Path, image: Tree, name: str, draw: random.Random) -> int:

@@ -82,5 +82,6 @@ async def test_no_power_cut_in_a_flush_or_a_compaction_changes_a_stream(shards, 
         for moment, image in cuts({}, trace, moments, draw):
             acknowledged = sum(op[0] == "note" for op in trace[:moment])
             found = await content_of(write_image(directory / "cut", image) / "node", shards)
+            found = {name: stream for name, stream in found.items() if stream}  # DEL leaves an empty channel
             assert found in states[acknowledged : acknowledged + 2], f"after {moment}: {trace[moment - 1][:3]}"
     print(f"{len(moments)} cuts, {len(steps)} steps in history, removed: {removed_kinds(trace)}")
