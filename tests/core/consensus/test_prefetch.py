@@ -121,7 +121,7 @@ def test_a_record_from_before_a_flush_is_not_used():
     both = cold_replicas()
     both.log += [entry_of(2, c.XAdd(b"s", BODY))] * 2
     both.prefetcher.look_ahead()
-    both.prefetcher.apply(3, both.log[2], False)  # as a replica does that is far behind
+    both.prefetcher.apply(3, both.log[2], False)  # while the job still runs
     both.warm.apply(3, both.log[2])
     make_cold(both.machine)
     assert both.apply_next() == 2

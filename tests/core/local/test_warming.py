@@ -109,12 +109,13 @@ def test_a_read_waits_for_a_committed_entry_that_waits(monkeypatch, is_far_behin
     node.is_reading = False
     if is_far_behind:
         monkeypatch.setattr(limits, "UNAPPLIED_BYTES_MAX", 0)
-    client.send(*nouns("XDEL j 2"))
-    node.settle()
+    for command in nouns("XDEL j 2", "XDEL j 3"):
+        client.send(command)
+        node.settle()
     reader.send(*nouns("XLEN j"))
     node.settle()
-    if not is_far_behind:
-        assert client.read() == reader.read() == []
-        node.is_reading = True
-        node.settle()
-    assert (client.read(), reader.read(), volume.blocking_reads) == ([1], [2], is_far_behind)
+    assert client.read() == reader.read() == []
+    assert len(node.shards[0].replica._committed) == (1 if is_far_behind else 2)
+    node.is_reading = True
+    node.settle()
+    assert (client.read(), reader.read(), volume.blocking_reads) == ([1, 1], [1], 0)

@@ -142,7 +142,7 @@ class Replica:
         self.leader = 0  # node id, 0 while unknown
         self.applied_index = machine.applied_index  # of a committed entry; the state may also have `early` ones
         self.early: deque[Early] = deque()
-        self.is_stalled = False
+        self.is_stalled = self._is_paused = False
         self.is_early_paused = False  # a snapshot waits for a state with nothing early
         self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)  # after entries with a round index
         self.applied_term = 0  # of the entry that was applied last
@@ -290,12 +290,16 @@ class Replica:
     def stall(self) -> None:
         """Applies nothing until `resume`. Entries are still logged and acknowledged, and wait on the disk."""
         self.is_stalled = True
-        self.raft.pause_apply(True)
+        self._pause_or_go_on()
 
     def resume(self) -> None:
         self.is_stalled = False
-        self.raft.pause_apply(False)
         self.apply_rest()
+
+    def _pause_or_go_on(self) -> None:
+        """While entries have to wait, Raft leaves further ones in the log."""
+        self._is_paused = self.is_stalled or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX
+        self.raft.pause_apply(self._is_paused)
 
     def apply_rest(self) -> None:
         self._apply([])
@@ -337,8 +341,9 @@ class Replica:
         # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
         while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
             index, term, kind, data = committed[0]
-            is_ready = self.early or kind == ENTRY_CONF_CHANGE or self.prefetcher.is_ready(index, data)
-            if self.is_stalled or (not is_ready and self._committed_bytes <= limits.UNAPPLIED_BYTES_MAX):
+            if self.is_stalled or not (
+                self.early or kind == ENTRY_CONF_CHANGE or self.prefetcher.is_ready(index, data)
+            ):
                 break
             committed.popleft()
             self._committed_bytes -= len(data)
@@ -362,6 +367,8 @@ class Replica:
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
+        if committed or self._is_paused:
+            self._pause_or_go_on()
 
     @property
     def may_apply_early(self) -> bool:
@@ -395,6 +402,7 @@ class Replica:
         self.early.clear()
         self._committed.clear()  # the snapshot has these entries
         self._committed_bytes = 0
+        self._pause_or_go_on()
         self.raft.applied(index)
         self.applied_index = index
         self.electorate = self._look_who_votes()

@@ -29,7 +29,7 @@ _CAPTURES_PER_STEP = 256
 Names = dict[bytes, bool | None]
 
 
-class Keys(Protocol):
+class KeyRecords(Protocol):
     """The part of a record that belongs to the keyspace (keys/disk_keys.py)."""
 
     def encode(self, channel: Channel) -> tuple[bytes, bytes]: ...
@@ -42,7 +42,7 @@ class Keys(Protocol):
 
 
 class Catalog:
-    keys: Keys
+    keys: KeyRecords
 
     def __init__(self, store: Store, archive: Archive) -> None:
         self._store = store
