@@ -65,6 +65,12 @@ PLANTED: dict[str, Series] = {
     "RiverbusSubscribersLose": {f'riverbus_dropped_total{AT}, reason="window_passed"}}': "0+1x60"},
     "RiverbusClientsCutOff": {f'riverbus_dropped_total{AT}, reason="replies_unread"}}': "0+1x60"},
     "RiverbusHistoryShort": {f'riverbus_history_cut_total{AT}, reason="memory"}}': "0+1x60"},
+    "RiverbusHistoryNearlyFull": {
+        f"riverbus_history_stored_bytes{AT}}}": "900x60",
+        f"riverbus_history_stored_limit_bytes{AT}}}": "1000x60",
+    },
+    "RiverbusWritesRefused": {f'riverbus_writes_refused_total{AT}, reason="disk"}}': "0+1x60"},
+    "RiverbusHistoryDamaged": {f"riverbus_history_damaged{AT}}}": "1x60"},
     "RiverbusSnapshotsFail": {f'riverbus_shard_snapshots_failed_total{AT}, shard="0"}}': "0+1x60"},
     "RiverbusFewDescriptors": {
         f"process_open_fds{AT}}}": "950x60",

@@ -75,6 +75,15 @@ PLANTED = {
     "unready": (with_node("1", unready=["the log's disk is full"]), "node 1 takes no writes: the log's disk is full"),
     "flush_stalled": (with_node("2", flush_waits_s=8.0), "node 2 has not finished a flush for 8 s"),
     "certificate_over": (with_node("1", certificates={"tls.cert": -3600.0}), "expired 60 min ago"),
+    "history_damaged": (
+        with_node("2", damaged_history=["history/1f"], warnings={"damaged history": "history/1f"}),
+        "the history of node 2 is damaged: history/1f",
+    ),
+    "history_full": (
+        with_node("1", stored_bytes=9, stored_bytes_max=9, warnings={"disk budget": "no space: trim"}),
+        "no space",
+    ),
+    "history_nearly_full": (with_node("1", stored_bytes=85, stored_bytes_max=100), "85% of limits.stored"),
     "disk_soon_full": (with_node("3", disk_full_s=18_000.0), "will be full in 5 h"),
     "unwritten": (
         with_node("2", warnings={"snapshots": "snapshots can't be written, so the log grows: Permission denied"}),

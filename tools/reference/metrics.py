@@ -38,4 +38,5 @@ def _status() -> Status:
         apps={"1": {row.field: 0 for row in metrics.APPS}},
         log={row.field: 0 for row in metrics.LOG},
         history_cut=some,
+        writes_refused=some,
     )

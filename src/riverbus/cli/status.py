@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import msgspec
 import typer
 from rich.console import Group
+from rich.filesize import decimal
 from rich.panel import Panel
 from rich.text import Text
 
@@ -89,6 +90,9 @@ def _panel(address: Place, node: Status) -> Panel:
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
     clients = node.sessions.connected + node.sessions.browsers
     lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
+    if (history := node.history).channels:
+        stored, budget, files = map(decimal, (history.stored_bytes, history.stored_bytes_max, history.file_bytes))
+        lines.append(Text(f"history on disk: {stored} of {budget}; its files: {files}"))
     table = output.table(*_COLUMNS, right=set(_COLUMNS) - {"role"})
     for shard in node.shards:
         table.add_row(*_cells(shard)[:-1], format_bytes(shard.bytes), style="bold" if shard.is_leader else None)

@@ -203,6 +203,7 @@ def _described(registry: Registry, given: Given) -> object:
         **msgspec.structs.asdict(_found(registry, name)),
         "shard": backend.shard_of(name),
         "is_stream": channel is not None and channel.is_explicit,
+        "is_on_disk": channel is not None and channel.is_on_disk,
         "added": 0 if channel is None else channel.added,
         "last_id": str(machine.last_id(machine.shown_log(name))),
         "rule": msgspec.structs.asdict(rule) | {"streams": rule.streams or SHARED, "storage": rule.storage or None},

@@ -152,6 +152,30 @@ TROUBLES = (
         severity="broken",
     ),
     Trouble(
+        "history_damaged",
+        signs.each(signs.history_damaged),
+        "the history of node {node} is damaged: {damage}",
+        "its clients get errors for that part, and the node stops if a write needs it",
+        "look at the disk (dmesg), then: riverbus member replace {number}. Without other nodes: restore a backup, "
+        "or riverbus salvage",
+        severity="broken",
+    ),
+    Trouble(
+        "history_full",
+        signs.warned(signs.DISK_BUDGET),
+        "{what}",
+        "clients get -OOM",
+        "trim or delete streams (`riverbus channels --sort bytes` shows the largest), or raise limits.stored",
+        severity="broken",
+    ),
+    Trouble(
+        "history_nearly_full",
+        signs.history_nearly_full,
+        "history on disk takes {share} of limits.stored",
+        "near the limit channels lose their oldest messages, and at the limit XADD is refused",
+        "trim streams, let channels keep less, or raise limits.stored if the disks have room",
+    ),
+    Trouble(
         "disk_soon_full",
         signs.each(signs.disk_soon_full),
         "the disk of node {node} will be full in {time} at the present rate: {free} are free",
@@ -200,7 +224,7 @@ TROUBLES = (
         signs.each(signs.memory_used_up),
         "node {node} uses {used} of {most} GiB of memory",
         "the kernel ends a process that needs more than there is",
-        "lower limits.retained and limits.client_memory, or give it more memory",
+        "lower limits.retained, limits.cache and limits.client_memory, or give it more memory",
     ),
     Trouble(
         "open_users",

@@ -52,6 +52,9 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     files_max: int = 0
     disk_free_bytes: int = 0
     disk_bytes: int = 0
+    stored_bytes: int = 0  # of history on disk
+    stored_bytes_max: int = 0
+    damaged_history: list[str] = []  # each names a file
     why_disk_full: str = ""  # empty if it is not
     disk_full_s: float | None = None  # at the rate of the last hours. None: not soon
     flush_waits_s: float = 0.0  # for how long the disk has not finished a flush

@@ -168,6 +168,7 @@ def releases(facts: Facts) -> Iterator[Fields]:
 # --- what the nodes warn of -------------------------------------------------------------------------------------------
 
 _CLOCK, _CONFIGURATION = "clock of node ", "configuration of node "
+DISK_BUDGET, _DAMAGED = "disk budget", "damaged history"
 _FILES = ("snapshots", "identity.json")
 REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/patrol.py
 
@@ -222,7 +223,9 @@ def mixed_logs(facts: Facts) -> Iterator[Fields]:
 
 def other_warnings(facts: Facts) -> Iterator[Fields]:
     for subject, (text, nodes) in _warnings(facts).items():
-        if not subject.startswith((_CLOCK, _CONFIGURATION, *_FILES, REPLICAS, CHANGE, UPGRADE, MIXED)):
+        if not subject.startswith(
+            (_CLOCK, _CONFIGURATION, *_FILES, REPLICAS, CHANGE, UPGRADE, MIXED, DISK_BUDGET, _DAMAGED)
+        ):
             yield {"text": text, "nodes": ", ".join(nodes)}
 
 
@@ -261,6 +264,17 @@ def disk_soon_full(machine: Machine) -> Fields | None:
     if machine.disk_full_s is None or machine.disk_full_s >= DISK_SOON_S:
         return None
     return {"time": span(machine.disk_full_s), "free": f"{machine.disk_free_bytes / 2**30:.1f} GiB"}
+
+
+def history_damaged(machine: Machine) -> Fields | None:
+    return {"damage": machine.damaged_history[0]} if machine.damaged_history else None
+
+
+def history_nearly_full(facts: Facts) -> Iterator[Fields]:
+    """The figures are replicated, so one node speaks for all."""
+    near = [it for it in facts.machines.values() if it.stored_bytes >= NEARLY * it.stored_bytes_max > 0]
+    if near and DISK_BUDGET not in _warnings(facts):
+        yield {"share": f"{near[0].stored_bytes / near[0].stored_bytes_max:.0%}"}
 
 
 def files_used_up(machine: Machine) -> Fields | None:

@@ -72,6 +72,7 @@ def node_status(engine: Reporting) -> Status:
         time_ahead_ms=engine.clocks.time_ahead_ms(),
         erased_on_disk=bool(engine.upkeep.cleaning.waiting) or engine.upkeep.history.is_erasing,
         history_cut=dict(engine.upkeep.retention.cut),
+        writes_refused=dict(engine.upkeep.retention.refused),
         warnings=alarming(warnings),
         warnings_by_subject=warnings,
     )

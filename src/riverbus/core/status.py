@@ -61,6 +61,10 @@ class HistoryStatus(Struct):
     blocking_reads: int = 0
     damage: list[str] = []  # each names a file
 
+    @property
+    def damage_count(self) -> int:
+        return len(self.damage)
+
 
 class SessionsStatus(Struct):
     connected: int = 0
@@ -124,6 +128,7 @@ class Status(BasicStatus):
     time_ahead_ms: int = 0
     erased_on_disk: bool = False
     history_cut: dict[str, int] = {}
+    writes_refused: dict[str, int] = {}  # by the budget that was used up
     warnings_by_subject: dict[str, str] = {}
     stalls: int = 0
     backup_at: int = 0  # in Unix seconds

@@ -135,3 +135,11 @@ def test_ages_find_the_time_before_which_so_much_was_stored(seed):
         cut_ms = ages.cut_ms(int(total * part))
         before = sum(size * min(1, max(0, (cut_ms - first) / (last - first))) for first, last, size in spans)
         assert before / total == pytest.approx(min(1, part), abs=0.02)
+
+
+def test_status_and_info_show_the_budget_and_its_refusals():
+    node = SweepingNode(stored=1000)
+    node.after(1).do(*[f"XADD s * f {KILOBYTE}"] * 3)
+    assert node.after(1).status().writes_refused == {"memory": 0, "disk": 2}
+    fields = node.do("INFO history").split()
+    assert {b"history_stored_bytes_max:1000", b"history_messages:1", b"history_damage:0"} <= set(fields)

@@ -3,7 +3,7 @@
 import { ask, tell } from './api.js'
 import { River, shown, spark, tone } from './charts.js'
 import { h } from './dom.js'
-import { count, duration, many, rate } from './figures.js'
+import { bytes, count, duration, many, rate } from './figures.js'
 import { findings } from './findings.js'
 import { figure, isBlind, nodes, now, total } from './pulse.js'
 import { trial } from './trial.js'
@@ -73,9 +73,11 @@ function headline({ status, dev }) {
 
 function summary({ status }) {
   const takes = takesMessages(status) ? total('publish_ms', true) : null
+  const history = Object.values(status.nodes).find((node) => node.history?.channels)?.history
   return [
     h('b', {}, rate(total('published'))), ' messages a second come in, ', h('b', {}, rate(total('delivered'))), ' go out to subscribers.',
     takes !== null && [' A publish is acknowledged after ', h('b', {}, duration(takes)), '.'],
+    history && [' History on disk takes ', h('b', {}, bytes(history.stored_bytes)), ` of ${bytes(history.stored_bytes_max)}.`],
   ]
 }
 

@@ -1,13 +1,15 @@
 """Describes a node and its clients in Redis' words: INFO, CONFIG GET, the lines of CLIENT LIST.
 
 Fields that tools parse have Redis' names and true values. If the thing doesn't exist here, the value is Redis' value
-for "none". Riverbus' own fields have their own section, `# Riverbus`.
+for "none". Riverbus' own fields have their own sections, `# Riverbus` and `# History`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
+
+from msgspec.structs import asdict
 
 from riverbus import limits
 from riverbus.core.counters import CLIENTS_MEMORY
@@ -146,6 +148,11 @@ def _riverbus(_: Registry, status: Status) -> Fields:
     }
 
 
+def _history(_: Registry, status: Status) -> Fields:
+    fields = asdict(status.history) | {"damage": status.history.damage_count}
+    return {f"history_{name}": value for name, value in fields.items()}
+
+
 def _commandstats(registry: Registry, _: Status) -> Fields:
     """`usec` is the time until a command is answered, which for a write is that of the disks."""
     counters, calls = registry.counters, registry.counters.commands_since_reset
@@ -202,6 +209,7 @@ _SECTIONS: dict[str, Callable[[Registry, Status], Fields] | Fields] = {
     "Errorstats": _errorstats,
     "Cluster": {"cluster_enabled": 0},
     "Keyspace": _keyspace,
+    "History": _history,
     "Riverbus": _riverbus,
     "Commandstats": _commandstats,
     "Latencystats": _latencystats,

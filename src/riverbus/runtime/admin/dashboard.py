@@ -94,6 +94,7 @@ ROWS: dict[str, Sequence[Row]] = {
     "Clients and messages": (*metrics.SESSIONS, *metrics.LABELLED),
     "Apps": metrics.APPS,
     "Shards": metrics.SHARDS,
+    "History on disk": metrics.HISTORY,
     "Log": metrics.LOG,
 }
 _HISTOGRAMS = frozenset(row.name for row in (*metrics.HISTOGRAMS, *metrics.LATENCIES))

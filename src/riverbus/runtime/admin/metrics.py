@@ -71,7 +71,7 @@ SHARDS = (
     ),
     Row("channels", "riverbus_shard_channels", "channels with state"),
     Row("messages", "riverbus_shard_retained_messages", "messages retained"),
-    Row("bytes", "riverbus_shard_retained_bytes", "memory of retained messages"),
+    Row("bytes", "riverbus_shard_retained_bytes", "payloads of retained messages, in memory or on disk"),
     Row("pending_bytes", "riverbus_shard_pending_bytes", "publishes of this node's clients that wait to be committed"),
     Row("unknown_outcomes", "riverbus_shard_unknown_outcomes_total", "publishes answered with -UNKNOWN"),
 )
@@ -98,6 +98,22 @@ APPS = (
     Row("sent_bytes", "riverbus_app_sent_bytes_total", "bytes to the app's clients"),
     Row("api_requests", "riverbus_app_api_requests_total", "HTTP API requests with the app's signature"),
     Row("published_events", "riverbus_app_published_events_total", "events published by the HTTP API, one per channel"),
+)
+HISTORY = (
+    Row("stored_bytes", "riverbus_history_stored_bytes", "history on disk, as limits.stored counts it"),
+    Row("stored_bytes_max", "riverbus_history_stored_limit_bytes", "limits.stored in force; 0: nothing is on disk"),
+    Row("channels", "riverbus_history_channels", "streams and channels on disk"),
+    Row("messages", "riverbus_history_messages", "messages of streams and channels on disk"),
+    Row("file_bytes", "riverbus_history_file_bytes", "size of the history's files"),
+    Row("trees", "riverbus_history_trees", "trees of history: flushes add some, and compactions merge them"),
+    Row("cached_bytes", "riverbus_history_cached_bytes", "memory of history on disk, without cached blocks of files"),
+    Row("cache_bytes_max", "riverbus_history_cache_limit_bytes", "limits.cache in force"),
+    Row("unflushed_bytes", "riverbus_history_unflushed_bytes", "memory that the next flushes will free"),
+    Row("flushes", "riverbus_history_flushes_total", "flushes of history"),
+    Row("compactions", "riverbus_history_compactions_total", "compactions of history"),
+    Row("compacted_bytes", "riverbus_history_compacted_bytes_total", "bytes that compactions have read"),
+    Row("blocking_reads", "riverbus_history_blocking_reads_total", "reads of history that held up the event loop"),
+    Row("damage_count", "riverbus_history_damaged", "damaged trees of history that this node has found"),
 )
 LOG = (
     Row("batches", "riverbus_log_batches_total", "batches of the log made durable"),
@@ -141,7 +157,13 @@ LABELLED = (
     Row(
         "history_cut",
         "riverbus_history_cut_total",
-        "messages dropped from history: by a channel's rule (count, bytes, age), or for want of memory",
+        "messages dropped from history: by a channel's rule (count, bytes, age), or for want of memory or disk",
+        label="reason",
+    ),
+    Row(
+        "writes_refused",
+        "riverbus_writes_refused_total",
+        "writes of all nodes' clients refused at limits.retained (memory) or limits.stored (disk)",
         label="reason",
     ),
 )
@@ -180,6 +202,7 @@ class Metrics(Collector):
             yield from _families(SHARDS, {str(shard.shard): shard for shard in status.shards}, "shard")
             yield from _families(SESSIONS, {"": status.sessions})
             yield from _families(APPS, status.apps, "app_id")
+            yield from _families(HISTORY, {"": status.history})
             yield from _families(LOG, {"": status.log})
             for row in LABELLED:
                 yield from _family(row, attrgetter(row.field)(status), row.label)
