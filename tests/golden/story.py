@@ -136,6 +136,7 @@ from riverbus.wire.peers.frame_nouns import (
     BulkOffer,
     BulkRequest,
     BulkStart,
+    BulkTree,
     Founded,
     Frame,
     Hello,
@@ -148,6 +149,7 @@ from riverbus.wire.peers.frame_nouns import (
     Waits,
 )
 from tests.golden.level_8 import COLLECTION_ENTRIES
+from tests.golden.level_9 import disk_entries
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later
 STEP_MS = 7
@@ -342,6 +344,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     XTrim(b"acked", Trim(1, references="acked")),
     *(XNack(b"acked", b"g", "fail", (_id(ms),)) for ms in (1, 3, 1)),
     Transaction((), (XRead((b"acked",), ("+",), None, None),)),
+    *disk_entries(Messages),
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
@@ -379,4 +382,5 @@ FRAMES: tuple[Frame, ...] = (
     Health(True, Stage.SERVES, 7, (2, 1 << 32 | 3)),
     WatchCounts(2),
     SubscriberCounts(9, 5, 1, b"\x91\x93\xa7channel\xc4\x04news\x02"),
+    BulkTree(2**62 + 1, True, 3, 18, 70_000),
 )

@@ -1,8 +1,8 @@
 """What earlier versions wrote to disk and to each other is read as it was meant, for ever.
 
 Each directory beside this file is a set that one version stored (`record.py`): a log with every operation and the
-running hash after each entry, a snapshot, a backup, every frame between nodes, and the data directory of a node that
-was killed. Exchange two codes or two fields, and this fails.
+running hash after each entry, a snapshot with its trees, a backup, every frame between nodes, and the data directory of
+a node that was killed. Exchange two codes or two fields, and this fails.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import NamedTuple, get_args
 import pytest
 
 import riverbus
-from riverbus._native import Run
-from riverbus.commands import HGetAll, LRange, SMembers, Transaction, XLen, ZMScore, ZRange
+from riverbus._native import Run, Volume
+from riverbus.commands import HGetAll, LRange, SMembers, Transaction, Ttl, XLen, XPending, ZMScore, ZRange
 from riverbus.commands.sorted_sets import RangeEnd
 from riverbus.core.levels import KNOWN_GUARDS
 from riverbus.core.rules import Rules
@@ -25,11 +25,14 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import TYPES
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
+from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
+from riverbus.core.state.snapshot.writer import RECORD_END, FRAME, RECORD
+from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
-from tests.golden import level_8
+from tests.golden import level_8, level_9
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
@@ -42,8 +45,30 @@ def entries_of(stored: Path) -> list[tuple[str, bytes]]:
     return [(running_hash, bytes.fromhex(data)) for running_hash, data in lines]
 
 
-def snapshot_of(stored: Path) -> StateMachine:
-    restore = Restore(Rules())
+def volume_of(stored: Path, scratch: Path) -> Volume:
+    if (trees := stored / "history.zip").exists():
+        shutil.unpack_archive(trees, scratch)
+    return Volume.open(scratch, 1 << 20, 1000)
+
+
+def state_of(machine: StateMachine) -> list[object]:
+    """Its snapshot. Trees differ among replicas, so what they hold stands for the records about them."""
+    slices, store = list(slices_of(machine)), machine.keyspace.store
+    if not store.stored_max:
+        return slices
+    data, at, found = b"".join(each[FRAME.size :] for each in slices), 0, [Totals.of(machine.keyspace)]
+    while at < len(data):
+        kind, size = RECORD.unpack_from(data, at)
+        at += RECORD.size + size
+        found.append(kind if kind in (ARCHIVE, PINNED, RECORD_END) else (kind, data[at - size : at]))
+    for each in sorted((channel for channel in store if channel.is_on_disk), key=lambda channel: channel.name):
+        found.append((each.name, each.last_id, each.dropped_id, each.added, store.catalog.keys.encode(each)))
+        found.append(machine.range(each.name, ID_MIN, ID_MAX))
+    return found
+
+
+def snapshot_of(stored: Path, volume: Volume | None = None) -> StateMachine:
+    restore = Restore(Rules(), volume)
     for line in (stored / "snapshot.txt").read_text().split():
         restore.feed(bytes.fromhex(line))
     return restore.finish()
@@ -87,13 +112,13 @@ def test_transactions_that_level_5_left_half_done_replay_so_and_level_6_refuses_
 
 
 @each_set
-def test_a_stored_snapshot_restores_the_state_of_its_log(stored: Path) -> None:
-    restored = snapshot_of(stored)
+def test_a_stored_snapshot_restores_the_state_of_its_log(stored: Path, tmp_path: Path) -> None:
+    restored = snapshot_of(stored, volume_of(stored, tmp_path))
     replayed = StateMachine(Rules())
     for index, (_, data) in enumerate(entries_of(stored)[:-1], 1):
         replayed.apply(index, data)
     assert restored.running_hash == replayed.running_hash
-    assert list(slices_of(restored)) == list(slices_of(replayed))
+    assert state_of(restored) == state_of(replayed)
 
 
 @pytest.mark.parametrize(
@@ -106,10 +131,10 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup
     with backup.open("rb") as file:
         reader = BackupReader(file)
         assert reader.header == HEADER.with_guards(GUARDS if replayed.level >= KNOWN_GUARDS else None)
-        found = [(machine.level, list(slices_of(machine))) for _, machine in states(reader)]
+        found = [(machine.level, state_of(machine)) for _, machine in states(reader)]
     left = torn(replayed)
     left.keyspace.level = found[1][0]  # who leaves its cluster is at the newest level that this release knew
-    assert [slices for _, slices in found] == [list(slices_of(machine)) for machine in (replayed, left)]
+    assert [slices for _, slices in found] == [state_of(machine) for machine in (replayed, left)]
 
 
 def test_stored_collections_and_streams_apart_hold_what_was_written() -> None:
@@ -137,6 +162,25 @@ def check_contents(machine: StateMachine, is_torn: bool) -> None:
     for key, values in level_8.LISTS.items():
         assert ask(LRange(key, 0, -1)) == values
     assert [ask(XLen(b"apart:" + name)) for name in (b"older", b"newer", b"group")] == [1, 1, 2]
+
+
+def test_stored_history_on_disk_holds_what_was_written(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("zzz-level-9")
+    with (stored / "data.backup").open("rb") as file:
+        _, backed_up = next(states(BackupReader(file)))
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
+        check_contents(machine, is_torn=False)
+        on_disk = {channel.name for channel in machine.keyspace.store if channel.is_on_disk}
+        assert on_disk == {*level_9.STREAMS, *level_9.MOVED, b"disk:moved", b"disk:long", b"disk:capped"}
+        held = {name: machine.range(name, ID_MIN, ID_MAX) for name in on_disk}
+        for name, times in level_9.STREAMS.items():
+            assert [(each.id.ms, each.body) for each in held[name]] == [(ms, level_9.body_of(ms)) for ms in times]
+        kept = len(held[b"disk:long"])
+        assert level_9.LONG * 3 / 4 < kept < level_9.LONG
+        for name, end, count in ((b"disk:moved", 3, 3), (b"disk:capped", 11, 9), (b"disk:long", level_9.LONG, kept)):
+            assert [each.body for each in held[name]] == list(map(level_9.payload_of, range(end - count, end)))
+        assert plain(machine.query(XPending(b"pinned", b"g"), START_MS))[0] == 1
+        assert 86_000 < machine.query(Ttl(b"expiring", True), START_MS) <= 86_400
 
 
 @each_set

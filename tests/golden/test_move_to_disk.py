@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+import riverbus
 from riverbus.commands import Keys, Ttl, XInfoStream
 from riverbus.core.levels import ON_DISK
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import ID_MAX, ID_MIN
+from riverbus.runtime.disk.restore import restore
 from tests.core.state.shard import plain
 from tests.core.sweeping_node import SweepingNode
 from tests.golden.test_golden import SETS, snapshot_of
+from tests.kit.cluster import until
 
 EARLIER = [stored for stored in SETS if stored.name < f"zzz-level-{ON_DISK}"]
 FILES = [file for stored in EARLIER for file in (stored / "snapshot.txt", stored / "data.backup") if file.exists()]
@@ -49,3 +54,17 @@ def test_streams_move_to_the_disk_whole(file, monkeypatch):
     assert streams_of(machine, now_ms) == streams_of(before, now_ms)
     assert sorted(machine.query(Keys(b"*"), now_ms)) == sorted(before.query(Keys(b"*"), now_ms))
     machine.invariants()
+
+
+async def test_a_node_that_was_restored_from_an_earlier_backup_uses_its_disk(tmp_path):
+    with (SETS[0].with_name("zzz-level-5") / "data.backup").open("rb") as file:
+        await asyncio.to_thread(restore, file, tmp_path / "data", 1)
+    settings = {"history": {"count": 50}, "limits": {"stored": 10**7, "cache": 10**6}}
+    async with riverbus.embedded(tmp_path / "data", settings) as bus:
+
+        async def figure(name):
+            fields = dict(line.split(b":") for line in (await bus.execute("INFO", "history")).splitlines()[1:])
+            return int(fields[b"history_" + name])
+
+        assert (await figure(b"stored_bytes_max"), await figure(b"cache_bytes_max")) == (10**7, 10**6)
+        await until(lambda: figure(b"messages"), "streams are on disk")
