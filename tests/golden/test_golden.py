@@ -26,7 +26,7 @@ from riverbus.core.state.operations import TYPES
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
-from riverbus.core.state.snapshot.writer import RECORD_END, FRAME, RECORD
+from riverbus.core.state.snapshot.writer import FRAME, RECORD, RECORD_END
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
