@@ -20,6 +20,7 @@ from tests.sim.collection_mutants import COLLECTION_MUTANTS
 from tests.sim.durable_mutants import DURABLE_MUTANTS
 from tests.sim.edge_mutants import EDGE_MUTANTS
 from tests.sim.group_mutants import GROUP_MUTANTS
+from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
 from tests.sim.mutants import MUTANTS
@@ -37,6 +38,7 @@ ALL = {
     **DURABLE_MUTANTS,
     **EDGE_MUTANTS,
     **GROUP_MUTANTS,
+    **HISTORY_MUTANTS,
     **MEMORY_MUTANTS,
     **MEMBER_MUTANTS,
     **TRANSACTION_MUTANTS,

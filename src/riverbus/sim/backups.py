@@ -10,8 +10,9 @@ import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from riverbus._native import Volume
 from riverbus.core.consensus.shard import begin_group
-from riverbus.core.state.backup import BackupReader, BackupWriter, Header, Section, slices_of, sound, states
+from riverbus.core.state.backup import BackupReader, BackupWriter, Header, Section, read_shard, slices_of, sound, states
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.trees import archive_of, live_rows
 from riverbus.messages import BusError, MessageId
@@ -64,7 +65,7 @@ def save(node: SimNode, done: Callable[[Saved], None]) -> None:
 def restore(saved: Saved, node: SimNode) -> Iterator[tuple[Section, StateMachine]]:
     """Make the node the first one of a new cluster. Yields the state of each shard as the backup has it."""
     disk = node.disk
-    for section, machine in states(BackupReader(io.BytesIO(saved.data))):
+    for section, machine in states(BackupReader(io.BytesIO(saved.data)), disk.trees.volume(0)):
         yield section, machine
         machine.leave_cluster()
         disk.snapshots[section.shard, section.index] = list(slices_of(machine))
@@ -72,6 +73,15 @@ def restore(saved: Saved, node: SimNode) -> Iterator[tuple[Section, StateMachine
     disk.log.flush()
     disk.sync()
     disk.identity.found([])
+
+
+def first_states(saved: Saved) -> Iterator[tuple[int, StateMachine]]:
+    """What the new cluster's shards begin with, apart from any node's disk."""
+    reader = BackupReader(io.BytesIO(saved.data))
+    for section, slices in reader.sections():
+        machine = read_shard(section, slices, reader.trees(), Volume.in_memory(0)).machine
+        machine.leave_cluster()
+        yield section.shard, machine
 
 
 def inherited(history: Iterable[Event], saved: Saved) -> list[Event]:

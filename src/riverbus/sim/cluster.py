@@ -77,7 +77,8 @@ class SimCluster:
         strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
         if self.swarm.has_operator:
             strays = 0  # a minority might become the majority
-        rules, stray = self.swarm.window.rules(durability, self.swarm.is_apart), Window(count=1).rules(durability)
+        rules = self.swarm.window.rules(durability, self.swarm.is_apart, self.swarm.storage)
+        stray = Window(count=1).rules(durability)
 
         def make_node(number: int, random: Random) -> SimNode:
             its_rules = stray if number <= strays else rules

@@ -6,7 +6,7 @@ make keys that expire or are renamed, which only count when the replicas are com
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Any, NamedTuple
 
@@ -222,11 +222,11 @@ def _look(engine: Engine, line: str, key: str) -> object:
     return reader.gets()
 
 
-def are_queues_empty(engines: list[Engine]) -> bool:
+def are_queues_empty(engines: Sequence[Engine]) -> bool:
     return not any(_look(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
 
 
-def compare_replicas(world: SimCluster, engines: list[Engine]) -> Iterator[Violation]:
+def compare_replicas(world: SimCluster, engines: Sequence[Engine]) -> Iterator[Violation]:
     """C27: replicas that have applied the same entries have the same contents, order and TTLs. It is the last read."""
     now = world.clock.now
     for key, kind in (_CHECKED | _BRIEF).items():

@@ -1,4 +1,4 @@
-"""The disk of a simulated node: its identity, its log (the native crate's log in memory) and its snapshots.
+"""The disk of a simulated node: its identity, its log (the native crate's log in memory), snapshots and trees.
 
 It outlives a crash of the node. At a power loss, the log keeps what was synced. The rest survives only where torn
 sectors of 512 bytes leave it whole (native/src/log/torn.rs). A snapshot file becomes visible when it is committed, as
@@ -13,7 +13,7 @@ from itertools import islice
 from random import Random
 from typing import TYPE_CHECKING
 
-from riverbus._native import Export, HistoryDamaged, Import, Log, Tree
+from riverbus._native import Export, HistoryDamaged, Import, Log, SimTrees, Tree
 from riverbus.core.roster import Roster
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
 from riverbus.sim.clock import Clock
@@ -36,6 +36,9 @@ class Disk:
         self.roster: Roster | None = None  # as the node knew it last; None while nobody has changed the founders
         self.log = Log.in_memory(random.getrandbits(64))
         self.snapshots: dict[tuple[int, int], list[bytes]] = {}
+        self.trees = SimTrees()
+        self.rotten: set[int] = set()  # ids of trees
+        self.are_trees_failing = False  # writing one ends with an I/O error
         self.sync_s = FAST_S
         self.is_stuck = False
         self.is_full = False
@@ -51,7 +54,7 @@ class Disk:
 
     def heal(self) -> None:
         """The device works again. Damaged data stays damaged."""
-        self.is_stuck = self.is_full = self.is_failing = False
+        self.is_stuck = self.is_full = self.is_failing = self.are_trees_failing = False
         self.sync_s = FAST_S
 
     def sync(self) -> None:
@@ -78,6 +81,14 @@ class Disk:
             return f"snapshot {key[1]} of shard {key[0]}"
         self.log.flip_bit(random.getrandbits(64))
         return "the log"
+
+    def rot_tree(self, random: Random) -> str:
+        if not (ids := self.trees.ids()):
+            return "no tree"
+        self.is_damaged = True
+        self.rotten.add(id_ := random.choice(ids))
+        self.trees.rot(id_, random.getrandbits(32))
+        return f"tree {id_:016x}"
 
 
 class SimSnapshotFile:

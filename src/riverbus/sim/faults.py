@@ -333,6 +333,12 @@ class Faults:
         lasts = self._later(random, 0.5, 5.0, lambda: setattr(disk, "is_full", False))
         return f"disk of node {node.id} full for {lasts:.2f} s"
 
+    def _failing_trees(self, random: Random) -> str:
+        disk = (node := self._pick(random)).disk
+        disk.are_trees_failing = True
+        lasts = self._later(random, 0.5, 8.0, lambda: setattr(disk, "are_trees_failing", False))
+        return f"flushes and compactions of node {node.id} fail for {lasts:.2f} s"
+
     def _failing_sync(self, random: Random) -> str:
         node = self._pick(random)
         node.disk.is_failing = True
@@ -374,6 +380,12 @@ class Faults:
         if node.is_alive and random.random() < 0.7:  # damage is found by reading: at the start
             self._power_loss(random, node, 0.1, 3.0)
         return f"{where} of node {node.id} damaged"
+
+    def _rotten_tree(self, random: Random) -> str:
+        node = self._pick_casualty(random)
+        if node is None:
+            return "no tree rots: no node can be spared"
+        return f"{node.disk.rot_tree(random)} of node {node.id} damaged"
 
     def _wipe(self, random: Random) -> str:
         node = self._pick_casualty(random)

@@ -15,7 +15,7 @@ from copy import copy
 from functools import partial
 from random import Random
 
-from riverbus._native import LogError, RaftError
+from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.delivery.subscriber import Subscriber
@@ -27,11 +27,13 @@ from riverbus.peer_messages import Health, PeerMessage, SubscriberCounts, WatchC
 from riverbus.sim.clients import SimSocket
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.disk import Disk, SimSnapshots
+from riverbus.sim.history_checker import HistoryChecker, inspected
 from riverbus.sim.identity import founders
 from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.storage import SimStorage
 from riverbus.sim.swarm import Swarm
 
 _TURNS_PER_CHECK = 32  # the engine's invariants are checked so seldom: each turn would be a tenth of all work
@@ -70,6 +72,7 @@ class SimNode:
         self.levels = self.runs = OURS  # the levels of the installed release, and of the one that runs
         self.wall_offset_ms = 0
         self._boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
+        self._storages = Random(copy(random).getrandbits(64))  # likewise
         self._booted_at = 0.0  # by the world's clock; mostly before the world began
         self.engine: ObservedEngine | None = None
         self.others: dict[int, SimNode] = {}
@@ -143,7 +146,8 @@ class SimNode:
         """Start the engine if the cluster is founded. A node that finds damaged data stops instead."""
         if self.engine is not None or not self.is_alive or not self.disk.identity.is_founded:
             return
-        swarm = self._swarm
+        swarm, observer = self._swarm, self._observer
+        flush_s = swarm.flush_s * self._storages.uniform(0.3, 1.0) if swarm.stored_bytes else math.inf
         settings = Settings(
             members=Members(self.id, self.disk.roster or founders(self.disk.identity)),
             is_joining=not self.disk.is_seated,
@@ -152,16 +156,18 @@ class SimNode:
             origin=self.random.getrandbits(64),
             seed=self.random.getrandbits(64),
             snapshot_log_bytes=swarm.snapshot_log_bytes,
-            snapshot_log_s=swarm.snapshot_log_s,
+            snapshot_log_s=min(swarm.snapshot_log_s, flush_s),
+            storage=SimStorage(self, swarm, self._storages),
             facts=NodeFacts("sim:1", levels=self.runs),
         )
         self._links = SimLinks(self.network, self.id)
         delay = self.random.uniform(0.0, self._tick_s)
+        checker = HistoryChecker(self, observer.reference, observer.violations) if swarm.stored_bytes else None
         try:
             engine = ObservedEngine(
-                settings, self.disk.log, self._links, SimSnapshots(self), OpenAccess({}), self.touch, self._observer
+                settings, self.disk.log, self._links, SimSnapshots(self), OpenAccess({}), self.touch, observer, checker
             )
-        except (LogError, RaftError) as error:
+        except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
             return
         for shard in engine.shards:
@@ -244,6 +250,13 @@ class SimNode:
         self._observer.trace.add((self.id, self.lost_because))
         self._end()
 
+    def give_up_if_rotten(self) -> None:
+        """An operator stops a node with a damaged tree for good. Until then, its readers may get errors."""
+        if self.lost_because is None and self.disk.rotten.intersection(self.disk.trees.ids()):
+            self.lost_because = "a damaged tree"
+            if self.is_alive:
+                self.crash()
+
     def wipe(self) -> None:
         """Replace the data directory by an empty one. The node is down."""
         assert not self.is_alive
@@ -270,7 +283,7 @@ class SimNode:
             return
         try:
             event()
-        except (LogError, RaftError) as error:
+        except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
 
     def _in_this_life(self, event: Callable[[], None]) -> Callable[[], None]:
@@ -335,8 +348,9 @@ class SimNode:
     def walk(self) -> None:
         """Check everything that the state machines can check of themselves."""
         if self.engine is not None:
-            for shard in self.engine.shards:
-                shard.replica.machine.invariants()
+            with inspected([self]):
+                for shard in self.engine.shards:
+                    shard.replica.machine.invariants()
 
     def _on_timer(self) -> None:
         self._timer_at = None
@@ -361,6 +375,8 @@ class SimNode:
             engine.regrouping.is_seated = True
         engine.disk.on_look("the log's disk is full" if self.disk.is_full else "")
         engine.on_tick()
+        if engine.checker is not None:
+            engine.checker.on_tick(engine)
 
     def _sync(self) -> None:
         """The writer thread of the log: one flush at a time, in order."""

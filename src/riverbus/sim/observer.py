@@ -33,7 +33,9 @@ from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import Violation
 from riverbus.sim.excuses import EarlyEntry
+from riverbus.sim.history_checker import HistoryChecker
 from riverbus.sim.member_checker import MemberChecker
+from riverbus.sim.reference import Reference
 from riverbus.sim.time_checker import TimeChecker
 
 if TYPE_CHECKING:
@@ -84,6 +86,7 @@ class Observer:
         self.trace = Trace()
         self.violations: list[Violation] = []
         self.members = MemberChecker(self.violations)
+        self.reference = Reference()
         self.elections = 0
         self.snapshots_installed = 0
         self.tears: set[MessageId] = set()
@@ -97,6 +100,7 @@ class Observer:
 
     def free(self) -> None:
         self.trace.free()
+        self.reference.free()
         self._entries.clear()
         self._runs.clear()
         self._flushed.clear()
@@ -236,7 +240,10 @@ class ObservedEngine(Engine):
         access: Access,
         touch: Callable[[], None],
         observer: Observer,
+        checker: HistoryChecker | None,
     ) -> None:
+        self.checker = checker
+        self._blocking_reads = 0  # before the entry that is being applied
         self._observer = observer
         self._is_old = settings.facts.levels.high < ROSTER
         self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
@@ -246,7 +253,14 @@ class ObservedEngine(Engine):
         if observer.time_checker is not None:
             observer.time_checker.watch(self.clocks)
 
+    def may_apply(self, shard: int) -> bool:
+        """It is asked right before each entry."""
+        self._blocking_reads = self.settings.storage.volume.blocking_reads
+        return Engine.may_apply(self, shard)
+
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if self.checker is not None and self.settings.storage.volume.blocking_reads > self._blocking_reads:
+            self.checker.on_blocked(replica, index, applied)
         if index > replica.applied_index:
             self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
         else:
@@ -260,8 +274,11 @@ class ObservedEngine(Engine):
     def on_rewound(self, replica: Replica, old: StateMachine) -> None:
         self._observer.rewinds += 1
         super().on_rewound(replica, old)
+        self._blocking_reads = self.settings.storage.volume.blocking_reads
 
     def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if self.checker is not None:
+            self.checker.on_committed(replica, index)
         term = replica.raft.term_of(index)
         self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
         if self._is_old and any(_is_after_first_release(op) for batch in applied.results for op in batch.ops):

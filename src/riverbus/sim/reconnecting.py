@@ -68,6 +68,11 @@ class Reconnecting:
         self.on_closed()
         self.world.clock.after(self.random.uniform(0.05, 0.5), self.connect)
 
+    def _is_unreadable(self, reply: object) -> bool:
+        """Only a node with a damaged tree may say so."""
+        is_rotten = self.connection is not None and bool(self.connection.node.disk.rotten)
+        return is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply)
+
     def on_connected(self) -> None:
         raise AssertionError("each kind of client says what it does first")
 

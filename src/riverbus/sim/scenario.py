@@ -17,6 +17,7 @@ from functools import partial
 from random import Random
 
 import hiredis
+from msgspec import UNSET
 
 from riverbus._native import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Raft
 from riverbus.peer_messages import PeerMessage, RaftMessage
@@ -172,6 +173,8 @@ class Story:
             "weather": Weather(),
             "has_operator": False,
             "strays": 0,
+            "stored_bytes": 0,
+            "storage": UNSET,
             "drift": 0.0,
             "turn_s": 0.0001,
             "fault_kinds": ("crash",),

@@ -10,10 +10,10 @@ import math
 from dataclasses import dataclass, fields, replace
 from random import Random
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from riverbus import limits
-from riverbus.core.rules import APART, QUORUM, UNLIMITED, ChannelRule, Rules
+from riverbus.core.rules import APART, DISK, MEMORY, QUORUM, UNLIMITED, ChannelRule, Rules
 
 FAULT_KINDS = (
     "crash",
@@ -39,7 +39,8 @@ ORDERLY_KINDS = ("stop",)  # drawn last, so that a seed's other draws stay what 
 BACKUP = "backup"  # drawn after all the rest
 LEAVING_KINDS = ("leave",)  # half of what `stop` does: for worlds in which nothing else may happen; never drawn
 # They cost a node for the rest of the run, so they are rare: else few runs would keep all nodes.
-LASTING = ("bit_rot", "wipe")
+LASTING = ("bit_rot", "wipe", "rotten_tree")
+HISTORY_KINDS = ("failing_trees", "rotten_tree")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,10 +51,11 @@ class Window:
     age_ms: int | None = None
     is_memory_short: bool = False
 
-    def rules(self, durability: str = QUORUM, is_apart: bool = False) -> Rules:
+    def rules(self, durability: str = QUORUM, is_apart: bool = False, storage: str | UnsetType = UNSET) -> Rules:
         rule = ChannelRule(
             durability=durability,
             streams=APART if is_apart else UNSET,
+            storage=storage,
             count=self.count or 10**6,
             age_ms=UNLIMITED if self.age_ms is None else self.age_ms,
             bytes=limits.GIB,
@@ -118,6 +120,11 @@ class Swarm:
     producers: int = 0  # clients of hashes, sets, sorted sets and lists, each with three blocked consumers
     behind_ms: int = 0  # all wall clocks are so much behind the world's
     is_memory: bool = False  # channels are of durability memory; only where it is asked for
+    stored_bytes: int = 0  # limits.stored; 0: nothing is kept on disk
+    storage: str | UnsetType = UNSET  # that of the default rule
+    cache_sizes: tuple[int, ...] = (0, 30_000, 300_000, limits.CACHE_BYTES_DEFAULT)  # each start draws one
+    flush_s: float = math.inf  # each start draws a time between snapshots up to this
+    has_history_client: bool = False
 
 
 def draw(random: Random) -> Swarm:
@@ -145,7 +152,7 @@ def draw(random: Random) -> Swarm:
         ),
         (60, 20, 20),
     )[0]
-    kinds = tuple(kind for kind in FAULT_KINDS if random.random() < (0.15 if kind in LASTING else 0.45)) or ("crash",)
+    kinds = _some_of(FAULT_KINDS, random) or ("crash",)
     payload_bytes = random.choice((16, 16, 100, 2000))
     swarm = Swarm(
         nodes=nodes,
@@ -173,13 +180,17 @@ def draw(random: Random) -> Swarm:
         claim_ms=random.choice((100, 1000, 4000)),
         strays=random.randint(0, (nodes - 1) // 2),
     )
-    return _with_features(swarm, random)
+    return _with_disk(_with_features(swarm, random), random)
+
+
+def _some_of(kinds: tuple[str, ...], random: Random) -> tuple[str, ...]:
+    return tuple(kind for kind in kinds if random.random() < (0.15 if kind in LASTING else 0.45))
 
 
 def _with_features(swarm: Swarm, random: Random) -> Swarm:
     """A new draw goes last, so that a seed's other draws stay what they were."""
     kinds, window = swarm.fault_kinds, swarm.window
-    orderly = tuple(kind for kind in ORDERLY_KINDS if random.random() < 0.45)
+    orderly = _some_of(ORDERLY_KINDS, random)
     durable_subscribers = random.choice((0, 1, 2))
     has_operator = random.random() < 0.3
     has_upgrade = random.random() < 0.2
@@ -197,6 +208,21 @@ def _with_features(swarm: Swarm, random: Random) -> Swarm:
         transactors=2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0],
         producers=random.choices((0, 2), (75, 25))[0],
         is_apart=random.random() < 0.3,
+    )
+
+
+def _with_disk(swarm: Swarm, random: Random) -> Swarm:
+    """Where `limits.stored` is small, only the history client has a rule for the disk: the others must lose nothing."""
+    if random.random() < 0.4:
+        return swarm
+    is_short = random.random() < 0.2
+    return replace(
+        swarm,
+        fault_kinds=swarm.fault_kinds + _some_of(HISTORY_KINDS, random),
+        stored_bytes=30_000 if is_short else limits.GIB,
+        storage=MEMORY if is_short else DISK if random.random() < 0.6 else UNSET,
+        flush_s=random.choice((4.0, 15.0, 30.0)),
+        has_history_client=random.random() < 0.7 or is_short,
     )
 
 

@@ -200,6 +200,8 @@ class Listener(Reconnecting):
         self.send(command(b"SUBSCRIBE", self.channel.encode()))
 
     def on_reply(self, reply: object) -> None:
+        if self._is_unreadable(reply):
+            return
         assert isinstance(reply, list), f"a subscriber got {reply!r}"
         if not reply[0].endswith(b"message"):
             return
@@ -255,7 +257,7 @@ class Follower(Listener):
 
     def on_reply(self, reply: object) -> None:
         if not isinstance(reply, list):
-            if isinstance(reply, Exception):
+            if isinstance(reply, Exception) and not self._is_unreadable(reply):
                 raise AssertionError(f"a subscriber got {reply!r}")
             return
         if reply[0] == b"bus.message":

@@ -9,13 +9,14 @@ The trace of a seed is the same in every process.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 
 from riverbus import limits
-from riverbus.core.engine import Engine
-from riverbus.sim.backups import Saved, inherited, restore, reused
+from riverbus.sim.backups import Saved, first_states, inherited, restore, reused
 from riverbus.sim.browsers import Pages
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
@@ -29,8 +30,11 @@ from riverbus.sim.excuses import count_unread, without_excused, without_lost
 from riverbus.sim.faults import Faults
 from riverbus.sim.group_checkers import check_groups
 from riverbus.sim.group_workload import Drainer, Member
+from riverbus.sim.history_checker import inspected
+from riverbus.sim.history_workload import HistoryClient
 from riverbus.sim.listeners import Listeners
 from riverbus.sim.node import SimNode
+from riverbus.sim.observer import ObservedEngine
 from riverbus.sim.reconnecting import Reconnecting
 from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_checker import check_transactions
@@ -45,6 +49,7 @@ UNBLOCKED_S = 10.0
 CALM_S = 40.0  # time that a healed cluster has to converge; far more than it should need
 SEEN_S = 100.0  # a page that vanished is noticed by then
 SAVED_S = 1.0  # then a node has saved how far a durable subscriber has come, and a new connection has what it missed
+SETTLED_S = 90.0  # for erasures and compactions, which back off after failures
 COUNTED_S = 3 * limits.COUNTS_WATCH_S  # to notice a lost frame, and to resync
 RESTORED_S = 5.0  # the time of faults in a cluster that was restored from a backup
 BEHIND_MS_MAX = limits.TEAR_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
@@ -111,8 +116,15 @@ class World(SimCluster):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
 
     def run(self) -> Report:
-        self.begin()
-        return self.live()
+        """Python's collector is off meanwhile, or it would decide when a tree in a reference cycle is let go."""
+        is_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            self.begin()
+            return self.live()
+        finally:
+            if is_enabled:
+                gc.enable()
 
     def live(self) -> Report:
         self._add_clients()
@@ -178,6 +190,7 @@ class World(SimCluster):
             world.observer.on_restored(machine)
             if self.observer.hash_at(section.shard, section.index) not in (None, machine.running_hash):
                 broken.append(f"shard {section.shard} of the backup has not the state of entry {section.index}")
+        world.observer.reference.machines.update(first_states(saved))
         world.era = "new-"
         world.has_acknowledged = self.has_acknowledged
         world.history = inherited(self.history, saved)
@@ -230,6 +243,8 @@ class World(SimCluster):
         for number in range(swarm.transactors):
             self.clients.append(Transactor(self, f"t{number}"))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
+        if swarm.stored_bytes and swarm.has_history_client:
+            self.clients.append(HistoryClient(self, self.observer.reference, Random(self.options.seed * 11 + 1)))
         self.pages.begin()
         self.listeners.begin()
 
@@ -239,6 +254,8 @@ class World(SimCluster):
         """C15: let a majority recover, then all, and demand liveness."""
         self._answer_s = ANSWER_S
         self._has_only_leavers = False
+        for node in self.nodes:
+            node.give_up_if_rotten()
         fit = [node for node in self.nodes if node.lost_because is None]
         # Under durability memory a node that is left dead while another has just lost its memory makes a majority that
         # lost it: more than an early acknowledgement survives.
@@ -271,7 +288,9 @@ class World(SimCluster):
             self._demand(CALM_S, lambda: drainer.is_done, "a group could not be read to its end")
         self._read_everywhere()
         if not self.swarm.window.is_memory_short:
-            self._demand(CALM_S, self._have_followers_all, "a subscriber did not get the last message")
+            self._demand(
+                CALM_S, partial(self._inspect, self._have_followers_all), "a subscriber did not get the last message"
+            )
             self._reconnect_in_peace()
         checker = self.pages.checker
         if not self.clock.run_until(self.clock.now + SEEN_S, checker.is_settled):
@@ -280,18 +299,39 @@ class World(SimCluster):
             self.violations.append(Violation("E5", "", f"in peace {self.listeners.checker.describe()}"))
         if not self.clock.run_until(self.clock.now + COUNTED_S, lambda: not any(wrong_counts(self.nodes))):
             self.violations += [Violation("R1", "", text) for text in wrong_counts(self.nodes)]
+        if self.swarm.stored_bytes:
+            self._finish_history()
         for node in self.nodes:
             node.walk()
 
+    def _inspect(self, question: Callable[[], bool]) -> bool:
+        with inspected(self.nodes):
+            return question()
+
+    def _finish_history(self) -> None:
+        def unsettled() -> list[Violation]:
+            return [each for engine in self._engines() if engine.checker for each in engine.checker.unsettled(engine)]
+
+        until = self.clock.now + SETTLED_S
+        while (found := unsettled()) and self.clock.now < until:
+            self.clock.run_until(self.clock.now + 1.0)
+        self.violations += found
+        self._demand(CALM_S, self._is_converged, "replicas did not converge")
+        for engine in self._engines():
+            if engine.checker is not None:
+                engine.checker.finish(engine)
+
     def _finish_collections(self) -> None:
         """C28: consumers empty their queues. Where memory is short, a move may rightly be refused."""
-        self.violations += compare_replicas(self, self._engines())
+        with inspected(self.nodes):
+            self.violations += compare_replicas(self, self._engines())
         if self.swarm.window.is_memory_short:
             return
-        if not self.clock.run_until(self.clock.now + UNBLOCKED_S, lambda: are_queues_empty(self._engines())):
+        are_empty = partial(self._inspect, lambda: are_queues_empty(self._engines()))
+        if not self.clock.run_until(self.clock.now + UNBLOCKED_S, are_empty):
             self.violations.append(Violation("C28", "", "a queue has elements while its consumers are blocked"))
 
-    def _engines(self) -> list[Engine]:
+    def _engines(self) -> list[ObservedEngine]:
         return [node.engine for node in self.nodes if node.engine is not None and node.lost_because is None]
 
     def _demand_service(self, fit: list[SimNode]) -> None:

@@ -1,0 +1,84 @@
+"""Simulated history on disk: its faults work, its checkers leave no trace, and runs reach what they are meant to."""
+
+import errno
+from unittest.mock import patch
+
+import pytest
+
+from riverbus import limits
+from riverbus._native import HistoryDamaged, SimTrees
+from riverbus.commands import StoredShare, XAdd
+from riverbus.core.consensus.replica import Replica
+from riverbus.core.levels import LEVEL
+from riverbus.core.rules import MEMORY, Rules
+from riverbus.core.state.machine import StateMachine
+from riverbus.sim.history_checker import inspected
+from riverbus.sim.reference import contents_of
+from riverbus.sim.world import Options, World
+from tests.core.state.shard import body
+from tests.core.state.test_on_disk import entry_of, finished, make_cold
+from tests.sim.history_mutants import COLD
+
+
+def machine_on(trees):
+    machine = StateMachine(Rules(), volume=trees.volume(0))
+    machine.keyspace.level = LEVEL
+    machine.apply(1, entry_of(1, StoredShare(limits.GIB), XAdd(b"s", body(b"secret"))))
+    return machine
+
+
+def played(seconds, seed=1, **changes):
+    world = World(Options(seed, chaos_s=seconds, changes=COLD | changes))
+    assert world.run().violations == []
+    return world
+
+
+def test_a_full_disk_may_take_half_of_a_flush():
+    machine = machine_on(trees := SimTrees())
+    trees.fail_writes(errno.ENOSPC, 1)
+    with pytest.raises(OSError, match="No space"):
+        make_cold(machine)
+    assert len(trees.ids()) == 1
+    assert b"secret" in trees.contents()
+
+
+def test_rotten_and_removed_trees_are_unreadable():
+    make_cold(machine := machine_on(trees := SimTrees()))
+    [segment] = machine.catalog.archive.segments
+    trees.rot(segment.id, 0)
+    for read in (lambda: contents_of(machine), lambda: finished(segment.verify())):
+        with pytest.raises(HistoryDamaged):
+            read()
+    finished(trees.volume(9).collect())
+    with pytest.raises(AssertionError, match="after its removal"):
+        contents_of(machine)
+
+
+def test_checkers_read_what_is_cold_and_leave_it_cold():
+    [node] = played(3.0).nodes
+    [machine] = node.engine.machines
+    machine.catalog.evict(0, limits.GIB)
+    before = node.engine.upkeep.history.status()
+    node.walk()
+    with inspected([node]):
+        absent = [name for name in contents_of(machine) if machine.catalog.peek(name) is None]
+        assert sum(map(machine.length, absent))
+    assert node.engine.upkeep.history.status() == before
+
+
+def test_a_small_budget_refuses_appends():
+    [node] = played(10.0, stored_bytes=10_000, storage=MEMORY).nodes
+    assert node.engine.machines[0].keyspace.store.disk_refusals
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))])
+def test_replicas_stall_while_flushes_fail_and_then_go_on(seed):
+    """The clients of a run write too little for the real limit."""
+    with (
+        patch.object(limits, "UNFLUSHED_BYTES_MIN", 3 * limits.FLUSH_BYTES_MIN),
+        patch.object(Replica, "stall", autospec=True, side_effect=Replica.stall) as stall,
+    ):
+        faults = {"fault_kinds": ("failing_trees", "failing_trees", "crash"), "fault_pace_s": 2.0}
+        played(20.0, seed, nodes=3, payload_bytes=2000, **faults)
+    assert stall.called or seed > 1
