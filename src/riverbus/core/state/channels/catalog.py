@@ -10,7 +10,7 @@ Each snapshot begins with a flush. A flush captures each dirty channel before th
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Generator, Iterator
-from itertools import chain, islice
+from itertools import chain, compress, count, islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from riverbus._native import Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
@@ -58,6 +58,7 @@ class Catalog:
         self.failure: str | None = None  # of the last flush
         self._released: list[int] = []  # dead numbers that no flush has written yet
         self._hand = 0  # the partition from which channels are evicted next
+        self._may_evict = True  # since the hand last went all round, a name was loaded, flushed or let go
 
     def _table(self, name: bytes) -> dict[bytes, Channel | None]:
         if (resident := self._store.resident) is None:
@@ -129,7 +130,7 @@ class Catalog:
 
     def hold(self, names: Container[bytes], page_bytes: int) -> None:
         """Until the next call these names are not evicted, and the cache has more room for pages."""
-        self._held = names
+        self._held, self._may_evict = names, True
         self.archive.enlarge_cache(page_bytes)
 
     def guess(self, look: Callable[[Any], object], argument: Any) -> bool:
@@ -146,6 +147,7 @@ class Catalog:
         return True
 
     def _take_record(self, name: bytes, record: bytes | None) -> Channel | None:
+        self._may_evict = True
         if record is None:
             self._put(name, None)
             return None
@@ -168,15 +170,17 @@ class Catalog:
     def evict(self, bytes_max: int, steps: int) -> None:
         """Frees what the archive has, while more than `bytes_max` is resident. Never call it within an entry."""
         store, flushing = self._store, () if self._flush is None else self._flush.names
-        for _ in range(PARTITIONS):
-            if store.resident is None or store.resident_bytes <= bytes_max or steps <= 0:
+        if (resident := store.resident) is None or not self._may_evict:
+            return
+        start = self._hand + 1
+        for at in compress(count(start), chain(islice(resident, start, None), islice(resident, start))):
+            if store.resident_bytes <= bytes_max or steps <= 0:
                 return
-            self._hand = (self._hand + 1) % PARTITIONS
-            if not (table := store.resident[self._hand]):
-                continue
+            self._hand = at % PARTITIONS
+            table = resident[self._hand]
             steps -= len(table)
             self.has_cold = True
-            kept = store.resident[self._hand] = {}
+            kept = resident[self._hand] = {}
             for name, channel in table.items():
                 if name in self.dirty or name in flushing or name in self.pinned or name in self._held:
                     kept[name] = channel
@@ -188,6 +192,7 @@ class Catalog:
                         self.keys.on_evicted(channel)
                 elif channel is not None:
                     store.unload(channel)
+        self._may_evict = False
 
     # --- flushing -----------------------------------------------------------------------------------------------------
 
@@ -264,6 +269,7 @@ class Catalog:
                 raise
             self.flushes += 1
         self._flush, self._released, self.failure = None, [], None
+        self._may_evict = True
         return flush.pinned_records
 
     def abort_flush(self) -> None:
