@@ -2,7 +2,7 @@
 //!
 //! Invariants: `sizes` has one element per retained entry; `cache` is a contiguous tail of the log and holds at least
 //! all entries that are not durable yet (the store may not have them) — so a read below the cache finds the store's
-//! copy final. Eviction never passes the applied index: what is to be applied next never needs a disk read.
+//! copy final. Eviction passes the applied index only if the cache is full, and never passes the commit index.
 //!
 //! The cache is for peers that are behind. While all keep up it is small, and its memory is used again and again.
 
@@ -184,13 +184,13 @@ impl Group {
     /// The entries up to `index` are applied, and all peers have those up to `replicated`. It keeps `tail` bytes of these.
     pub fn on_applied(&mut self, index: u64, replicated: u64, tail: u64) {
         self.applied = index;
-        self.evict(replicated, RELEASED_BYTES_MAX, tail);
+        self.evict(replicated.min(index), RELEASED_BYTES_MAX, tail);
     }
 
     /// Frees cached entries up to `last` and beyond its share, the oldest first; returns their bytes.
     pub fn evict(&mut self, last: u64, wanted: u64, share: u64) -> u64 {
         let before = self.cache_bytes;
-        let limit = last.min(self.durable).min(self.applied);
+        let limit = last.min(self.durable).min(self.applied.max(self.record.hard_state.commit));
         while self.cache_bytes > share
             && before - self.cache_bytes < wanted
             && self.cache.front().is_some_and(|entry| entry.index <= limit)

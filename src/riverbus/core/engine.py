@@ -91,8 +91,7 @@ class Engine:
         touch: Callable[[], None],
     ) -> None:
         self.settings, self.links, self.log = settings, links, log
-        self._access = access
-        self._touch = touch
+        self._access, self._touch = access, touch
         self._apply_room = limits.APPLIED_PER_TURN  # of the present turn
         self.applied_entries = 0
         self.disk = DiskWatch()

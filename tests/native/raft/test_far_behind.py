@@ -135,3 +135,17 @@ def test_the_shards_of_a_node_share_its_window_to_a_peer_and_its_cache(entries: 
     assert max(bursts) < 16 * MIB
     assert [shards.logs[3].last_index(group) for group in range(32)] == [BOOTSTRAP_INDEX + 1 + entries] * 32
     assert shards.logs[1].crash(0).statistics()["cache_bytes"] <= 64 * MIB
+
+
+def test_a_follower_that_applies_nothing_keeps_the_entries_on_its_disk() -> None:
+    cluster = Cluster((1, 2))
+    leader, follower = cluster.elect(1), cluster.nodes[2]
+    follower.raft.pause_apply(True)
+    for number in range(80):
+        leader.raft.propose(bytes([number]) * MIB)
+        cluster.deliver()
+    assert not cluster.payloads(2)
+    assert follower.log.statistics()["cache_bytes"] <= 64 * MIB
+    follower.raft.pause_apply(False)
+    cluster.deliver()
+    assert [payload[0] for payload in cluster.payloads(2)] == list(range(80))
