@@ -18,8 +18,8 @@ from tests.kit.cluster import Node, make_cluster, operate, running, supervised
 pytestmark = pytest.mark.full
 
 SHARDS = 2
-STREAMS = [b"s%d" % number for number in range(100)]
-MESSAGE_BYTES = 4096
+STREAMS = [b"s%d" % number for number in range(20)]
+MESSAGE_BYTES = 32_768
 ROUNDS_MAX = 3000
 
 Digests = dict[tuple[bytes, bytes], int]
@@ -76,7 +76,7 @@ async def test_every_message_survives(is_long: bool, tmp_path: Path) -> None:
         await cluster.wait_converged()
         replacing = asyncio.create_task(replace(two, one))
         for _ in range(ROUNDS_MAX):
-            await write(one, written, MESSAGE_BYTES // 4)
+            await write(one, written, MESSAGE_BYTES // 8)
             if (await asyncio.wait([replacing], timeout=0.05))[0]:
                 break
         assert replacing.done(), "it catches up while writes go on"

@@ -2,10 +2,10 @@
 
     file  := MAGIC, frame(Header), shard*, frame(End)                    little endian
     shard := frame(Section), slice*, empty frame, tree*                  the shards in order, from 0 on
-    tree  := frame(Rows), frame(block)*, empty frame                     from level 9 on: see snapshot/trees.py
+    tree  := frame(TreeHead), frame(block)*, empty frame                 from level 9 on: see snapshot/trees.py
     frame := u32 length, u64 xxh3_64 of the payload, payload             a slice of a snapshot is framed in the same way
 
-Header, Section, Rows and End are JSON, so that a later version can still say what a file is. `End` has a digest of all
+The parts with capitals are JSON, so that a later version can still say what a file is. `End` has a digest of all
 bytes before it, and a file that was cut short has no End. A node that can't go on writes an End that says why. The
 reader trusts nothing, and holds one frame in memory.
 """
@@ -69,7 +69,7 @@ class Section(msgspec.Struct, frozen=True, tag="shard"):
     disk_bytes: _Size | msgspec.UnsetType = msgspec.UNSET
 
 
-class Rows(msgspec.Struct, frozen=True, tag="rows"):
+class TreeHead(msgspec.Struct, frozen=True, tag="rows"):
     """The rows of the shard's next tree follow."""
 
 
@@ -98,7 +98,7 @@ class BackupWriter:
         """Some parts are empty. It raises the OSError of its sources, after which `end` may follow."""
         yield from self._list(section, slices)
         for blocks in rows:
-            yield from self._list(Rows(), (block and frame(block) for block in blocks))
+            yield from self._list(TreeHead(), (block and frame(block) for block in blocks))
 
     def write(self, file: BinaryIO, section: Section, slices: Iterable[bytes], rows: LiveRows = ()) -> None:
         """Write a whole shard."""
@@ -108,7 +108,7 @@ class BackupWriter:
         closing = self._counted(_EMPTY if self._is_in_list else b"")
         return closing + _framed(End(self.bytes, self._digest.hexdigest(), failure))
 
-    def _list(self, head: Section | Rows, frames: Iterable[bytes]) -> Iterator[bytes]:
+    def _list(self, head: Section | TreeHead, frames: Iterable[bytes]) -> Iterator[bytes]:
         self._is_in_list = True
         yield self._counted(_framed(head))
         yield from map(self._counted, frames)
@@ -121,7 +121,7 @@ class BackupWriter:
         return data
 
 
-def _framed(part: Header | Section | Rows | End) -> bytes:
+def _framed(part: Header | Section | TreeHead | End) -> bytes:
     return frame(msgspec.json.encode(part))
 
 
@@ -137,7 +137,7 @@ class BackupReader:
     def __init__(self, file: Readable) -> None:
         self._file = file
         self._digest = xxh3_128()
-        self._next: Section | Rows | End
+        self._next: Section | TreeHead | End
         self.bytes = 0
         if self._read(len(MAGIC)) != MAGIC:
             raise BadBackup("this is no backup of Riverbus")
@@ -172,7 +172,7 @@ class BackupReader:
 
     def trees(self) -> Iterator[Iterator[bytes]]:
         """The blocks of each tree of the shard whose slices were just read."""
-        while isinstance(self._next, Rows):
+        while isinstance(self._next, TreeHead):
             yield (framed[FRAME.size :] for framed in self._slices())
 
     def _slices(self) -> Iterator[bytes]:
@@ -182,7 +182,7 @@ class BackupReader:
 
     def _go_on(self) -> None:
         self._expected = End(self.bytes, self._digest.hexdigest())
-        self._next = _decode(self._payload(), Section | Rows | End)
+        self._next = _decode(self._payload(), Section | TreeHead | End)
         if isinstance(self._next, End) and self._next.failure:
             raise BadBackup(f"the node could not finish this backup: {self._next.failure}")
 
