@@ -144,7 +144,7 @@ def test_tables_are_printed_with_all_their_keys_and_those_that_may_be_left_out_w
             "[history]\nage = 300",
             ["FILE history.age: 300 is not a duration: write a number and ms, s, m, h or d, such as 10m"],
         ),
-        ("history = 5", ["FILE history: write [history], and its keys below: count, age, bytes, streams"]),
+        ("history = 5", ["FILE history: write [history], and its keys below: count, age, bytes, streams, storage"]),
         ("[user]\npassword = 'x'", ["FILE user: write [[user]]"]),
         (
             "[[app]]\nid = '1'\nkey = 'k'\nsecret = 's'\nwebhooks = 5",

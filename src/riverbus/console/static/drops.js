@@ -22,6 +22,7 @@ const REASONS = {
   durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, to try another node.'],
   pop_undelivered: ['Popped elements may be lost', 'Their clients had left, and putting them back failed.'],
   memory_unconfirmed: ['Messages of durability memory were not seen on disk in time', 'They had been answered.'],
+  history_unreadable: ['A node could not read the history that subscribers needed', 'They got an error, and were disconnected.'],
   page_silent: ['Browsers did not answer', 'They were disconnected.'],
   page_refused: ['Browsers were not let in', 'Their app does not take them, or the node had no majority.'],
   page_unsigned: ['Browsers subscribed with a wrong signature', 'They were refused.'],
