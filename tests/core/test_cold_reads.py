@@ -8,6 +8,7 @@ from riverbus import limits
 from riverbus._native import catalog_partition
 from riverbus.commands import Subscribe
 from riverbus.core.cold_reads import fetching
+from riverbus.core.local.warming import Warmer
 from riverbus.core.slots import slot_of
 from riverbus.core.state.scanning import Page, Scanner
 from riverbus.core.steps import whole
@@ -104,6 +105,12 @@ def test_a_parked_read_keeps_its_place_and_needs_no_turns(node, client):
     assert ask(node.connect(), "GET string") == b"x"
     node.is_disk_stuck = False
     assert client.do() == [1, b"PONG", b"x", 1, 0]
+
+
+def test_pipelined_reads_share_a_fetch(node, client):
+    node.registry.warming = Warmer(node.local, node.storage.reads)
+    assert client.do(*commands(*(f"EXISTS {name}" for name in MANY))) == [1] * len(MANY)
+    assert node.fetched <= 2 * (1 + len(MANY) // limits.SESSION_READS_PENDING_MAX)
 
 
 def test_fetches_are_bounded_and_readers_may_leave(node):

@@ -207,7 +207,7 @@ def keys(session: Session, command: Keys) -> Reply:
         room = session.pipeline.room_bytes
         for shard in _every_shard(session):
             source = partial(keyspace_of, session.registry, shard)
-            some, room = yield from all_keys(source, command, read_time_ms(session.registry, shard), room)
+            some, room = yield from all_keys(source, read_time_ms(session.registry, shard), command, room)
             if room < 0:
                 return REPLY_TOO_LARGE
             found += some
@@ -241,7 +241,7 @@ def random_key(session: Session, command: RandomKey) -> Reply:
         for shard, size in enumerate(sizes):
             if choice < size:
                 source, chosen = partial(keyspace_of, session.registry, shard), command._replace(choice=number)
-                return (yield from any_key(source, chosen, read_time_ms(session.registry, shard)))
+                return (yield from any_key(source, read_time_ms(session.registry, shard), chosen))
             choice -= size
         return None
 
@@ -264,7 +264,7 @@ def scan(session: Session, command: Scan) -> Reply:
         for shard in range(first, shards):
             size = session.backend.query(shard, KeyCount(command.database))
             source, part = partial(keyspace_of, session.registry, shard), command._replace(cursor=inner, limit=room)
-            next_inner, some = yield from some_keys(source, part, read_time_ms(session.registry, shard))
+            next_inner, some = yield from some_keys(source, read_time_ms(session.registry, shard), part)
             found += some
             if next_inner:
                 return [b"%d" % (next_inner * shards + shard), found]

@@ -176,7 +176,18 @@ def _read(session: Session, command: XRead, starts: _Starts, is_woken: bool = Fa
     volume = session.registry.reads.volume
     before, volume.may_block = volume.may_block, False
     try:
-        tails, error = _tails(session, command, starts, is_exact=True)
+        tails: list[_Tail] = []
+        error = None
+        for at, name in enumerate(command.channels):
+            view = _history(session, name)
+            if not isinstance(view, View):
+                error = error or view
+                continue
+            after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
+            channel = view.channel
+            is_behind = after < (channel.last_ms, channel.last_seq) and Excerpt(channel, after, 1, 0)
+            if is_behind and not _has_expired(session, channel):
+                tails.append((name, view, after))
         if not tails:
             return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
         limit = command.limit or SEQ_MAX
@@ -191,7 +202,7 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
     """Like `_read`, one stream at a time. NULL_ARRAY is still true in the last step, so the reader may block then."""
     volume = session.registry.reads.volume
     empty: list[tuple[bytes, MessageId, int]] = []  # candidates that turned out to have nothing
-    read = partial(_tails, session, command, starts, is_exact=False)
+    read = partial(_candidates, session, command, starts)
     while True:
         candidates, error = yield from fetching(volume, read, lookups(session.backend, command))
         ends = [(name, view.channel.last_id, view.channel.added) for name, view, _ in candidates]
@@ -199,7 +210,7 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
             return NULL_ARRAY if is_woken else error or NULL_ARRAY
         tails = []
         for name, view, after in _frozen(candidates):
-            if (yield from fetching(volume, partial(Excerpt, view.channel, after, 1, 0))):
+            if (yield from fetching(volume, partial(view.range, after.next(), ID_MAX, 1, False))):
                 tails.append((name, view, after))
             yield 5
         if tails:
@@ -207,21 +218,15 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
         empty = ends
 
 
-def _tails(session: Session, command: XRead, starts: _Starts, is_exact: bool) -> tuple[list[_Tail], ErrorReply | None]:
-    """Unless `is_exact`, it reads no message, and includes streams whose newer entries were all deleted."""
-    tails: list[_Tail] = []
-    error = None
-    for at, name in enumerate(command.channels):
-        view = _history(session, name)
-        if not isinstance(view, View):
-            error = error or view
-            continue
-        after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
-        channel = view.channel
-        is_behind = after < (channel.last_ms, channel.last_seq) and (not is_exact or Excerpt(channel, after, 1, 0))
-        if is_behind and not _has_expired(session, channel):
-            tails.append((name, view, after))
-    return tails, error
+def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list[_Tail], ErrorReply | None]:
+    """It reads no message, and so includes streams whose newer entries were all deleted."""
+    views = [_history(session, name) for name in command.channels]
+    tails = [
+        (name, view, after)
+        for name, view, after in zip(command.channels, views, starts, strict=True)
+        if isinstance(view, View) and after < view.channel.last_id and not _has_expired(session, view.channel)
+    ]
+    return tails, WRONG_TYPE if WRONG_TYPE in views else None
 
 
 def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:

@@ -85,6 +85,7 @@ class Pipeline:
         "_rights",
         "_session",
         "_timer",
+        "_unfetched",
         "_waiting",
         "_warming",
         "execution",
@@ -110,6 +111,7 @@ class Pipeline:
         self._long_replies: list[Task[None]] = []  # made one at a time: that keeps reads in order, and bounds memory
         self._long_bytes = 0  # of the first of them, so far
         self._is_parked = False  # the first of them waits for the disk
+        self._unfetched: list[bytes] = []  # keys of the reads that wait with it
         self._overdue = 0  # so many of them are made even if the connection is congested
         self._timer: Cancellable | None = None  # it sets `_overdue`
         self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
@@ -347,7 +349,9 @@ class Pipeline:
             else:
                 self._is_parked = self._queue.park(self._on_fetched)
         self._session.wants_room = bool(replies)
-        if replies and self._may_make_reply():
+        if not replies:
+            self._unfetched.clear()
+        elif self._may_make_reply():
             self._session.want_resume()
         self._admission.let_in(self._session)
         if self.execution is not None:
@@ -389,6 +393,7 @@ class Pipeline:
         """
         if self._long_replies or self._queue.left <= 0 or self.is_congested:
             self._enqueue(self._long_reply(pending, produce))
+            self._note_keys(pending)
             return
         volume = self._queue.reads.volume
         volume.may_block = False  # `without_blocking`, inlined to save every read a call
@@ -403,6 +408,7 @@ class Pipeline:
         elif not self._queue.advance(task := self._long_reply(pending, produce if reply is NOTHING else lambda: reply)):
             self._is_parked = self._queue.park(self._on_fetched)
             self._enqueue(task)
+            self._note_keys(pending)
 
     def _enqueue(self, task: Task[None]) -> None:
         self._long_replies.append(task)
@@ -414,9 +420,18 @@ class Pipeline:
     def _may_make_reply(self) -> bool:
         return not self._is_parked and (self._overdue > 0 or not self.is_congested)
 
+    def _note_keys(self, pending: PendingReply) -> None:
+        if pending.asked is not None and self._session.registry.warming is not None:
+            self._unfetched += touched_by(pending.asked)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
+
     def _on_fetched(self) -> None:
-        self._is_parked = False
-        self._session.want_turn()
+        """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
+        keys, self._unfetched = self._unfetched, []
+        if len(keys) > 1 and (warming := self._session.registry.warming) is not None:
+            warming.then([(key, None) for key in keys], self._on_fetched)
+        else:
+            self._is_parked = False
+            self._session.want_turn()
 
     def _set_timer(self) -> None:
         self._timer = self._backend.schedule(self._backend.time() + limits.LONG_REPLY_PAUSE_S, self._on_overdue)

@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import cluster, publishing, rule_changes, sweeping
+from riverbus.core.state import cluster, publishing, rule_changes, scanning, sweeping
 from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
@@ -30,7 +30,18 @@ from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
 _COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
-_PLACES = (*_STREAMS, *_COLLECTIONS, cluster, publishing, key_commands, strings, rule_changes, sweeping, Keyspace)
+_PLACES = (
+    *_STREAMS,
+    *_COLLECTIONS,
+    cluster,
+    publishing,
+    key_commands,
+    scanning,
+    strings,
+    rule_changes,
+    sweeping,
+    Keyspace,
+)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]

@@ -16,10 +16,11 @@ from riverbus.commands import OTHERS, Keys, RandomKey, Scan, split_name
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.cold_reads import fetching
 from riverbus.core.glob import Glob
+from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.slots import PARTITIONS, Position
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.steps import Task, slices
+from riverbus.core.steps import Steps, Task, slices
 
 Item = TypeVar("Item")
 Found = TypeVar("Found")
@@ -54,14 +55,14 @@ class Page:
             item
             for number in self.partitions
             for name, item in tables[number].items()
-            if self.start <= (number, item.log_name if type(item) is StreamKey else name) < self.end
+            if self.start <= (number, item.log_name if isinstance(item, StreamKey) else name) < self.end
         ]
 
     def _on_disk(self, is_wanted: Filter = None) -> Iterator[Channel]:
         store = self.space.store
         records = self._records if is_wanted is None else [each for each in self._records if is_wanted(each[0])]
-        self.cost_us += _RECORD_US * len(records)
         resident = () if store.resident is None else self._within(store.resident)
+        self.cost_us += _RECORD_US * len(records) + len(resident)
         return chain(filter(None, resident), store.catalog.copies(records))
 
     def channels(self, is_wanted: Filter = None) -> list[Channel]:
@@ -104,7 +105,7 @@ def key_names(keys: list[Key], database: int, now_ms: int) -> list[bytes]:
     return [name for number, name in map(split_name, names) if number == database]
 
 
-def all_keys(source: Source, command: Keys, now_ms: int, room: int) -> Task[tuple[list[bytes], int]]:
+def all_keys(source: Source, now_ms: int, command: Keys, room: int) -> Task[tuple[list[bytes], int]]:
     """The names, and what they leave of `room` bytes: it gives up below 0. Without disk streams, there is one page."""
     glob, scanner = Glob(command.pattern), Scanner(source, Page.keys)
     found: list[bytes] = []
@@ -118,7 +119,7 @@ def all_keys(source: Source, command: Keys, now_ms: int, room: int) -> Task[tupl
     return found, room
 
 
-def some_keys(source: Source, command: Scan, now_ms: int) -> Task[tuple[int, list[bytes]]]:
+def some_keys(source: Source, now_ms: int, command: Scan) -> Task[tuple[int, list[bytes]]]:
     """The next cursor, and names. It reads whole partitions, because a cursor has no room for a name."""
     wanted = None if command.type is None else command.type.decode("utf-8", "replace")
     scanner, left = Scanner(source, Page.keys, command.cursor), command.limit
@@ -136,10 +137,26 @@ def some_keys(source: Source, command: Scan, now_ms: int) -> Task[tuple[int, lis
     return scanner.position[0] if scanner.has_more else 0, found
 
 
-def any_key(source: Source, command: RandomKey, now_ms: int) -> Task[bytes | None]:
+def any_key(source: Source, now_ms: int, command: RandomKey) -> Task[bytes | None]:
     choice, partition = divmod(command.choice, PARTITIONS)
     for cursor in (partition, 0):
-        _, names = yield from some_keys(source, Scan(cursor, limit=1, database=command.database), now_ms)
+        _, names = yield from some_keys(source, now_ms, Scan(cursor, limit=1, database=command.database))
         if names:
             return sorted(names)[choice % len(names)]
     return None
+
+
+# --- as reads of one state --------------------------------------------------------------------------------------------
+
+
+def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
+    names, room = yield from all_keys(lambda: space, now_ms, command, limits.OUTBOX_REPLIES_BYTES_MAX)
+    return REPLY_TOO_LARGE if room < 0 else names
+
+
+def scan(space: Keyspace, command: Scan, now_ms: int) -> Steps:
+    return list((yield from some_keys(lambda: space, now_ms, command)))
+
+
+def randomkey(space: Keyspace, command: RandomKey, now_ms: int) -> Steps:
+    return (yield from any_key(lambda: space, now_ms, command))

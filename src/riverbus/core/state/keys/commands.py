@@ -18,13 +18,10 @@ from riverbus.commands import (
     GetEx,
     GetRange,
     GetString,
-    Keys,
     Move,
     Object,
     Persist,
-    RandomKey,
     Rename,
-    Scan,
     SetString,
     StrLen,
     Ttl,
@@ -35,17 +32,15 @@ from riverbus.commands import (
 )
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.levels import AT_HOME
-from riverbus.core.refusals import REPLY_TOO_LARGE
 from riverbus.core.results import CREATED
 from riverbus.core.slots import PARTITIONS
-from riverbus.core.state import replies, scanning
+from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
 from riverbus.core.state.keys.numbers import parse_integer
-from riverbus.core.steps import Steps
-from riverbus.limits import DATABASES, OUTBOX_REPLIES_BYTES_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
@@ -61,19 +56,6 @@ def exists(space: Keyspace, command: Exists, now_ms: int) -> Reply:
 def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     return Status("none" if key is None else key.type_name)
-
-
-def keys(space: Keyspace, command: Keys, now_ms: int) -> Steps:
-    names, room = yield from scanning.all_keys(lambda: space, command, now_ms, OUTBOX_REPLIES_BYTES_MAX)
-    return REPLY_TOO_LARGE if room < 0 else names
-
-
-def scan(space: Keyspace, command: Scan, now_ms: int) -> Steps:
-    return list((yield from scanning.some_keys(lambda: space, command, now_ms)))
-
-
-def randomkey(space: Keyspace, command: RandomKey, now_ms: int) -> Steps:
-    return (yield from scanning.any_key(lambda: space, command, now_ms))
 
 
 def dbsize(space: Keyspace, command: DbSize, now_ms: int) -> Reply:
