@@ -173,7 +173,7 @@ class Story:
             "weather": Weather(),
             "has_operator": False,
             "strays": 0,
-            "stored_bytes": 0,
+            "stored_bytes": int(wanted.get("stored", 0)),
             "storage": UNSET,
             "drift": 0.0,
             "turn_s": 0.0001,

@@ -7,6 +7,7 @@ from errno import ENOSPC
 import pytest
 
 from riverbus.limits import GIB, KIB, MIB
+from riverbus.sim.scenario import Story
 from tests.core.consensus.history.disk_node import DiskNode
 
 
@@ -103,3 +104,21 @@ def test_a_failed_flush_is_retried_with_a_pause_and_loses_nothing():
     assert not node.add(["s"])
     node.restart()
     assert len(node.read("s")) == count + 1
+
+
+def test_a_follower_whose_flushes_fail_stalls_and_then_catches_up():
+    story = Story()
+    story.carry_out(f"cluster nodes=3 stored={GIB}")
+    leader, follower, _ = sorted(story.world.nodes, key=lambda node: not node.engine.leads(0))
+    follower.engine.settings.storage.cache_bytes, follower.disk.are_trees_failing = 4 * MIB, True
+    leader.engine.settings.storage.cache_bytes = GIB
+    story.carry_out(f"ann @{leader.id}")
+    for _ in range(30):
+        assert "error" not in story.carry_out("ann: XADD s * f x*200000")[0]
+    status = follower.engine.status()
+    assert 3 * MIB <= status.history.cached_bytes <= 4 * MIB * 7 / 8
+    assert not status.ready
+    follower.disk.are_trees_failing = False
+    story.carry_out("wait 5")
+    assert follower.engine.status().history.messages == 30
+    story.end()
