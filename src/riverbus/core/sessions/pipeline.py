@@ -392,8 +392,7 @@ class Pipeline:
         `produce` is a read (cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
         """
         if self._long_replies or self._queue.left <= 0 or self.is_congested:
-            self._enqueue(self._long_reply(pending, produce))
-            self._note_keys(pending)
+            self._enqueue(self._long_reply(pending, produce), pending.asked)
             return
         volume = self._queue.reads.volume
         volume.may_block = False  # `without_blocking`, inlined to save every read a call
@@ -407,10 +406,11 @@ class Pipeline:
             pending.resolve(reply)
         elif not self._queue.advance(task := self._long_reply(pending, produce if reply is NOTHING else lambda: reply)):
             self._is_parked = self._queue.park(self._on_fetched)
-            self._enqueue(task)
-            self._note_keys(pending)
+            self._enqueue(task, pending.asked)
 
-    def _enqueue(self, task: Task[None]) -> None:
+    def _enqueue(self, task: Task[None], read: Command | None = None) -> None:
+        if read is not None and self._session.registry.warming is not None:
+            self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
         self._long_replies.append(task)
         self._session.wants_room = True
         self._session.mark_dirty()
@@ -419,10 +419,6 @@ class Pipeline:
 
     def _may_make_reply(self) -> bool:
         return not self._is_parked and (self._overdue > 0 or not self.is_congested)
-
-    def _note_keys(self, pending: PendingReply) -> None:
-        if pending.asked is not None and self._session.registry.warming is not None:
-            self._unfetched += touched_by(pending.asked)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
 
     def _on_fetched(self) -> None:
         """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
