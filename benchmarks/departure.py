@@ -84,6 +84,7 @@ class Cluster:
         quiet = {
             "weather": Weather(), "window": Window(), "shards": 3, "turn_s": 0.001, "browsers": 0, "drift": 0.0,
             "has_operator": False, "has_upgrade": False, "snapshot_log_bytes": 10**9, "snapshot_log_s": 600.0,
+            "stored_bytes": 0,
         }  # fmt: skip
         self.clock = clock
         self.world = World(Options(1, nodes=3, has_faults=False, changes=quiet))

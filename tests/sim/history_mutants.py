@@ -1,5 +1,6 @@
 """Seeded bugs of history on disk: in flushes, eviction, the life of trees, erasure and prefetching."""
 
+from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus._native import Archive
@@ -48,9 +49,21 @@ def forget_names(abort_flush, catalog):
         abort_flush(catalog)
 
 
-def mark_only(_, catalog, name):
-    """The flush captures the channel later, so a snapshot has changes that are replayed after it."""
-    catalog.dirty[name] = None
+def slow_captures():
+    """A run has so few channels that a flush would capture all in one turn."""
+    return patch("riverbus.core.state.channels.catalog._CAPTURES_PER_STEP", 1)
+
+
+@contextmanager
+def change_before_capture():
+    """A snapshot has changes that are replayed after it."""
+    with slow_captures(), patch.object(Catalog, "mark", lambda catalog, name: catalog.dirty.setdefault(name)):
+        yield
+
+
+def forget_deadline(on_evicted, keys, channel):
+    with patch.object(keys, "next_due", keys.next_due):
+        on_evicted(keys, channel)
 
 
 def forget_max_deleted(decode, keys, channel, data):
@@ -79,8 +92,8 @@ _LARGE = COLD | {"payload_bytes": 2000}
 HISTORY_MUTANTS = {
     "dirty channel evicted": Mutant(around(Catalog, "evict", evict_dirty), ("D1",), COLD),
     "aborted flush forgets its names": Mutant(around(Catalog, "abort_flush", forget_names), ("D1",), _FAILING),
-    "change before capture": Mutant(around(Catalog, "mark", mark_only), ("D1", "C12"), _RESTARTS),
-    "due key not loaded": Mutant(around(DiskKeys, "load_due", skipped), ("D1",), COLD),
+    "change before capture": Mutant(change_before_capture, ("D1", "C12"), _RESTARTS),
+    "due key not loaded": Mutant(around(DiskKeys, "on_evicted", forget_deadline), ("D1",), COLD),
     "field of a key not loaded": Mutant(around(DiskKeys, "decode", forget_max_deleted), ("D1",), COLD),
     "trees of a snapshot collected": Mutant(around(SnapshotKeeper, "_record", drop_trees), ("D2",), COLD),
     "trees held by a cycle": Mutant(around(SnapshotKeeper, "_record", leak_trees), ("D2",), COLD),

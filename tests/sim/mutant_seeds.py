@@ -23,7 +23,7 @@ from tests.sim.group_mutants import GROUP_MUTANTS
 from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
-from tests.sim.mutants import MUTANTS
+from tests.sim.mutants import MUTANTS, NO_DISK
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
 
@@ -59,13 +59,13 @@ def store(runs):
 def findings(mutant, run):
     """The rules that a run with the bug breaks, and the type of the exception if one ends it."""
     with mutant.plant():
-        outcome = run_seed(Options(**run, changes=mutant.changes))
+        outcome = run_seed(Options(**run, changes=NO_DISK | mutant.changes))
     return {problem.split()[0] for problem in outcome.problems} - {"Traceback"}
 
 
 def problems_without(mutant, run):
     """What the same run breaks without the bug. A find counts only if that is nothing."""
-    return run_seed(Options(**run, changes=mutant.changes)).problems
+    return run_seed(Options(**run, changes=NO_DISK | mutant.changes)).problems
 
 
 def candidates(mutant, count):

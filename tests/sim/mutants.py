@@ -40,6 +40,9 @@ _VOTE_RESPONSES = (6, 18)  # MsgRequestVoteResponse, MsgRequestPreVoteResponse
 _REJECTED = b"\x50\x01"  # field `reject` of a raft message, true
 
 
+NO_DISK = {"stored_bytes": 0}  # for runs that are not about history on disk, which takes longer
+
+
 @contextmanager
 def fsync_skipped() -> Iterator[None]:
     """What was reported as on disk was in the page cache: a power loss takes the whole log."""

@@ -17,7 +17,8 @@ from riverbus.sim.reference import contents_of
 from riverbus.sim.world import Options, World
 from tests.core.state.shard import body
 from tests.core.state.test_on_disk import entry_of, finished, make_cold
-from tests.sim.history_mutants import COLD
+from tests.sim.history_mutants import COLD, HISTORY_MUTANTS, slow_captures
+from tests.sim.mutant_seeds import load, problems_without
 
 
 def machine_on(trees):
@@ -69,6 +70,12 @@ def test_checkers_read_what_is_cold_and_leave_it_cold():
 def test_a_small_budget_refuses_appends():
     [node] = played(10.0, stored_bytes=10_000, storage=MEMORY).nodes
     assert node.engine.machines[0].keyspace.store.disk_refusals
+
+
+@pytest.mark.full
+def test_channels_may_change_while_a_flush_captures_them():
+    with slow_captures():
+        assert problems_without(HISTORY_MUTANTS[name := "change before capture"], load()[name]) == []
 
 
 @pytest.mark.full

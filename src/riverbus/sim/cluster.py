@@ -46,7 +46,8 @@ class SimCluster:
         """`clock` is that of a world that has ended, if this one goes on after it."""
         self.options = options
         self.random = Random(options.seed)
-        self.swarm: Swarm = draw(Random(~options.seed))  # apart from what follows: a new option changes no scenario
+        # Apart from what follows: a new option changes no scenario.
+        self.swarm: Swarm = draw(Random(~options.seed), may_have_disk=options.changes.get("stored_bytes") != 0)
         if options.nodes is not None:
             self.swarm = replace(self.swarm, nodes=options.nodes)
         if options.publishes_per_s is not None:

@@ -127,7 +127,7 @@ class Swarm:
     has_history_client: bool = False
 
 
-def draw(random: Random) -> Swarm:
+def draw(random: Random, may_have_disk: bool = True) -> Swarm:
     nodes = random.choices((1, 2, 3, 4, 5, 6, 7), (4, 3, 50, 8, 25, 4, 6))[0]
     window = random.choices(
         (
@@ -180,7 +180,8 @@ def draw(random: Random) -> Swarm:
         claim_ms=random.choice((100, 1000, 4000)),
         strays=random.randint(0, (nodes - 1) // 2),
     )
-    return _with_disk(_with_features(swarm, random), random)
+    swarm = _with_features(swarm, random)
+    return _with_disk(swarm, random) if may_have_disk and random.random() >= 0.4 else swarm
 
 
 def _some_of(kinds: tuple[str, ...], random: Random) -> tuple[str, ...]:
@@ -213,8 +214,6 @@ def _with_features(swarm: Swarm, random: Random) -> Swarm:
 
 def _with_disk(swarm: Swarm, random: Random) -> Swarm:
     """Where `limits.stored` is small, only the history client has a rule for the disk: the others must lose nothing."""
-    if random.random() < 0.4:
-        return swarm
     is_short = random.random() < 0.2
     return replace(
         swarm,
