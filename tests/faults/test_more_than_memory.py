@@ -73,6 +73,7 @@ async def test_every_message_survives(is_long: bool, tmp_path: Path) -> None:
         await fill(one, written, 10 * half * MIB)
         await three.start()
         await three.wait_says("fetched a snapshot")
+        await three.wait_ready()
         await cluster.wait_converged()
         replacing = asyncio.create_task(replace(two, one))
         for _ in range(ROUNDS_MAX):
