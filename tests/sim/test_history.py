@@ -14,6 +14,7 @@ from riverbus.core.rules import MEMORY, Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.sim.history_checker import inspected
 from riverbus.sim.reference import contents_of
+from riverbus.sim.swarm import Window
 from riverbus.sim.world import Options, World
 from tests.core.state.shard import body
 from tests.core.state.test_on_disk import entry_of, finished, make_cold
@@ -65,6 +66,10 @@ def test_checkers_read_what_is_cold_and_leave_it_cold():
         absent = [name for name in contents_of(machine) if machine.catalog.peek(name) is None]
         assert sum(map(machine.length, absent))
     assert node.engine.upkeep.history.status() == before
+
+
+def test_a_channel_that_keeps_one_message_replaces_it_without_blocking():
+    played(5.0, window=Window(count=1), publishes_per_s=10.0)
 
 
 def test_a_small_budget_refuses_appends():

@@ -144,19 +144,26 @@ class _Probe:
         window = copy.rule = Window(self.space.store.window_for(channel.name).rule, 0)
         window.count, window.bytes = max(1, window.count - count), max(1, window.bytes - size)
         self.scratch.trim(copy, copy.length, copy.retained_bytes)
+        _read_lone(copy)
 
     def trim(self, channel: Channel, how: Trim) -> None:
-        if (key := channel.stream) is None:
-            return
+        key = channel.stream  # None if XADD is about to make a stream of the channel
         added, _ = self.added.get(channel.name, (0, 0))
         if how.maxlen is not None:
             if channel.length + added <= how.maxlen:
                 return
             how = Trim(max(0, how.maxlen - added), *how[1:])
-        if count := channel.count_to_trim(how, key.node_base, True):
-            if how.references != "keepref" and key.groups:
+        if count := channel.count_to_trim(how, 0 if key is None else key.node_base, True):
+            if how.references != "keepref" and key is not None and key.groups:
                 Excerpt(channel, ID_MIN, max(count, how.limit or 0) + 1, limits.PREFETCH_BYTES_MAX)
-            self.scratch.drop_messages(self.copy(channel), min(count, channel.length - bool(added)))
+            self.scratch.drop_messages(copy := self.copy(channel), min(count, channel.length - bool(added)))
+            _read_lone(copy)
+
+
+def _read_lone(copy: Channel) -> None:
+    """A copy lacks the new messages, so it keeps its last one where the channel reads and drops that."""
+    if copy.length == 1:
+        Excerpt(copy, ID_MIN, 1, 1)
 
 
 _READS: ByType[Callable[[_Probe, Any, Channel], None]] = ByType()
