@@ -105,7 +105,7 @@ def _sample(kind: type[Store], streams: int, budget: Budget, figures: Figures) -
             began = time.monotonic()
             store.load(_batches(streams, burst))
             figures["rate"] = (store.stored - store.stored_before) / (time.monotonic() - began)
-            figures[size] = store.resident_bytes() / _MB
+            figures[size], figures["late"] = store.resident_bytes() / _MB, store.late
             print(store.name, figures, flush=True)
         if kind is Redis:
             time.sleep(2 * budget.warmup_seconds)  # it may put off its writes for two seconds
@@ -154,6 +154,7 @@ def measure(budget: Budget, streams: int) -> list[Row]:
             "the same: p99 of delivery during a cold replay and a compaction", "ms", "disturbed", "without", 0.334, 0.67
         ),
         *(row("the same: loading; peers without fsync", "messages/s", "rate", peer) for peer in (REDIS, JETSTREAM)),
+        Row("history", "the same: writes not confirmed in time", "messages", ours=ours.get("late"), judged="ours"),
     ]
 
 

@@ -31,6 +31,7 @@ class Store(ABC):
         self.data.mkdir(mode=0o700)
         self._stack = stack
         self.stored = 0  # messages
+        self.late = 0  # messages that were not confirmed within the deadline of a command
         self.stored_before = 0  # the last `load`
 
     @abstractmethod
@@ -137,9 +138,12 @@ class Redis(Store):
 
     def await_batch(self, wire: BufferedRWPair, count: int) -> None:
         for _ in range(count):
-            if not (line := wire.readline()).startswith(b"$"):
+            if (line := wire.readline()).startswith(b"$"):
+                wire.readline()
+            elif line.startswith(b"-UNKNOWN"):  # a node alone still applies it
+                self.late += 1
+            else:
                 raise BenchmarkError(f"{self.name} answers XADD with {line!r}")
-            wire.readline()
 
     def read_last(self, wire: BufferedRWPair, stream: bytes, count: int) -> list[bytes]:
         _send(wire, b"XREVRANGE %s + - COUNT %d\r\n" % (stream, count))

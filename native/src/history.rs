@@ -1,4 +1,4 @@
-//! History on disk (decision 40). Nothing here is replicated: replicas flush and compact at different times.
+//! History on disk (decision 41). Nothing here is replicated: replicas flush and compact at different times.
 //!
 //! A `Volume` holds a node's trees, which never change once written. An `Archive` is one shard's list of them: segments
 //! have messages, and the layers of the catalog have a record for each channel. A flush adds a tree of each kind, and

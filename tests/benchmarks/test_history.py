@@ -9,7 +9,9 @@ from tests.benchmarks.test_quick import missing
 
 @pytest.mark.needs("cc", "redis-server")
 def test_every_row_is_measured():
-    for row in history.measure(QUICK, 1000):
+    *compared, late = history.measure(QUICK, 1000)
+    assert late.ours is not None
+    for row in compared:
         assert row.ratio or any(text in row.error for text in missing("nats-server")), row.error
 
 

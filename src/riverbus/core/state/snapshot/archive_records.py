@@ -45,8 +45,8 @@ class Totals(NamedTuple):
         channels = store.catalog.channels, store.disk_messages, store.disk_bytes, store.hidden
         keys = space.cataloged, space.expiring_count, dict(sorted(space.others.items()))
         rules = store.flushes, store.wipes, store.may_have_apart, store.past_cuts.changes
-        budget = store.stored_budget, store.cuttable_bytes
-        return cls(store.stored_max, store.stored_bytes, *channels, *keys, *rules, *budget)
+        sizes, budget = (store.stored_max, store.stored_bytes), (store.stored_budget, store.cuttable_bytes)
+        return cls(*(sizes + channels + keys + rules + budget))
 
 
 _encode = msgspec.msgpack.Encoder().encode
