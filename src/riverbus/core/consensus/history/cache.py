@@ -22,7 +22,7 @@ _RESIDENT_SHARE = 3 / 4
 # Shares of the resident part:
 _FLUSH_AT = 1 / 3
 _LAGGING_AT = 5 / 6
-_EVICT_TO = 15 / 16
+_EVICT_TO = 2 / 3  # Python and libc have a heap each, and neither can use what the other one has freed
 _CHECK_EVERY = 1 / 256
 
 # Both kinds of steps grow with the work that was applied, so that no load outruns them.
