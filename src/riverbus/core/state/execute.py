@@ -49,12 +49,14 @@ Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is th
 
 
 def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
-    """The public functions with so many parameters, by the type, or each of the types, that the second one may be."""
+    """The public functions of a keyspace with so many parameters, by each type that the second one may be."""
     table: dict[type[AnyCommand], Any] = {}
     for name, function in (item for place in _PLACES for item in vars(place).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
             continue
-        hint = get_type_hints(function).get(function.__code__.co_varnames[1])
+        first, hint = map(get_type_hints(function).get, function.__code__.co_varnames[:2])
+        if first not in (Keyspace, None):  # None: a method of it
+            continue
         for command in hint.__args__ if isinstance(hint, UnionType) else (hint,):
             if command in CODES:
                 assert table.setdefault(command, function) is function, f"{command.__name__} is carried out twice"
@@ -127,5 +129,6 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
 _READS: dict[type[AnyCommand], Read] = _by_type(3)
+assert WRITES.keys().isdisjoint(_READS)
 # The commands that may use the entries or groups of a stream. All others treat it as any key.
 ON_STREAMS = frozenset(kind for kind, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)
