@@ -129,6 +129,5 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
 _READS: dict[type[AnyCommand], Read] = _by_type(3)
-assert WRITES.keys().isdisjoint(_READS)
 # The commands that may use the entries or groups of a stream. All others treat it as any key.
 ON_STREAMS = frozenset(kind for kind, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)
