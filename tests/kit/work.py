@@ -1,5 +1,6 @@
 """Counts the Python that a block runs. Unlike its time, that is the same on every machine."""
 
+import gc
 import sys
 
 
@@ -20,9 +21,13 @@ class Work:
                 self.calls += 1
             return trace
 
+        self._was_collecting = gc.isenabled()
+        gc.disable()  # it would run the finalizers of other tests' garbage
         self._outer_trace = sys.gettrace()
         sys.settrace(trace)
         return self
 
     def __exit__(self, *_):
         sys.settrace(self._outer_trace)
+        if self._was_collecting:
+            gc.enable()

@@ -383,7 +383,8 @@ class Engine:
                 self._look_who_belongs()
         self.registry.applied.on_entry(applied)
         self._apply_room -= applied.work + self.fanout.take_pattern_work()
-        self._cache.on_applied(replica, applied.work)
+        if replica.machine.keyspace.store.resident_bytes:
+            self._cache.on_applied(replica, applied.work)
         if is_early:
             self._touch()  # the next round may begin
         else:

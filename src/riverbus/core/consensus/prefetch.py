@@ -32,7 +32,7 @@ class Prefetcher:
         self._log = log
         self._start = start
         self._machine = machine
-        self._catalog = machine.catalog
+        self.catalog = machine.catalog
         self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
         self._step = range(0)  # the entries of the last look ahead
         self._again: list[Use] = []  # theirs, to be probed for pages once their records are there
@@ -42,7 +42,7 @@ class Prefetcher:
 
     def look_ahead(self) -> None:
         """Takes the next entries, once the replica has come to those that it took last."""
-        if self._is_waiting or not self._catalog.has_cold or not self._finish():
+        if self._is_waiting or not self.catalog.has_cold or not self._finish():
             return
         applied, uses, self._again = self._machine.applied_index, self._again, []
         if uses and applied + 1 < self._step.stop:
@@ -89,7 +89,7 @@ class Prefetcher:
 
     def is_ready(self, index: int, data: bytes) -> bool:
         """May the next entry be applied? If not, a job runs."""
-        if not self._catalog.has_cold or (decoded := self._decode(index, data)) is None:
+        if not self.catalog.has_cold or (decoded := self._decode(index, data)) is None:
             return True
         if not self._finish() and self._is_waiting:
             return False
@@ -100,7 +100,7 @@ class Prefetcher:
         if fetch is None:
             return True
         self._is_waiting = True
-        self._catalog.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
+        self.catalog.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
         if self._fetch is None:
             self._jobs += 1
             self._begin(fetch)
@@ -116,7 +116,7 @@ class Prefetcher:
             raise HistoryDamaged(f"entry {index} of shard {self._shard} cannot be applied: {error}") from error
         if self._is_waiting:
             self._is_waiting, self._jobs, self._bytes = False, 0, 0
-            self._catalog.hold((), 0)
+            self.catalog.hold((), 0)
         if known is not None:
             self.look_ahead()
         return applied

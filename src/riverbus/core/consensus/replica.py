@@ -341,9 +341,8 @@ class Replica:
         # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
         while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
             index, term, kind, data = committed[0]
-            if self.is_stalled or not (
-                self.early or kind == ENTRY_CONF_CHANGE or self.prefetcher.is_ready(index, data)
-            ):
+            may_read = self.prefetcher.catalog.has_cold and not self.early and kind != ENTRY_CONF_CHANGE
+            if self.is_stalled or (may_read and not self.prefetcher.is_ready(index, data)):
                 break
             committed.popleft()
             self._committed_bytes -= len(data)
@@ -363,7 +362,8 @@ class Replica:
             if self.early:
                 host.on_committed(self, index, self.early.popleft().applied)
             else:
-                host.on_applied(self, index, self.prefetcher.apply(index, data, self._host.wants_events()))
+                applier = self.prefetcher if self.prefetcher.catalog.has_cold else self.machine
+                host.on_applied(self, index, applier.apply(index, data, host.wants_events()))
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
