@@ -87,6 +87,7 @@ ENTRIES = {
     "xautoclaim": [c.XAutoClaim(b"jobs", b"g", b"you", 0, ID_MIN, 30)],
     "bus.ack": [c.BusAck(b"jobs", b"g", IDS)],
     "read": [c.Transaction((), (c.XRange(b"s", ID_MIN, ID_MAX, 200, True),))],
+    "xinfo": [c.Transaction((), (c.XInfoStream(b"s", full=True, limit=0),))],
     "watch": [c.Transaction(((b"s", 0),), ())],
 }
 

@@ -258,9 +258,15 @@ def _sweep(probe: _Probe, command: commands.Sweep, channel: Channel) -> None:
 
 
 @_READS.register
-def _query(
-    probe: _Probe, command: commands.XRange | commands.XRead | commands.XLen | commands.XInfoStream, channel: Channel
-) -> None:
+def _query(probe: _Probe, command: commands.XRange | commands.XRead | commands.XLen, channel: Channel) -> None:
     if command is not probe.last_query:  # it may name many channels
         probe.last_query = command
         query(probe.space, command, probe.time_ms)
+
+
+@_READS.register
+def _xinfo_stream(probe: _Probe, command: commands.XInfoStream, channel: Channel) -> None:
+    """FULL does its own fetching, which can't be done within a probe."""
+    query(probe.space, command._replace(full=False), probe.time_ms)
+    if command.full:
+        Excerpt(channel, ID_MIN, command.limit or channel.length, limits.PREFETCH_BYTES_MAX)
