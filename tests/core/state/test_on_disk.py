@@ -8,6 +8,7 @@ from riverbus._native import NotYet, Volume
 from riverbus.commands import (
     APART_PREFIX,
     BusAck,
+    Del,
     Expire,
     FlushAll,
     FlushDatabase,
@@ -234,3 +235,27 @@ def test_a_read_that_may_not_block_asks_for_the_record_and_then_the_messages():
             shard.ask(read)
         finished(caught.value.args[0])
     assert [id_ for id_, _ in shard.ask(read)] == [b"1-1", b"2-2"]
+
+
+def test_eviction_goes_on_until_a_long_stream_has_left_memory():
+    machine = machine_at(LEVEL, FOREVER)
+    for index in range(1, 200):
+        machine.apply(index, entry_of(1, StoredShare(PLENTY), [b"s", XADD, [body(b"x")] * 1000]))
+    list(slices_of(machine))
+    machine.apply(200, entry_of(2, XAdd(b"s", body(b"keeps it resident"))))
+    for _ in range(5):
+        machine.catalog.evict(0, PLENTY)
+    assert machine.catalog.resident_bytes < 50_000
+
+
+def test_replicas_agree_on_a_stream_made_of_a_channel_that_flushall_has_emptied():
+    shards = [Shard(Rules(default=ChannelRule(storage="disk"))) for _ in range(2)]
+    for shard in shards:
+        shard.do(StoredShare(PLENTY))
+        shard.publish(b"c", b"m")
+        shard.do(FlushAll())
+    make_cold(shards[0].machine)
+    for shard in shards:
+        for command in (XAdd(b"c", body(b"x")), Del((b"c",)), Sweep((b"c",))):
+            shard.do(command)
+    assert shards[0].machine.running_hash == shards[1].machine.running_hash

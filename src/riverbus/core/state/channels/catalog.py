@@ -58,7 +58,7 @@ class Catalog:
         self.failure: str | None = None  # of the last flush
         self._released: list[int] = []  # dead numbers that no flush has written yet
         self._hand = 0  # the partition from which channels are evicted next
-        self._may_evict = True  # since the hand last went all round, a name was loaded, flushed or let go
+        self._may_evict = True  # since the last round that freed nothing, a name was loaded, flushed or let go
 
     def _table(self, name: bytes) -> dict[bytes, Channel | None]:
         if (resident := self._store.resident) is None:
@@ -172,7 +172,7 @@ class Catalog:
         store, flushing = self._store, () if self._flush is None else self._flush.names
         if (resident := store.resident) is None or not self._may_evict:
             return
-        start = self._hand + 1
+        start, before = self._hand + 1, store.resident_bytes
         for at in compress(count(start), chain(islice(resident, start, None), islice(resident, start))):
             if store.resident_bytes <= bytes_max or steps <= 0:
                 return
@@ -192,7 +192,7 @@ class Catalog:
                         self.keys.on_evicted(channel)
                 elif channel is not None:
                     store.unload(channel)
-        self._may_evict = False
+        self._may_evict = store.resident_bytes < before  # `unload` frees a long channel in parts
 
     # --- flushing -----------------------------------------------------------------------------------------------------
 

@@ -68,7 +68,7 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: 
     if channel is None:
         channel = store.create(log_name, space.time_ms, on_disk)
     store.preserve(channel)
-    if channel.rule.is_retired:
+    if channel.is_on_disk or channel.rule.is_retired:
         store.renew(channel)
     if on_disk and not channel.is_on_disk:
         channel = store.to_disk(channel)
