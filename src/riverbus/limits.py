@@ -329,6 +329,7 @@ CACHE_BYTES_DEFAULT = 256 * MIB  # of a node, for all that it holds of its histo
 COLD_READ_TRIES_MAX = 64  # a read that has missed the cache so often blocks. It holds a page of 64 KiB for each miss
 LONG_REPLY_PAUSE_S = 30  # a half-made reply keeps files on disk. After so long it is finished, though nobody reads
 COLD_KEYS_AHEAD_MAX = 1024  # keys of a connection's waiting reads that one fetch looks up: 10 ms to decode
+COLD_STALL_TICKS = 4  # the disk is stuck if the oldest fetch makes no progress for so long: half a command's deadline
 COLD_FETCHES_MAX = 32  # pages that threads read for clients at a time; further readers wait in line
 SWEEP_NAMES_MAX = 256  # channels in one sweep: applying it takes some milliseconds
 SWEEP_BYTES_MAX = 512 * KIB  # after so much, a sweep moves no further channel to the disk: the smallest cache takes it

@@ -147,10 +147,10 @@ class SimCluster:
     def on_answered(self, connection: SimConnection | None, invoked: float, blocks_s: float = 0.0) -> None:
         """Promise 4: a node that was not paused itself answers everything within a second.
 
-        A command that blocks may take `blocks_s` more. A read of cold history waits for as long as the disk is stuck.
+        A command that blocks may take `blocks_s` more.
         """
         if connection is not None and connection.node.resumed_at < invoked:
-            waited = max(0.0, self.clock.now - max(invoked, connection.node.disk.read_stuck_at) - blocks_s)
+            waited = max(0.0, self.clock.now - invoked - blocks_s)
             self.longest_wait_s = max(self.longest_wait_s, waited)
             if waited > self._answer_s:
                 text = f"a command sent at {invoked:.3f} to node {connection.node.id} was answered after {waited:.2f} s"

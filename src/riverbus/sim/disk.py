@@ -38,7 +38,6 @@ class Disk:
         self.snapshots: dict[tuple[int, int], list[bytes]] = {}
         self.trees = SimTrees()
         self.rotten: set[int] = set()  # ids of trees
-        self.read_stuck_at = 0.0  # when a read for a client last found it stuck
         self.are_trees_failing = False  # writing one ends with an I/O error
         self.sync_s = FAST_S
         self.is_stuck = False

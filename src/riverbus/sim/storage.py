@@ -62,8 +62,6 @@ class SimStorage(Storage):
     def _work(self, lane: Lane) -> None:
         disk = self._node.disk
         if disk.is_stuck:
-            if lane == "read":
-                disk.read_stuck_at = self._node.clock.now
             self._after(_STUCK_S, partial(self._work, lane))
             return
         job, done = self._lanes[lane].popleft()

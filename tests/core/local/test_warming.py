@@ -102,6 +102,23 @@ def test_damage_that_is_found_before_the_log_is_an_error(tmp_path, name):
     assert ask(client, "ECHO on") == b"on"
 
 
+@pytest.mark.parametrize("name", [*LOOKING, "script that has written"])
+def test_a_stuck_disk_refuses_a_write_before_the_log(name):
+    client = client_of(volume := Volume.in_memory(0))
+    node = client.node
+    ask(client, "SET n 1")
+    node.is_reading = False
+    applied = [machine.applied_index for machine in node.machines]
+    client.do(*LOOKING.get(name, [eval_of("INCR n", "XRANGE j - +")]))
+    for _ in range(limits.COLD_STALL_TICKS):
+        node.registry.look()
+    replies = client.do()
+    assert error_text(replies[-1] if isinstance(replies, list) else replies).startswith("CLUSTERDOWN this node's disk")
+    node.is_reading = True
+    assert ask(client, "ECHO on") == b"on"
+    assert ([machine.applied_index for machine in node.machines], volume.blocking_reads) == (applied, 0)
+
+
 @pytest.mark.parametrize("is_far_behind", [False, True])
 def test_a_read_waits_for_a_committed_entry_that_waits(monkeypatch, is_far_behind):
     client = client_of(volume := Volume.in_memory(0))

@@ -139,6 +139,7 @@ class _ShardSweeper:
             reads.report(error)
             self._rest(_REST_AFTER_FAILURE_S)
         if type(step) is Fetch:
+            step.is_patient = True
             reads.parks(step, None)
         elif step is None:
             self._task = None

@@ -151,7 +151,8 @@ class CatchUp:
         """BEHIND_READ_BYTES at most. A cursor stays until its read succeeds, so live messages can't pass it."""
         budget, volume = limits.BEHIND_READ_BYTES, self._session.registry.reads.volume
         for key in list(islice(self._cursors, limits.BEHIND_VISITS_MAX)):
-            if (result := (yield from fetching(volume, partial(self._read, key, budget)))) is not None:
+            result = yield from fetching(volume, partial(self._read, key, budget), is_patient=True)
+            if result is not None:
                 budget -= self._serve_one(key, result)
             if budget <= 0:
                 break

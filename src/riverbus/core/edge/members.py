@@ -346,7 +346,9 @@ class Presence:
             if session in self._audience.get(channel, ()):
                 self._list_for(session, channel).give(session, channel[len(session.app.prefix) :].decode(), last_id)
 
-        self._registry.reads.call(partial(self._backend.history.last_id, channel), tell, session.on_unreadable)
+        self._registry.reads.call(
+            partial(self._backend.history.last_id, channel), tell, session.on_unreadable, is_patient=True
+        )
 
     def on_attend(self, command: Attend, changes: Sequence[MemberChange]) -> None:
         """Some node's pages have come or gone, as the log says now."""

@@ -79,7 +79,7 @@ class Sightings:
                 session.tell(CACHE_MISS, {}, name)
 
         waiting = self._missing.setdefault(channel, [])
-        waiting.append(partial(session.registry.reads.call, read, tell, session.on_unreadable))
+        waiting.append(partial(session.registry.reads.call, read, tell, session.on_unreadable, is_patient=True))
         if len(waiting) == 1 and not self.add(Hook("cache_miss", channel), partial(self._on_miss_told, channel)):
             self._on_miss_told(channel, is_known=False)
 

@@ -102,7 +102,9 @@ def _join_all(session: EdgeSession) -> Task[None]:
         while joining and not session.is_closed:
             channel, waiting = next(iter(joining.items()))
             wanted, start = waiting
-            recent = yield from fetching(reads.volume, partial(_recent_events, session, wanted, channel))
+            recent = yield from fetching(
+                reads.volume, partial(_recent_events, session, wanted, channel), is_patient=True
+            )
             if joining.get(channel) is waiting and not session.is_closed:
                 del joining[channel]
                 start(recent)

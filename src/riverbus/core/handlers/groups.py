@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XReadGroup
+from riverbus.core.cold_reads import STUCK, STUCK_REPLY
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
@@ -81,7 +82,7 @@ class GroupRead(BlockingWrite):
         return self._parts
 
     def _on_unreadable(self, error: ErrorReply) -> None:
-        self._on_error(BusError(error.text.removeprefix("ERR ")), may_retry=False)
+        self._on_error(STUCK if error is STUCK_REPLY else BusError(error.text.removeprefix("ERR ")), may_retry=False)
 
     def _may_have_news(self) -> bool:
         try:

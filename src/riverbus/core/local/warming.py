@@ -2,6 +2,7 @@
 
 None of these can be repeated after a miss, as a read is. So the command waits beforehand, until a probe misses nothing.
 If a fetch fails or the tries are used up, the command goes on, and reads on the event loop.
+If the disk is stuck, it is refused.
 """
 
 from __future__ import annotations
@@ -12,10 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
-from riverbus.core.cold_reads import ColdReads, Fetch
+from riverbus.core.cold_reads import STUCK, ColdReads, DiskStuck, Fetch
 from riverbus.core.local.state import LocalState
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
 from riverbus.core.steps import Task
+from riverbus.messages import BusError
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -47,16 +49,22 @@ class Warmer:
 
     def for_command(self, session: Session, command: Any, behind: Sequence[Command], at: int) -> Task[None] | None:
         if session.rights is not None and self.lacks_for_rights(session, command):
-            batch = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, at + limits.BATCH_COMMANDS_MAX))
+            end = at if self._reads.is_stuck else at + limits.BATCH_COMMANDS_MAX  # each is refused on its own
+            batch = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, end))
             return self._task(_names([command, *batch]), session.want_turn)
         if type(command) not in _LOOKING or is_plain(command) or not session.is_authenticated:
             return None
         uses = _looked_at(session, command)
         return self._task(uses, session.want_turn) if uses and self._misses(uses) else None
 
-    def then(self, uses: list[Use], done: Callable[[], object]) -> None:
+    def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
         def go_on() -> None:
-            if next(task, None) is None:
+            try:
+                is_warm = next(task, None) is None
+            except DiskStuck:
+                refused(STUCK)
+                return
+            if is_warm:
                 done()
 
         if self._misses(uses):
@@ -86,6 +94,7 @@ class Warmer:
                 fetch.job = each.job
                 while self._reads.parks(fetch, wake):
                     yield 0
+                fetch.raise_if_abandoned()
                 size += each.job.bytes_done
             live = [machine.catalog for machine in self._state.machines]  # a snapshot may have replaced one
             if False in [each.finish() for each in missing if each.catalog in live]:

@@ -36,13 +36,13 @@ from riverbus.commands import (
     name_of,
     touched_by,
 )
-from riverbus.core.cold_reads import fetching
+from riverbus.core.cold_reads import STUCK_REPLY, DiskStuck, fetching
 from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder, lookups
-from riverbus.core.sessions.transaction import Execution, exec_refused, may_write, names_of_exec
+from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.writing import start_batch
 from riverbus.core.steps import NOTHING, Task
 from riverbus.messages import ErrorReply, Push, Reply, Several
@@ -191,8 +191,13 @@ class Pipeline:
         if registry.warming is not None and (self._rights is not None or facts.is_plain is not True):
             self._warming = self._warming or registry.warming.for_command(session, asked, behind, at)
         if self._warming is not None:
-            if next(self._warming, None) is not None:
-                return 0
+            try:
+                if next(self._warming, None) is not None:
+                    return 0
+            except DiskStuck:
+                self._warming, self._name = None, ""
+                self._answer_by_mode(refuse(session, asked, STUCK_REPLY))
+                return 1
             self._warming = None
         if self._rights is not None or not self._is_plain:
             if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
@@ -299,16 +304,9 @@ class Pipeline:
         """What the session's state makes of a command: refused, or queued by MULTI; None if it is to be carried out."""
         transaction = self._session.transaction
         self._session.last_command = name_of(command)
-        refusal = self._refusal(command, facts)
-        if refusal is not None:
-            self._session.counters.rejected[name_of(command)] += 1
+        if (refusal := self._refusal(command, facts)) is not None:
             self._name = ""
-            if type(command) is Exec:
-                return exec_refused(self._session, refusal.text)
-            self._session.note_error(command, refusal)
-            if transaction is not None:
-                transaction.is_failed = True
-            return Several((refusal,) * len(command.payloads)) if isinstance(command, Publish) else refusal
+            return refuse(self._session, command, refusal)
         if transaction is not None and not facts.is_immediate:
             return transaction.queue(command, command_bytes(command))
         return None
@@ -424,7 +422,7 @@ class Pipeline:
         """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
         keys, self._unfetched = self._unfetched, []
         if len(keys) > 1 and (warming := self._session.registry.warming) is not None:
-            warming.then([(key, None) for key in keys], self._on_fetched)
+            warming.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
         else:
             self._is_parked = False
             self._session.want_turn()

@@ -32,6 +32,7 @@ from riverbus.commands import (
     name_of,
     touched_by,
 )
+from riverbus.core.cold_reads import STUCK_REPLY
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.refusals import (
     REPLY_TOO_LARGE,
@@ -266,6 +267,18 @@ def names_of_exec(session: Session) -> tuple[bytes, ...]:
             return ()
         found += names
     return tuple(found) if len(set(map(session.backend.shard_of, found))) == 1 else ()
+
+
+def refuse(session: Session, command: Command, refusal: ErrorReply) -> Reply:
+    """Counts the refusal, fails an open transaction, and returns the command's reply."""
+    session.counters.rejected[name_of(command)] += 1
+    if type(command) is Exec:
+        discarded = exec_refused(session, refusal.text)
+        return refusal if refusal is STUCK_REPLY else discarded  # clients retry by the error's code
+    session.note_error(command, refusal)
+    if session.transaction is not None:
+        session.transaction.is_failed = True
+    return Several((refusal,) * len(command.payloads)) if isinstance(command, Publish) else refusal
 
 
 def exec_refused(session: Session, refusal: str) -> ErrorReply:

@@ -61,11 +61,16 @@ class Warming(Protocol):
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 
     def for_command(self, session: Session, command: Command, behind: Sequence[Command], at: int) -> Task[None] | None:
-        """The command may start once the task has ended. The session gets a turn whenever that can go on."""
+        """The command may start once the task has ended. The session gets a turn whenever that can go on.
+
+        The task raises DiskStuck if the command has to be refused.
+        """
         ...
 
-    def then(self, uses: list[tuple[bytes, Any]], done: Callable[[], object]) -> None:
-        """Each name comes with a command, or with None if only its key is needed. `done` may be called at once."""
+    def then(
+        self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
+    ) -> None:
+        """Each name comes with a command, or with None if only its key is needed. It may call back at once."""
         ...
 
 

@@ -105,7 +105,7 @@ class DurableCatchUp(CatchUp):
             scan = next(iter(self._scans.values()))
             query = ChangedChannels(scan.position, scan.whole, scan.pattern, DURABLE_SCAN_CHANNELS // _PAGES_PER_ROUND)
             changes = yield from fetching(
-                self._session.registry.reads.volume, partial(backend.query, scan.shard, query)
+                self._session.registry.reads.volume, partial(backend.query, scan.shard, query), is_patient=True
             )
             if self._scans.get((scan.pattern, scan.shard)) is scan:
                 self._step(scan, changes)

@@ -199,7 +199,13 @@ class Attempt:
         elif (warming := self._session.registry.warming) is None:
             self._answer(command, names, answer)
         else:
-            warming.then([(name, command) for name in names], partial(self._on_warm, command, names, answer))
+            on_warm = partial(self._on_warm, command, names, answer)
+            warming.then([(name, command) for name in names], on_warm, partial(self._on_stuck, answer))
+
+    def _on_stuck(self, answer: Answer, error: BusError) -> None:
+        """Nothing is committed, even if the script catches the error."""
+        self._batch.failure = error_reply(error)
+        answer(self._batch.failure)
 
     def _on_warm(self, command: Command, names: Sequence[bytes], answer: Answer) -> None:
         if any(self._batch.last_user[name] > self.at for name in names):  # a later script has come between

@@ -100,12 +100,15 @@ class ScriptBatch:
 
     def _on_read_index(self, error: BusError | None) -> None:
         if error is not None:
-            self._finish([error_reply(error)] * len(self.jobs))
+            self._refuse_all(error)
         elif (warming := self._session.registry.warming) is None:
             self._begin()
         else:
             keys = [key for job in self.jobs for key in (*job.locks, *(job.watched or ())) if isinstance(key, bytes)]
-            warming.then([(key, None) for key in keys], self._begin)
+            warming.then([(key, None) for key in keys], self._begin, self._refuse_all)
+
+    def _refuse_all(self, error: BusError) -> None:
+        self._finish([error_reply(error)] * len(self.jobs))
 
     def _begin(self) -> None:
         watched = self.jobs[0].watched
