@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from riverbus import limits
 from riverbus._native import Channel, Run, catalog_partition
@@ -24,10 +24,9 @@ from riverbus.core.results import AppliedEntry
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.snapshot.trees import manifest_of
 from riverbus.sim.checkers import Violation
+from riverbus.sim.clock import Clock
+from riverbus.sim.disk import Disk
 from riverbus.sim.reference import Reference, contents_of
-
-if TYPE_CHECKING:
-    from riverbus.sim.node import SimNode
 
 _PLAIN = (Publish, PublishOnce, PublishRun, Run, XAdd, XReadGroup)
 _SPARE_BYTES = 32 * limits.KIB  # beyond the cache: for pinned streams, and what an entry waits with
@@ -36,8 +35,17 @@ _TICKS_PER_CHECK = 5
 _CHECKS_TO_EVICT = 6
 
 
+class CheckedNode(Protocol):
+    id: int
+    clock: Clock
+    disk: Disk
+
+    @property
+    def engine(self) -> Engine | None: ...
+
+
 @contextmanager
-def inspected(nodes: Iterable[SimNode]) -> Iterator[None]:
+def inspected(nodes: Iterable[CheckedNode]) -> Iterator[None]:
     """Meanwhile, reads of these nodes' states load nothing, are not counted, and meet no damage."""
     running = [(node.disk.trees, node.engine) for node in nodes if node.engine is not None]
     stores = [shard.replica.machine.keyspace.store for _, engine in running for shard in engine.shards]
@@ -60,7 +68,7 @@ def _copy_of(catalog: Catalog, name: bytes) -> Channel | None:
 
 
 class HistoryChecker:
-    def __init__(self, node: SimNode, reference: Reference, violations: list[Violation]) -> None:
+    def __init__(self, node: CheckedNode, reference: Reference, violations: list[Violation]) -> None:
         self._node = node
         self._reference = reference
         self._violations = violations

@@ -26,14 +26,14 @@ from riverbus.limits import COMMIT_WAIT_S, TICK_S
 from riverbus.peer_messages import Health, PeerMessage, SubscriberCounts, WatchCounts
 from riverbus.sim.clients import SimSocket
 from riverbus.sim.clock import EPOCH_MS, Clock
-from riverbus.sim.disk import Disk, SimSnapshots
+from riverbus.sim.disk import Disk
 from riverbus.sim.history_checker import HistoryChecker, inspected
 from riverbus.sim.identity import founders
 from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
-from riverbus.sim.storage import SimStorage
+from riverbus.sim.storage import SimSnapshots, SimStorage
 from riverbus.sim.swarm import Swarm
 
 _TURNS_PER_CHECK = 32  # the engine's invariants are checked so seldom: each turn would be a tenth of all work

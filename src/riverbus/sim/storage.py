@@ -1,4 +1,4 @@
-"""History on a simulated disk. Only the trees are a stand-in: flushes, compactions and caches are the real code.
+"""The ports through which an engine uses its simulated disk: snapshots, and the jobs of history.
 
 Each lane runs one job at a time. A job waits for the disk, runs, and is reported a little later. So a power loss may
 leave trees that nothing names, and a full or failing disk may take a flush's first tree and refuse its second.
@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import errno
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from random import Random
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus._native import Job
+from riverbus._native import Export, HistoryDamaged, Import, Job, Tree
+from riverbus.core.state.snapshot.trees import archive_of, trees_in
 from riverbus.core.storage import Lane, Storage
+from riverbus.sim.clock import Clock
+from riverbus.sim.disk import Disk
 
 if TYPE_CHECKING:
     from riverbus.sim.node import SimNode
@@ -25,6 +29,9 @@ _WRITE_S = (0.001, 0.02, 0.5)  # a job that is no read takes up to one of these,
 _READS_PER_SYNC = 8
 _REPORT_S = 0.0005
 _STUCK_S = 0.05
+_COMMIT_S = 0.005
+_TREES_KEPT_S = 1.0
+_FETCH_S = (0.01, 0.5)
 
 
 class SimStorage(Storage):
@@ -76,3 +83,113 @@ class SimStorage(Storage):
     def _report(self, done: Callable[[], None]) -> None:
         self._node.input()
         done()
+
+
+class SimSnapshotFile:
+    """`SnapshotFile` of core/ports.py."""
+
+    def __init__(self, disk: Disk, clock: Clock, key: tuple[int, int], is_current: Callable[[], bool]) -> None:
+        self._disk = disk
+        self._clock = clock
+        self._key = key
+        self._is_current = is_current
+        self._slices: list[bytes] = []
+        self.backlog_bytes = 0
+
+    def write(self, framed_slice: bytes) -> None:
+        self._slices.append(framed_slice)
+
+    def commit(self, done: Callable[[str | None], None]) -> None:
+        def finish() -> None:
+            if not self._is_current():
+                return
+            if self._disk.is_full:
+                done("no space left on device")
+                return
+            self._disk.snapshots[self._key] = self._slices
+            done(None)
+
+        self._clock.after(_COMMIT_S, finish)
+
+    def abort(self) -> None:
+        self._slices = []
+
+
+class SimSnapshots:
+    """`Snapshots` of core/ports.py over the simulated disk, for one life of a node."""
+
+    def __init__(self, node: SimNode) -> None:
+        self._node = node
+        self._life = node.life
+
+    def _is_current(self) -> bool:
+        return self._node.life == self._life and self._node.is_alive
+
+    def create(self, shard: int, index: int) -> SimSnapshotFile:
+        return SimSnapshotFile(self._node.disk, self._node.clock, (shard, index), self._is_current)
+
+    def indexes(self, shard: int) -> list[int]:
+        return sorted(index for number, index in self._node.disk.snapshots if number == shard)
+
+    def read(self, shard: int, index: int) -> Iterator[bytes]:
+        slices = self._node.disk.snapshots.get((shard, index))
+        if slices is None:
+            raise FileNotFoundError(f"snapshot {index} of shard {shard}")
+        return iter(list(slices))
+
+    def delete(self, shard: int, index: int) -> None:
+        self._node.disk.snapshots.pop((shard, index), None)
+
+    def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes]:
+        """None of the slices, some or all arrive before the fetch ends, whether it ends well or not."""
+        node = self._node
+        offered = node.others[peer].disk.snapshots.get((shard, index), [])
+        early, is_over = offered[: len(offered) * (index % 3) // 2], False
+
+        def arriving() -> Iterator[bytes]:
+            yield from early
+            while not is_over:
+                yield b""
+            yield from islice(self.read(shard, index), len(early), None)
+
+        def tell(outcome: str | None) -> None:
+            nonlocal is_over
+            node.input()
+            is_over = True
+            done(outcome)
+
+        def finish() -> None:
+            if not self._is_current():
+                return
+            source = node.others[peer]
+            if not source.is_running or node.network.is_cut(peer, node.id) or node.network.is_cut(node.id, peer):
+                outcome: str | None = "the peer cannot be reached"
+            elif (slices := source.disk.snapshots.get((shard, index))) is None:
+                outcome = "not found"
+            elif node.disk.is_full:
+                outcome = "no space left on device"
+            elif (outcome := self._copy_trees(source, slices)) is None:
+                node.disk.snapshots[shard, index] = list(slices)
+            node.while_running(lambda: tell(outcome))
+
+        node.clock.after(node.random.uniform(*_FETCH_S), finish)
+        return arriving()
+
+    def _copy_trees(self, source: SimNode, slices: list[bytes]) -> str | None:
+        """As runtime/peers/tree_intake.py does. Returns why it failed."""
+        node, held = self._node, list[Tree | None]()
+        if source.engine is None or node.engine is None:
+            return "the peer is starting"
+        volume = node.engine.settings.storage.volume
+        try:
+            for is_segment, tree in trees_in(archive_of(slices, source.engine.settings.storage.volume)):
+                try:
+                    held.append(volume.open_tree(tree.id, tree.flushes))
+                except HistoryDamaged:
+                    held.append(Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id))
+        except OSError as error:
+            return str(error)
+        finally:
+            if held:
+                node.clock.after(_TREES_KEPT_S, held.clear)
+        return None
