@@ -49,6 +49,19 @@ def test_a_snapshot_that_is_asked_for_has_all_that_is_applied_by_then() -> None:
     assert shard.keeper.taken == taken
 
 
+def test_no_snapshot_is_taken_at_the_index_of_one_that_is_being_fetched(monkeypatch) -> None:
+    node, shard = node_with_a_message()
+    fetched = shard.replica.applied_index + 1
+    monkeypatch.setattr("riverbus.core.consensus.snapshot_install.Raft", Mock(peek_snapshot=lambda _: (fetched,)))
+    shard.install.on_raft_snapshot(2, b"a message")
+    for index in (fetched, fetched + 1):  # the log catches up meanwhile
+        Client(node).send(request("PUBLISH", "news", "more"))
+        for _ in range(5):
+            node.turn()
+        assert shard.replica.applied_index == index
+        assert shard.keeper.begin(node.now) == (index != fetched)
+
+
 def test_who_asked_is_told_why_a_snapshot_can_not_be_written() -> None:
     node, shard = node_with_a_message()
     told: list[str | None] = []

@@ -206,7 +206,7 @@ def open_shard(
     install = SnapshotInstall(replica, snapshots, volume, links.send)
     flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
-    keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install.free)
+    keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
     route = Route(settings.origin, next_seq, replica, audience, counters, *shares, journal)

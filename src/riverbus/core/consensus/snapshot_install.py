@@ -47,6 +47,9 @@ class SnapshotInstall:
     def is_under_way(self) -> bool:
         return self._message is not None
 
+    def brings(self, index: int) -> bool:
+        return self.is_under_way and index == self._index
+
     @property
     def is_restoring(self) -> bool:
         """All is fetched, and the new state has yet to open its trees."""

@@ -20,6 +20,7 @@ from riverbus import limits
 from riverbus._native import Archive, Job, Log
 from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.ports import SnapshotFile, Snapshots
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.writer import SnapshotWriter
@@ -61,13 +62,13 @@ class SnapshotKeeper:
         trailing_s: float,
         start_flush: Callable[[Job], None],
         is_up: Callable[[int], bool],
-        free: Callable[[StateMachine], None],
+        install: SnapshotInstall,
     ) -> None:
         self._replica = replica
         self.log = log
         self._start_flush = start_flush
         self._is_up = is_up
-        self._free = free
+        self._install = install
         self._copy: StateMachine | None = None  # the state of the snapshot that is being taken, if not the replica's
         self._now = self._retry_at = 0.0
         self.archives: dict[int, Archive] = {}  # by index of the snapshot
@@ -183,7 +184,7 @@ class SnapshotKeeper:
 
     def _drop_writer(self) -> None:
         if self._copy is not None:
-            self._free(self._copy)
+            self._install.free(self._copy)
         self.writer = self._copy = None
 
     def _fail(self, failure: str) -> None:
@@ -249,6 +250,8 @@ class SnapshotKeeper:
         replica = self._replica
         if self._taking is not None or replica.applied_index <= self.last_index or replica.machine.is_flushing:
             return False
+        if self._install.brings(replica.applied_index):
+            return False  # the fetched file would replace this one, and name other trees
         conf_state = replica.raft.conf_state(replica.applied_index)
         if conf_state is None or replica.machine.catalog.is_flushing or now < self._retry_at:
             return False
@@ -274,7 +277,7 @@ class SnapshotKeeper:
             return None
         machine = replica.state_at(replica.applied_index)
         if machine.is_flushing:
-            self._free(machine)
+            self._install.free(machine)
         else:
             self._copy = machine
         return self._copy
