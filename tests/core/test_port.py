@@ -4,6 +4,7 @@ import subprocess
 import sys
 from collections import defaultdict
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -38,7 +39,7 @@ class ListHistory:
 
     def _check(self):
         if not self.is_available:
-            raise NotYet(SimpleNamespace(finish=lambda: None))
+            raise NotYet(Mock(bytes_done=0, finish=lambda: None))
 
     def read_after(self, channel, after, bytes_max, kinds):
         self._check()
