@@ -20,6 +20,7 @@ class NotYet(Exception):
 @final
 class Job:
     has_run: bool
+    error: Exception | None  # between `run` and `finish`
     bytes_done: int
     def run(self) -> None:
         """On any thread, without the GIL. It raises nothing."""

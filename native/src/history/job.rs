@@ -88,6 +88,11 @@ impl Job {
     }
 
     #[getter]
+    fn error(&self, py: Python<'_>) -> Option<PyErr> {
+        self.outcome.lock().unwrap().as_ref()?.as_ref().err().map(|error| error.clone_ref(py))
+    }
+
+    #[getter]
     fn bytes_done(&self) -> u64 {
         self.progress.bytes.load(Relaxed)
     }

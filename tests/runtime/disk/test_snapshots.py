@@ -14,7 +14,8 @@ import pytest
 
 from riverbus import limits, system
 from riverbus.runtime.disk import snapshots as snapshots_module
-from riverbus.runtime.disk.snapshots import SnapshotStore, SyncFailed
+from riverbus.runtime.disk.files import SyncFailed
+from riverbus.runtime.disk.snapshots import SnapshotStore
 from tests.runtime.disk.snapshot_files import answer, names, put, slice_of, slices
 from tests.runtime.peers.linked import WAIT_S
 

@@ -16,6 +16,15 @@ from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
+class SyncFailed(Exception):
+    """fsync failed. The page cache may differ from the disk from now on, so the node must stop."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self.args[0]}. What is on the disk is not known any more: have it looked at, then start the node again"
+        )
+
+
 @contextmanager
 def new_file(path: Path) -> Iterator[BinaryIO]:
     """A file to write and to read back, for this user only. It gets its name, durably, when the block ends well.

@@ -25,7 +25,7 @@ from riverbus._native import Volume, remove_file
 from riverbus.core.state.snapshot.writer import is_intact
 from riverbus.limits import DISK_RESERVE_BYTES, SNAPSHOT_SYNC_BYTES
 from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.files import FULL, make_directory, sync_directory, write_all
+from riverbus.runtime.disk.files import FULL, SyncFailed, make_directory, sync_directory, write_all
 from riverbus.runtime.disk.snapshot_format import (
     FOOTER,
     FOOTER_MAGIC,
@@ -43,10 +43,6 @@ Done = Callable[[str | None], None]
 Fetcher = Callable[[int, int, int, Done], None]
 
 FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
-
-
-class SyncFailed(Exception):
-    """fsync failed. The page cache may differ from the disk from now on, so the node must stop."""
 
 
 class SnapshotFile:
@@ -211,8 +207,7 @@ class SnapshotFile:
             if error.errno in FULL:
                 raise
             raise SyncFailed(
-                f"cannot sync snapshot {self.index} of shard {self.shard}: {error.strerror or error}. What is on the "
-                "disk is not known any more: have it looked at, then start the node again"
+                f"cannot sync snapshot {self.index} of shard {self.shard}: {error.strerror or error}"
             ) from error
 
     def _fail(self, error: OSError) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -13,13 +14,23 @@ from riverbus._native import Job, Volume
 from riverbus.core.storage import Lane, Storage
 from riverbus.runtime.descriptors import for_history
 from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.files import make_directory
+from riverbus.runtime.disk.files import SyncFailed, make_directory
 
 FOLDER = "history"
 
 
 def open_volume(data: Path, cache_bytes: int = limits.CACHE_BYTES_DEFAULT) -> Volume:
     return Volume.open(data / FOLDER, cache_bytes // 8, randbits(63), for_history())
+
+
+def stop_at_io_error(loop: asyncio.AbstractEventLoop, error: Exception | None) -> None:
+    """Stops the node, from any thread. Other failed writes, as on a full disk, are retried.
+
+    The engine syncs its own files, so a failed fsync can't be told from a failed write. A failed read has no errno.
+    """
+    if isinstance(error, OSError) and error.errno == errno.EIO:
+        context = {"message": "history failed", "exception": SyncFailed(f"cannot write history: {error}")}
+        loop.call_soon_threadsafe(loop.call_exception_handler, context)
 
 
 class DiskStorage(Storage):
@@ -35,6 +46,7 @@ class DiskStorage(Storage):
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
         def tell(_: None) -> None:
             self._jobs.discard(job)
+            stop_at_io_error(asyncio.get_running_loop(), job.error)
             self._take(done)
 
         if lane not in self._threads:

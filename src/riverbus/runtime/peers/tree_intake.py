@@ -9,6 +9,7 @@ from queue import SimpleQueue
 
 from riverbus import limits
 from riverbus._native import HistoryDamaged, Import, Tree, Volume
+from riverbus.runtime.disk.storage import stop_at_io_error
 from riverbus.wire.peers.frame_nouns import BulkTree
 
 _BLOCKS_WAITING_MAX = 4
@@ -75,6 +76,7 @@ class TreeIntake:
         try:
             tree = Import(self._volume).tree(offered.is_segment, offered.flushes, blocks, offered.id)
         except (OSError, ValueError) as error:
+            stop_at_io_error(self._loop, error)
             return str(error)
         if tree is None:
             return "it is empty"
