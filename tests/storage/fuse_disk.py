@@ -39,6 +39,7 @@ class Faults(msgspec.Struct):
     """
 
     fail_sync: int = 0
+    fail_sync_after: str = ""  # syncs count only once a file with this suffix was created
     fail_write: int = 0
     room_bytes: int = 1 << 40
     short_writes: float = 0.0
@@ -112,6 +113,8 @@ class FuseDisk:
         parent, name = self._parent(path)
         number = self._disk.next_inode
         self._do(("create", parent, name, number))
+        if name.endswith(self._faults.fail_sync_after):
+            self._faults.fail_sync_after = ""
         return number
 
     def mkdir(self, path: str, mode: int) -> int:
@@ -208,7 +211,7 @@ class FuseDisk:
     # --- faults -------------------------------------------------------------------------------------------------------
 
     def _sync(self, number: int) -> None:
-        if self._is_due("fail_sync"):
+        if not self._faults.fail_sync_after and self._is_due("fail_sync"):
             self._do(("sync failed", number, self._draw.randrange(1 << 30)))
             raise OSError(errno.EIO, "sync")
         if not self._faults.is_sync_ignored:

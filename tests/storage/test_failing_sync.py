@@ -29,9 +29,11 @@ from tests.storage.node_life import Client, Told, content_of, node_on
 pytestmark = needs_fuse
 
 NODE_POSITIONS = [
-    5,
-    40,
-    *(pytest.param(at, marks=pytest.mark.long) for at in (*range(1, 16), *range(20, 100, 8)) if at != 5),
+    ("", 5),
+    ("", 40),
+    ("seal", 1),
+    *(pytest.param(".table", at, marks=pytest.mark.long) for at in range(1, 13)),
+    *(pytest.param("", at, marks=pytest.mark.long) for at in (*range(1, 16), *range(20, 100, 8)) if at != 5),
 ]
 BURSTS_MAX = 2000
 
@@ -100,14 +102,14 @@ def _judge(directory: Path, position: int, ops: list[Op]) -> int:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("position", NODE_POSITIONS)
-async def test_a_node_whose_fsync_fails_stops(position, shards):
-    """The log's, the identity's or a snapshot's: with a message."""
+@pytest.mark.parametrize(("after", "position"), NODE_POSITIONS)
+async def test_a_node_whose_fsync_fails_stops(after, position, shards):
+    """The log's, the identity's, a snapshot's or a tree's: with a message."""
     image: Tree = {}
     draw = random.Random(position)
     told = Told()
     with memory_directory() as directory, mounted(directory / "disk", image) as disk:
-        disk.control(Faults(fail_sync=position, seed=position))
+        disk.control(Faults(fail_sync=position, fail_sync_after=after, seed=position))
         async with node_on(disk, directory, shards) as node:
 
             async def is_ready_or_ended():
