@@ -118,15 +118,15 @@ bytecode: setup
 	@$(BIN)/python -m compileall -q src
 
 # Files run in the order of their names. By the number of their tests, the slowest would come last, and run alone.
-TIER := $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5 $(PYTEST_FLAGS)
+TIER := $(PYTEST) --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5
 
 test: bytecode
-	$(TIER) -m 'not full and not long'
+	$(TIER) -n 2 -m 'not full and not long' $(PYTEST_FLAGS)
 
-# A test is skipped without a program that it needs. .ci/install installs them all.
+# A test is skipped without a program that it needs. .ci/install installs them all. Many tests wait, so three run at once.
 test-full: bytecode
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo test --manifest-path native/Cargo.toml --locked --quiet
-	$(TIER) -m 'full and not long'
+	$(TIER) -n 3 -m 'full and not long' $(PYTEST_FLAGS)
 
 check: setup
 	$(BIN)/ruff format --check .
