@@ -189,6 +189,7 @@ class ChannelStore:
     disk_messages: int  # a part of `messages`
     disk_bytes: int
     wipes: int  # how many times the messages of all channels were hidden
-    absent: int  # disk channels that are not resident. This and the next two are not replicated
+    absent: int  # disk channels that are not resident. This and the next three are not replicated
     resident_bytes: int
     unflushed_bytes: int  # memory that was appended to disk channels since the last flush began
+    unflushed_holes: int  # flushed messages that were deleted since then

@@ -20,10 +20,9 @@ class NotYet(Exception):
 @final
 class Job:
     has_run: bool
-    error: Exception | None  # between `run` and `finish`
     bytes_done: int
-    def run(self) -> None:
-        """On any thread, without the GIL. It raises nothing."""
+    def run(self) -> Exception | None:
+        """On any thread, without the GIL. Returns what `finish` will raise."""
     def finish(self) -> Any:
         """On the event loop, after `run`: lets the work take effect, or raises its OSError."""
     def cancel(self) -> None: ...

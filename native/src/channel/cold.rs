@@ -11,10 +11,13 @@ use crate::channel::Head;
 use crate::history::archive::Archive;
 use crate::history::rows::{after, before, key, live_pieces, split_key, Summary, MESSAGES};
 use crate::history::version::{Extent, Request};
+use crate::history::volume::Row;
 use crate::nouns::Id;
 
 /// So many rows are counted one by one before summaries are asked for.
 const NEAR_ROWS: usize = 32;
+/// Later pages of summaries grow, so that a short trim reads little, and a long one takes few fetches.
+const FIRST_SUMMARIES: usize = 16;
 
 #[derive(Clone)]
 pub struct Cold {
@@ -113,20 +116,33 @@ impl Cold {
         if self.extend(&mut prefix, goal, self.extent.last, NEAR_ROWS)? || prefix.next.is_some() {
             return Ok(prefix);
         }
-        for row in &self.archive.read(Request::Summaries(self.extent))?.rows {
+        let (mut next, mut most) = (Some(self.extent.first), FIRST_SUMMARIES);
+        while let Some(first) = next.filter(|first| *first <= self.extent.last) {
+            let page = self.archive.read(Request::Summaries(Extent { first, ..self.extent }, most))?;
+            if !self.skip(&mut prefix, goal, &page.rows)? {
+                break;
+            }
+            (next, most) = (after(page.last), 4 * most);
+        }
+        self.extend(&mut prefix, goal, self.extent.last, usize::MAX)?;
+        Ok(prefix)
+    }
+
+    /// Adds whole summaries to the prefix, and the messages between them. False if the goal is near.
+    fn skip(&self, prefix: &mut Prefix, goal: Goal, summaries: &[Row]) -> PyResult<bool> {
+        for row in summaries {
             let Summary { first, last, count, bytes } = Summary::of(row)?;
             let is_ahead = first > prefix.last.max(self.extent.first);
             if !is_ahead || self.holes_in(first, last).next().is_some() {
                 continue;
             }
-            self.extend(&mut prefix, goal, before(first).unwrap_or_default(), usize::MAX)?;
+            self.extend(prefix, goal, before(first).unwrap_or_default(), usize::MAX)?;
             if prefix.next.is_some() || !goal.includes(last, prefix.count + count, prefix.bytes + bytes) {
-                break;
+                return Ok(false);
             }
-            prefix = Prefix { count: prefix.count + count, bytes: prefix.bytes + bytes, last, next: None };
+            *prefix = Prefix { count: prefix.count + count, bytes: prefix.bytes + bytes, last, next: None };
         }
-        self.extend(&mut prefix, goal, self.extent.last, usize::MAX)?;
-        Ok(prefix)
+        Ok(true)
     }
 
     /// Adds messages up to `last` to the prefix. False if the goal or `rows_max` was reached before that.

@@ -108,6 +108,8 @@ pub struct ChannelStore {
     resident_bytes: i64,
     #[pyo3(get, set)]
     unflushed_bytes: i64,
+    #[pyo3(get, set)]
+    unflushed_holes: usize,
     released: Vec<u64>,
 }
 
@@ -139,6 +141,7 @@ impl ChannelStore {
             disk_bytes: 0,
             resident_bytes: 0,
             unflushed_bytes: 0,
+            unflushed_holes: 0,
             released: Vec::new(),
         })
     }
@@ -278,7 +281,10 @@ impl ChannelStore {
     fn delete(&mut self, py: Python<'_>, channel: &mut Channel, mut ids: Vec<Id>) -> PyResult<Vec<Id>> {
         ids.sort_unstable();
         ids.dedup();
-        let (bytes, (gone, freed)) = (channel.retained_bytes, channel.delete(&ids, self.garbage.bind(py))?);
+        let holes = |channel: &Channel| channel.disk.as_ref().map_or(0, |disk| disk.cold.holes.len());
+        let (bytes, old_holes) = (channel.retained_bytes, holes(channel));
+        let (gone, freed) = channel.delete(&ids, self.garbage.bind(py))?;
+        self.unflushed_holes += holes(channel) - old_holes;
         self.count(channel, -(gone.len() as i64), channel.retained_bytes as i64 - bytes as i64, -freed);
         Ok(gone)
     }

@@ -58,7 +58,7 @@ impl Archive {
     pub fn read(&self, request: Request) -> PyResult<Arc<Page>> {
         let version = self.version();
         if self.volume.0.medium.is_inspected() {
-            return version.answer(&request).map(Arc::new);
+            return version.answer(&request, &Progress::default()).map(Arc::new);
         }
         if let Some(page) = self.state().cache.get(version.flushes, &request) {
             return Ok(page);
@@ -72,7 +72,7 @@ impl Archive {
             return pinned.ok_or_else(|| NotYet::new_err((self.fetch(request),)));
         }
         self.volume.0.blocking_reads.fetch_add(1, Relaxed);
-        let page = Arc::new(version.answer(&request)?);
+        let page = Arc::new(version.answer(&request, &Progress::default())?);
         self.state().cache.insert(version.flushes, request, page.clone());
         Ok(page)
     }
@@ -80,7 +80,7 @@ impl Archive {
     fn fetch(&self, request: Request) -> Job {
         let (state, version) = (self.state.clone(), self.version());
         let flushes = version.flushes;
-        let work = move |_: &_| Ok((Arc::new(version.answer(&request)?), request));
+        let work = move |progress: &_| Ok((Arc::new(version.answer(&request, progress)?), request));
         Job::new(work, move |(page, request)| {
             let mut state = state.lock().unwrap();
             state.cache.insert(flushes, request.clone(), page.clone());
@@ -101,7 +101,7 @@ fn read_ahead(
     for mut next in requests.into_iter().map(Some) {
         for _ in 0..=ahead {
             let Some(request) = next.take().filter(|_| room > 0) else { break };
-            let page = version.answer(&request)?;
+            let page = version.answer(&request, progress)?;
             if let Request::Messages { extent, reverse: false } = request {
                 let first = after(page.last).filter(|first| *first <= extent.last);
                 next = first.map(|first| Request::Messages { extent: Extent { first, ..extent }, reverse: false });

@@ -74,22 +74,17 @@ fn outcome_of(work: Work, progress: &Progress) -> PyResult<Effect> {
 
 #[pymethods]
 impl Job {
-    fn run(&self, py: Python<'_>) {
-        py.detach(|| {
-            let Some(work) = self.work.lock().unwrap().take() else { return };
-            let outcome = outcome_of(work, &self.progress);
-            *self.outcome.lock().unwrap() = Some(outcome);
-        })
+    fn run(&self, py: Python<'_>) -> Option<PyErr> {
+        let work = self.work.lock().unwrap().take()?;
+        let outcome = py.detach(|| outcome_of(work, &self.progress));
+        let error = outcome.as_ref().err().map(|error| error.clone_ref(py));
+        *self.outcome.lock().unwrap() = Some(outcome);
+        error
     }
 
     #[getter]
     fn has_run(&self) -> bool {
         self.outcome.lock().unwrap().is_some()
-    }
-
-    #[getter]
-    fn error(&self, py: Python<'_>) -> Option<PyErr> {
-        self.outcome.lock().unwrap().as_ref()?.as_ref().err().map(|error| error.clone_ref(py))
     }
 
     #[getter]

@@ -128,6 +128,17 @@ impl Summary {
         let [ms, seq, count, bytes] = unpack(value)?;
         Ok(Summary { first: (ms, seq), last: split_key(key)?.1, count, bytes })
     }
+
+    pub fn row(&self, number: u64) -> Row {
+        let value = pack(&[self.first.0, self.first.1, self.count, self.bytes]);
+        (key(SUMMARY, number, self.last)[..].into(), value.into())
+    }
+
+    pub fn add(&mut self, piece: &Piece<'_>) {
+        self.last = piece.last();
+        self.count += u64::from(piece.count);
+        self.bytes += u64::from(piece.body_bytes);
+    }
 }
 
 /// Makes the rows of a segment from pieces, which come in the order of number and id.
@@ -158,9 +169,7 @@ impl<'a> SegmentWriter<'a> {
             let part = piece.take(fitting.min(piece.count))?;
             part.write(&mut self.row)?;
             self.sample.add(number, &part);
-            self.open.last = part.last();
-            self.open.count += u64::from(part.count);
-            self.open.bytes += u64::from(part.body_bytes);
+            self.open.add(&part);
             if self.row.len() >= ROW_BYTES {
                 self.end_row()?;
             }
@@ -186,8 +195,6 @@ impl<'a> SegmentWriter<'a> {
     pub fn finish(mut self) -> PyResult<()> {
         self.end_row()?;
         self.sample.write(self.put)?;
-        self.summaries.iter().try_for_each(|&(number, Summary { first, last, count, bytes })| {
-            (self.put)(&key(SUMMARY, number, last), &pack(&[first.0, first.1, count, bytes]))
-        })
+        self.summaries.iter().map(|(number, each)| each.row(*number)).try_for_each(|row| (self.put)(&row.0, &row.1))
     }
 }

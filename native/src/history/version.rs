@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 
 use crate::channel::chunks::{id_at, joined};
 use crate::channel::read::ID_MAX;
+use crate::history::job::Progress;
 use crate::history::rows::{self, key, live_pieces, split_key, Summary, HOLE, MESSAGES, SUMMARY};
 use crate::history::volume::{Row, Tree};
 use crate::nouns::Id;
@@ -37,8 +38,8 @@ pub enum Request {
     Key(Vec<u8>),
     /// Of the catalog, with the most rows.
     Range(Vec<u8>, Vec<u8>, usize),
-    /// Those without holes.
-    Summaries(Extent),
+    /// From the start of the extent, with the most rows. They count no message that has a hole.
+    Summaries(Extent, usize),
     /// From the start of the extent, or from its end.
     Messages {
         extent: Extent,
@@ -46,7 +47,7 @@ pub enum Request {
     },
 }
 
-/// The answer to a request. One with messages has all from `first` to `last`, and perhaps others.
+/// The answer to a request. It has all messages or summaries from `first` to `last`, and perhaps others.
 #[derive(Default)]
 pub struct Page {
     pub rows: Vec<Row>,
@@ -87,11 +88,11 @@ impl Version {
         self.range(&key(HOLE, number, first), &key(HOLE, number, last)).map(|row| Ok(split_key(&row?.0)?.1)).collect()
     }
 
-    pub fn answer(&self, request: &Request) -> PyResult<Page> {
+    pub fn answer(&self, request: &Request, progress: &Progress) -> PyResult<Page> {
         let rows = match request {
             Request::Key(key) => self.get(key)?.map(|value| (Slice::from(&key[..]), value)).into_iter().collect(),
             Request::Range(first, last, most) => self.range(first, last).take(*most).try_collect()?,
-            Request::Summaries(extent) => self.summaries(extent)?,
+            Request::Summaries(extent, most) => return self.summaries(extent, *most, progress),
             Request::Messages { extent, reverse } => return self.messages(extent, *reverse),
         };
         Ok(Page { rows, ..Page::default() })
@@ -102,17 +103,35 @@ impl Version {
         self.segments.iter().filter(|tree| tree.flushes.0 <= until && since <= tree.flushes.1).collect()
     }
 
-    fn summaries(&self, extent: &Extent) -> PyResult<Vec<Row>> {
+    fn summaries(&self, extent: &Extent, most: usize, progress: &Progress) -> PyResult<Page> {
         let [low, high] = [extent.first, extent.last].map(|id| key(SUMMARY, extent.number, id));
-        let mut found = Vec::new();
-        for row in self.segments_of(extent).iter().flat_map(|tree| tree.map().range(&low, &high)) {
-            let row = row?;
-            let Summary { first, last, .. } = Summary::of(&row)?;
-            if extent.edition == 0 || self.holes(extent.number, first, last)?.is_empty() {
-                found.push(row);
+        let (mut page, mut left) = (Page { rows: Vec::new(), first: extent.first, last: extent.last }, most);
+        for segment in self.segments_of(extent) {
+            for row in segment.map().range(&low, &high) {
+                let stored = Summary::of(&row?)?;
+                let live = if extent.edition == 0 { stored } else { self.recount(segment, extent.number, stored)? };
+                page.rows.extend((live.count > 0).then(|| live.row(extent.number)));
+                progress.add(1)?;
+                left -= 1;
+                if left == 0 {
+                    return Ok(Page { last: stored.last, ..page });
+                }
             }
         }
-        Ok(found)
+        Ok(page)
+    }
+
+    /// Holes can't just be subtracted: a compaction may have left their messages out already.
+    fn recount(&self, segment: &Tree, number: u64, stored: Summary) -> PyResult<Summary> {
+        let holes = self.holes(number, stored.first, stored.last)?;
+        if holes.is_empty() {
+            return Ok(stored);
+        }
+        let mut live = Summary { first: stored.first, ..Summary::default() };
+        for row in segment.map().range(&key(MESSAGES, number, stored.first), &key(MESSAGES, number, stored.last)) {
+            live_pieces(&row?.1, stored.first, holes.iter().copied())?.iter().for_each(|piece| live.add(piece));
+        }
+        Ok(live)
     }
 
     fn messages(&self, extent: &Extent, reverse: bool) -> PyResult<Page> {

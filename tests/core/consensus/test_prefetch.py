@@ -1,6 +1,7 @@
 """Entries wait for what they will read from the archive, and then are applied without a blocking read."""
 
 import random
+import tracemalloc
 
 import pytest
 
@@ -10,10 +11,11 @@ from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Volume
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.levels import LEVEL
 from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.state.keys.estimate import BOUND
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH, XADD, MessageId
 from tests.core.state.shard import body, machine_at
-from tests.core.state.test_on_disk import PLENTY, entry_of, make_cold, replies_of, some_setting, some_write
+from tests.core.state.test_on_disk import PLENTY, entry_of, finished, make_cold, replies_of, some_setting, some_write
 
 BODY = body(bytes(1000))
 RULES = Rules((ChannelRule("room", 400, 10**9, 10**9, storage="disk"), ChannelRule("apart", streams="apart")))
@@ -154,3 +156,44 @@ def test_probes_change_nothing(seed):
         if dice.random() < 0.2 and not both.machine.is_flushing:
             make_cold(both.machine)
     both.machine.invariants()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_long_trims_skip_messages_among_holes(seed, monkeypatch):
+    both, dice = Replicas(), random.Random(seed)
+    for _ in range(2):
+        both.do(1, [b"s", XADD, [BODY] * 6000])
+        make_cold(both.machine)
+    for holes in (dice.sample(range(12_000), 200), range(2000, 2600), dice.sample(range(12_000), 200)):
+        if seed % 2:
+            finished(both.machine.catalog.archive.compact(both.machine.catalog.archive.segments))
+        both.do(2, c.XDel(b"s", tuple(MessageId(1, seq) for seq in holes)))
+        assert both.machine.catalog.unflushed_bytes > 100 * len(holes), "holes take memory until a flush"
+        make_cold(both.machine)
+    monkeypatch.setattr(limits, "PREFETCH_BYTES_MAX", 4 * limits.MIB)
+    monkeypatch.setattr("riverbus.core.state.probing._DOUBLINGS_MAX", 0)  # reading ahead would use up that budget
+    before = both.volume.blocking_reads
+    for trim in (c.Trim(minid=MessageId(1, dice.randrange(1000))), c.Trim(dice.randrange(1, 1000))):
+        both.do(3, c.XTrim(b"s", trim))
+    assert both.volume.blocking_reads == before
+    assert both.machine.keyspace.store.disk_bytes == both.warm.keyspace.store.disk_bytes
+    assert both.machine.range(b"s", ID_MIN, ID_MAX) == both.warm.range(b"s", ID_MIN, ID_MAX)
+
+
+def test_a_claim_holds_and_reads_few_of_the_pending_entries(monkeypatch):
+    both, size = Replicas(), 30_000
+    both.do(1, [b"jobs", XADD, [body(bytes(size))] * 400], c.XGroupCreate(b"jobs", b"g", ID_MIN), read_jobs(None, 400))
+    make_cold(both.machine)
+    claim = c.XAutoClaim(b"jobs", b"g", b"you", 60_000, ID_MIN, 100)
+    tracemalloc.start()
+    try:
+        both.do(2, claim)
+        assert tracemalloc.get_traced_memory()[1] < 100 * size
+    finally:
+        tracemalloc.stop()
+    monkeypatch.setattr(limits, "PREFETCH_BYTES_MAX", 51 * size)
+    counts = [
+        BOUND[type(each)](lambda _: both.machine.keyspace, each, 1)[0].limit
+        for each in (claim, read_jobs(ID_MIN, None))
+    ]
+    assert counts == [5, 50]

@@ -15,12 +15,12 @@ from riverbus import commands, limits
 from riverbus._native import Channel, ChannelStore, Excerpt, Job, NotYet, Run
 from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.channels.history import read_ids, read_range
+from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys.estimate import ByType, Estimate
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
-from riverbus.core.state.streams.deliveries import candidates
+from riverbus.core.state.streams.deliveries import candidates, measure
 from riverbus.core.state.streams.done import read_done
 from riverbus.core.state.sweeping import count_to_cut
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
@@ -214,7 +214,7 @@ def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -
         return
     after, place = command.after[command.keys.index(key.name)], (channel.name, command.group)
     if after is not None or command.claim_ms is not None:
-        read_ids(channel, sorted(candidates(Estimate(lambda _: probe.space).expect(key.name), command, after)))
+        measure(channel, sorted(candidates(Estimate(lambda _: probe.space).expect(key.name), command, after)))
     group = key.groups.get(command.group)
     if after is None and (position := probe.positions.get(place, None if group is None else group.last_id)):
         most = command.limit or limits.READ_GROUP_ENTRIES_MAX
@@ -233,13 +233,13 @@ def _place_group(
 def _xautoclaim(probe: _Probe, command: commands.XAutoClaim, channel: Channel) -> None:
     if channel.stream is not None and (group := channel.stream.groups.get(command.group)) is not None:
         most = min(max(command.limit, 1) * limits.ATTEMPTS_PER_CLAIM, limits.READ_GROUP_PENDING_MAX)
-        read_ids(channel, [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)])
+        measure(channel, [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)])
 
 
 @_READS.register
 def _claim(probe: _Probe, command: commands.XClaim | commands.XNack, channel: Channel) -> None:
     if type(command) is commands.XClaim or command.force:
-        read_ids(channel, sorted(command.ids))
+        measure(channel, sorted(command.ids))
 
 
 @_READS.register

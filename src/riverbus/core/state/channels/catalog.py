@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 NAME_COST = 120  # memory of a resident name, beside its bytes
 RESIDENT_COST = 700  # memory of a resident channel's key and disk state
 _EMPTY_COST = NAME_COST + RESIDENT_COST + CHANNEL_COST
+_HOLE_COST = 200  # at its peak, during the flush
 _CAPTURES_PER_STEP = 256
 
 # A set in a fixed order, so that the simulator can replay a run. In a flush, True marks the names that are captured.
@@ -200,7 +201,8 @@ class Catalog:
     def unflushed_bytes(self) -> int:
         """About the memory that the next flush would let go."""
         store = self._store
-        return min(store.resident_bytes, store.unflushed_bytes + _EMPTY_COST * len(self.dirty))
+        changed = min(store.resident_bytes, store.unflushed_bytes + _EMPTY_COST * len(self.dirty))
+        return changed + _HOLE_COST * store.unflushed_holes
 
     @property
     def resident_bytes(self) -> int:
@@ -233,7 +235,7 @@ class Catalog:
         store.epoch += 1
         self._released += store.take_released()
         self._flush = _Flush(Flush(self.archive, self._released), self.dirty, pinned, store.unflushed_bytes)
-        self.dirty, store.unflushed_bytes = {}, 0
+        self.dirty, store.unflushed_bytes, store.unflushed_holes = {}, 0, 0
 
     def _capture(self, flush: _Flush, name: bytes) -> None:
         is_dirty, is_pinned = name in flush.names, name in flush.pinned

@@ -22,6 +22,7 @@ from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a named tuple in half the time
 
+_IDS_AHEAD = 16
 _COLD_SHARE = 8  # a read from disk takes this part of a quantum, so that little is repeated after a miss
 
 Id = tuple[int, int]
@@ -150,9 +151,12 @@ def read_after(
     return ReadResult(gap_until, runs, cursor, cursor < channel.last_id)
 
 
-def read_ids(channel: Channel, ids: Sequence[MessageId]) -> dict[MessageId, Stored]:
-    """The messages that exist among these ids, which must rise."""
-    return {
-        ids[at]: _new(Stored, (ids[at], kind, memoryview(chunk)[start:end]))
-        for at, kind, chunk, start, end in _native.find_messages(channel, ids)
-    }
+def read_ids(channel: Channel, ids: Sequence[MessageId]) -> Iterator[Stored | None]:
+    """The message of each id, if it exists. Those on disk are copies, so only a few are read ahead."""
+    for offset in range(0, len(ids), _IDS_AHEAD):
+        rising = sorted(set(some := ids[offset : offset + _IDS_AHEAD]))
+        found = {
+            rising[at]: _new(Stored, (rising[at], kind, memoryview(chunk)[start:end]))
+            for at, kind, chunk, start, end in _native.find_messages(channel, rising)
+        }
+        yield from map(found.get, some)

@@ -8,7 +8,7 @@ bytes (limits.READ_GROUP_BYTES_MAX); the rest is left for the next one.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice, zip_longest
 from typing import Any
@@ -125,6 +125,12 @@ def _give(space: Keyspace, place: Place, consumer: Consumer, entry: PendingEntry
     group.pending.put(entry)
 
 
+def _with_messages(
+    place: Place, entries: Sequence[PendingEntry]
+) -> Iterator[tuple[PendingEntry, history.Stored | None]]:
+    return zip(entries, history.read_ids(place.channel, [entry.id for entry in entries]), strict=True)
+
+
 def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: MessageId, budget: _Budget) -> list[Reply]:
     """Delivers a consumer's own pending entries above `after` again. `after` is not the highest id of all."""
     if not consumer.pending:
@@ -136,11 +142,9 @@ def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: Mess
         held.append(entry)
         if len(held) >= entries_max:
             break
-    messages = history.read_ids(place.channel, [entry.id for entry in held])
-    for entry in held:
+    for entry, message in _with_messages(place, held):
         if budget.bytes <= 0:
             break
-        message = messages.get(entry.id)
         if message is None:
             found.append([entry.id.to_bytes(), NULL_ARRAY])
             continue
@@ -182,11 +186,9 @@ def _claim_idle(space: Keyspace, place: Place, consumer: Consumer, claim_ms: int
     if budget.is_spent or claim_ms > now_ms:
         return found
     held = place.group.pending.delivered_until(now_ms - claim_ms, min(budget.entries, READ_GROUP_PENDING_MAX))
-    messages = history.read_ids(place.channel, sorted(entry.id for entry in held))
-    for entry in held:
+    for entry, message in _with_messages(place, held):
         if budget.is_spent:
             break
-        message = messages.get(entry.id)
         if message is None:
             acknowledge(space, place.key, place.group.name, [entry.id])
             continue
@@ -229,7 +231,7 @@ def xnack(space: Keyspace, command: XNack) -> Reply:
         return place or replies.no_group(command.key, command.group)
     group = touched(space, place).group
     nobody = group.nobody
-    there = history.read_ids(place.channel, sorted(set(command.ids))) if command.force else {}
+    there = {each.id for each in history.read_ids(place.channel, command.ids) if each} if command.force else ()
     before = nobody.seen_ms
     for id_ in command.ids:
         entry = group.pending.find(id_)
@@ -269,9 +271,7 @@ def xclaim(space: Keyspace, command: XClaim) -> Reply:
         return consumer
     consumer.seen_ms = now_ms
     found: list[Reply] = []
-    messages = history.read_ids(place.channel, sorted(set(command.ids)))
-    for id_ in command.ids:
-        message = messages.get(id_)
+    for id_, message in zip(command.ids, history.read_ids(place.channel, command.ids), strict=True):
         if message is None:
             acknowledge(space, place.key, command.group, [id_])
             continue
@@ -304,15 +304,13 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
     budget = _Budget(max(command.limit, 1), READ_GROUP_PENDING_MAX)
     attempts_max = min(budget.entries * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
     attempts = list(islice(group.pending.entries(command.start, ID_MAX), attempts_max))
-    messages = history.read_ids(place.channel, [entry.id for entry in attempts])
     found: list[Reply] = []
     deleted: list[Reply] = []
     at = 0
-    for entry in attempts:
+    for entry, message in _with_messages(place, attempts):
         if budget.is_spent:
             break
         at += 1
-        message = messages.get(entry.id)
         if message is None:
             acknowledge(space, place.key, command.group, [entry.id])
             deleted.append(entry.id.to_bytes())
@@ -381,9 +379,11 @@ def _copy_work(estimate: Estimate, stream: Expected, ids: Sequence[MessageId], m
 
 def measure(channel: Channel | None, ids: Sequence[MessageId]) -> tuple[list[int], list[int]]:
     """For each id: the bytes of its entry, and how many names and values it has."""
-    entries = list(map(({} if channel is None else history.read_ids(channel, sorted(ids))).get, ids))
-    sizes = [len(each.body) if each else 0 for each in entries]
-    return sizes, [field_count(each.body) if each and each.kind == XADD else 0 for each in entries]
+    sizes, fields = [0] * len(ids), [0] * len(ids)
+    for at, each in enumerate(() if channel is None else history.read_ids(channel, ids)):
+        if each is not None:
+            sizes[at], fields[at] = len(each.body), field_count(each.body) if each.kind == XADD else 0
+    return sizes, fields
 
 
 def candidates(stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
@@ -412,13 +412,26 @@ def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int) 
     shares = among * len(keys) if claim_ms is None else among
     most = (limits.READ_GROUP_NEW_MAX if is_new else limits.WRITE_ITEMS_MAX) // shares or 1
     command = _new(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
-    return (command, 0) if is_new else _of_few_fields(keyspace_of, command, among * len(keys))
+    if is_new:
+        return command, 0
+    return _of_few_fields(keyspace_of, _of_few_bytes(keyspace_of, command, 1), among * len(keys))
 
 
 @BOUND.register
 def _bound_xautoclaim(keyspace_of: KeyspaceOf, command: XAutoClaim, among: int) -> tuple[XAutoClaim, int]:
     command = command._replace(limit=min(command.limit, limits.WRITE_ITEMS_MAX // among or 1))
+    command = _of_few_bytes(keyspace_of, command, ATTEMPTS_PER_CLAIM)
     return (command, 0) if command.just_id else _of_few_fields(keyspace_of, command, among)
+
+
+def _of_few_bytes(keyspace_of: KeyspaceOf, command: Any, attempts: int) -> Any:
+    """Lowers COUNT until the entries that it may read from disk fit into the prefetch, by their mean size."""
+    for name in keys_of(command):
+        channel = keyspace_of(name).store.log_of(name)
+        if channel is not None and channel.is_on_disk and channel.retained_bytes > limits.PREFETCH_BYTES_MAX:
+            fitting = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes // attempts
+            command = command._replace(limit=min(command.limit, fitting or 1))
+    return command
 
 
 def _of_few_fields(keyspace_of: KeyspaceOf, command: Any, among: int) -> tuple[Any, int]:
