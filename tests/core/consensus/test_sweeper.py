@@ -143,3 +143,26 @@ def test_status_and_info_show_the_budget_and_its_refusals():
     assert node.after(1).status().writes_refused == {"memory": 0, "disk": 2}
     fields = node.do("INFO history").split()
     assert {b"history_stored_bytes_max:1000", b"history_messages:1", b"history_damage:0"} <= set(fields)
+
+
+def test_a_stream_leaves_memory_when_its_producers_have_expired():
+    node = SweepingNode()
+    node.do("XADD idle IDMP p k * f v", "XADD busy IDMP p k * f v")
+    last = node.after(90).do("XADD busy IDMP q k * f v")
+    assert list(node.store.catalog.pinned) == [b"idle", b"busy"]
+    assert list(node.after(80).store.catalog.pinned) == [b"busy"]
+    assert node.do("XADD busy IDMP q k * f v") == last
+    node.after(120).make_cold()
+    assert (node.store.absent, node.machines[0].keyspace.bytes) == (2, 0)
+    assert (node.do("XLEN idle"), node.do("XLEN busy")) == (1, 2)
+    node.machines[0].invariants()
+
+
+def test_the_cuts_of_a_sweep_fit_into_the_prefetch(monkeypatch):
+    monkeypatch.setattr("riverbus.limits.PREFETCH_BYTES_MAX", 100_000)
+    node = SweepingNode(Rules(default=ChannelRule(age_ms=80_000, storage="disk")))
+    for _ in range(2):
+        node.after(40).do(*[f"PUBLISH c{n} {KILOBYTE * 5}" for n in range(60)])
+    node.make_cold()
+    assert node.after(49).after(5).store.messages == 60
+    assert node.storage.volume.blocking_reads == 0

@@ -1,6 +1,6 @@
 """A leader scans its shard's channels, and proposes a `Sweep` of those that need one (core/state/sweeping.py).
 
-A scan begins only if counters say that it may find something, so streams alone are never scanned. Each scan notes when
+A scan of the disk begins only if counters say that it may find something: never for streams alone. Each notes when
 the next channel will be overdue. A node takes one step at a time, whatever the number of its shards, and hurries only
 while clients may be waiting for room, or channels move to the disk.
 
@@ -10,7 +10,7 @@ A scan goes on when its last `Sweep` has been applied, and flushes have kept up.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from riverbus import limits
 from riverbus.commands import Sweep
@@ -30,7 +30,9 @@ _HURRIED_STEP_S = 0.005
 _PROPOSE_AGAIN_S = 2.0
 _REST_S, _REST_AFTER_FAILURE_S = 1.0, 60.0
 _MOVE_AGAIN_S = 60.0  # for channels that found no room, or got their name by RENAME
+_UNPIN_AGAIN_S = 60.0
 _SLACK_PARTS = 8
+_CUT_READ_BYTES = limits.MIB  # about what a long cut reads: it skips the rest by summaries
 _WAITED, _WORKED = 0, 1  # the cost of a step: only whether there was any matters
 
 
@@ -95,6 +97,7 @@ class _ShardSweeper:
         self._due_ms = 0  # before this time no disk channel is overdue, under the rules of `_generation`
         self._generation = self._store.generation
         self._move_at = 0.0
+        self._unpin_at = node.timers.now + _UNPIN_AGAIN_S
         self._is_urgent = False  # this scan has moved channels to the disk, or makes room
 
     @property
@@ -125,6 +128,8 @@ class _ShardSweeper:
             self._task = self._make_room()
         elif now >= self._move_at and self._may_have_misplaced():
             self._task = self._move()
+        elif store.catalog.pinned and now >= self._unpin_at:
+            self._task = self._unpin()
         elif store.past_cuts.changes or (store.cuttable_bytes and self._now_ms >= self._due_ms):
             self._task = self._tidy()
         return self._task is not None
@@ -166,16 +171,15 @@ class _ShardSweeper:
         """Sweeps the streams that FLUSHALL has hidden, and the other channels for which `picks` is true."""
         store, space = self._store, self._shard.replica.machine.keyspace
 
-        def take(page: Page) -> list[bytes]:
+        def take(page: Page) -> list[tuple[bytes, ...]]:
             channels, now_ms = [it for it in page.channels() if it.is_on_disk], self._now_ms
             self._node.scanned += len(channels)
-            return [it.name for it in channels if (store.is_hidden(it) if it.is_explicit else picks(it, now_ms))]
+            return [*_batches(it for it in channels if (store.is_hidden(it) if it.is_explicit else picks(it, now_ms)))]
 
         scanner = Scanner(lambda: space, take)
         while scanner.has_more and (store.hidden or store.cuttable_bytes):
-            names = yield from scanner.next_page(limits.SWEEP_NAMES_MAX)
-            for at in range(0, len(names), limits.SWEEP_NAMES_MAX):
-                yield from self._carry_out(Sweep(tuple(names[at : at + limits.SWEEP_NAMES_MAX]), room_ms))
+            for names in (yield from scanner.next_page(limits.SWEEP_NAMES_MAX)):
+                yield from self._carry_out(Sweep(names, room_ms))
 
     def _tidy(self, ages: Ages | None = None) -> Task[None]:
         """Applies the rules. `ages` gets all channels that are no streams."""
@@ -227,6 +231,19 @@ class _ShardSweeper:
         if store.cuttable_bytes < store.stored_bytes // _SLACK_PARTS:  # nearly all is streams: scans gain little
             self._rest(min(_REST_AFTER_FAILURE_S, self._node.timers.now - began))
 
+    def _unpin(self) -> Task[None]:
+        """Sweeps the streams whose IDMP producers have all expired, so that their keys can leave memory."""
+        catalog, names = self._store.catalog, list(self._store.catalog.pinned)
+        for at in range(0, len(names), limits.SWEEP_NAMES_MAX):
+            if self._needs_room:
+                break
+            channels, now_ms = filter(None, map(catalog.peek, names[at : at + limits.SWEEP_NAMES_MAX])), self._now_ms
+            if idle := tuple(it.name for it in channels if it.stream and it.stream.producers.have_expired(now_ms)):
+                yield from self._carry_out(Sweep(idle))
+            else:
+                yield _WORKED
+        self._unpin_at = self._node.timers.now + _UNPIN_AGAIN_S
+
     # --- memory channels ----------------------------------------------------------------------------------------------
 
     def _may_have_misplaced(self) -> bool:
@@ -261,6 +278,19 @@ class _ShardSweeper:
             else:
                 yield _WORKED
         self._move_at = node.timers.now + _MOVE_AGAIN_S + _SLACK_PARTS * (node.timers.now - began)
+
+
+def _batches(channels: Iterable[Channel]) -> Iterator[tuple[bytes, ...]]:
+    """The names of each `Sweep`. What its cuts read from disk has to fit into the prefetch."""
+    names, size = [], 0
+    for channel in channels:
+        names.append(channel.name)
+        size += 0 if channel.is_explicit else min(channel.stored(), _CUT_READ_BYTES)
+        if len(names) == limits.SWEEP_NAMES_MAX or size >= limits.PREFETCH_BYTES_MAX // 2:
+            yield tuple(names)
+            names, size = [], 0
+    if names:
+        yield tuple(names)
 
 
 def _oldest_ms(channel: Channel) -> int:

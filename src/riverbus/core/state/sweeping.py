@@ -1,6 +1,6 @@
 """Disk channels are in no heap. A leader scans them, and names in a `Sweep` those that have something to give back.
 
-A sweep also moves channels to the disk: after an upgrade, or when their rule has changed.
+A sweep also moves channels to the disk, after an upgrade or a change of their rule, and forgets expired IDMP producers.
 
 Streams are never cut. The other channels share what the streams leave of `stored_max`. A cut is due when they fill
 15/16 of that, early enough for a scan to end before appends are refused. It stops at 7/8.
@@ -59,6 +59,11 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
             _move_to_disk(space, channel)
         elif not channel.is_explicit:
             _trim(store, channel, space.time_ms, min(command.cut_ms, space.time_ms))
+        elif (key := channel.stream) is not None and key.producers.have_expired(space.time_ms):
+            space.touch(key)
+            freed = key.producers.memory
+            key.producers.clear()
+            space.charge_stream(key, -freed)
     if command.names:
         store.last_sweep = command
     if command.scanned_ms:

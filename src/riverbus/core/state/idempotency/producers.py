@@ -100,8 +100,14 @@ class Producers(msgspec.Struct, gc=False):
         """A change of the bounds forgets all keys, as in Redis."""
         if (duration_s, size) != (self.duration_s, self.size):
             self.duration_s, self.size = duration_s, size
-            self.by_name = {}
-            self.memory = 0
+            self.clear()
+
+    def clear(self) -> None:
+        self.by_name, self.memory = {}, 0
+
+    def have_expired(self, time_ms: int) -> bool:
+        """There are producers, but the window holds none of their keys."""
+        return bool(self.by_name) and self._is_silent(next(reversed(self.by_name)), time_ms - self.duration_s * 1000)
 
     @property
     def tracked(self) -> int:
