@@ -12,14 +12,18 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.levels import LEVEL
 from riverbus.core.rules import MEMORY, Rules
 from riverbus.core.state.machine import StateMachine
+from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.sim.history_checker import inspected
 from riverbus.sim.reference import contents_of
+from riverbus.sim.scenario import Story
 from riverbus.sim.swarm import Window
 from riverbus.sim.world import Options, World
 from tests.core.state.shard import body
 from tests.core.state.test_on_disk import entry_of, finished, make_cold
 from tests.sim.history_mutants import COLD, HISTORY_MUTANTS, slow_captures
 from tests.sim.mutant_seeds import load, problems_without
+from tests.sim.test_budget import after
+from tests.sim.test_retention import engines
 
 
 def machine_on(trees):
@@ -94,3 +98,37 @@ def test_replicas_stall_while_flushes_fail_and_then_go_on(seed):
         faults = {"fault_kinds": ("failing_trees", "failing_trees", "crash"), "fault_pace_s": 2.0}
         played(20.0, seed, nodes=3, payload_bytes=2000, **faults)
     assert stall.called or seed > 1
+
+
+def three_nodes():
+    story = Story()
+    story.carry_out("cluster nodes=3 snapshot_bytes=2000 snapshot_s=1 stored=1000000")
+    return after(story, "ann @1", "wait 10")
+
+
+def leaders(story):
+    return [engine.settings.node for engine in engines(story) if engine.leads(0)]
+
+
+def test_a_follower_catches_up_though_the_leader_has_a_damaged_tree():
+    story = after(three_nodes(), "crash 3", *[f"ann: XADD s * f {'x' * 1000}", "wait 0.5"] * 10, "wait 30")
+    assert leaders(story) == [1]
+    leader = story.world.nodes[0]
+    leader.disk.trees.rot(leader.engine.machines[0].catalog.archive.segments[0].id, 0)
+    follower = engines(after(story, "start 3", "wait 20"))[2]
+    assert follower.shards[0].install.failed
+    assert len(follower.machines[0].range(b"s", ID_MIN, ID_MAX)) == 10
+    assert "damaged history" in leader.engine.warnings()
+
+
+def test_a_stalled_node_is_not_handed_the_lead():
+    story = three_nodes()
+    for step in ("stop 1", "wait 5", "start 1", "wait 2"):
+        story.carry_out(step)
+    replica = engines(story)[0].shards[0].replica
+    with patch.object(Replica, "resume"):
+        replica.stall()
+        story.carry_out("wait 20")
+        assert leaders(story) in ([2], [3])
+    replica.resume()
+    assert leaders(after(story, "wait 20")) == [1]

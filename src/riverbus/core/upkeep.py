@@ -208,7 +208,7 @@ class Upkeep:
             return
         self._next_at = now + _PERIOD_S
         self._resting.clear()
-        is_writable = is_well and not self._disk.is_full
+        is_writable = is_well and not self._disk.is_full and not any(each.replica.is_stalled for each in self._shards)
         self.agreement.tell_silent()
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then leaving.py hands over
@@ -250,7 +250,8 @@ class Upkeep:
             return False
         members, successors, may_lead = self._settings.members, self.successors, self._clocks.may_lead
         preferred = members.preferred_leader(shard.number)
-        is_urgent = not is_writable or not may_lead(members.node)
+        is_copying = self._owes_history(shard)  # a copy begins anew under another leader
+        is_urgent = not is_writable or not may_lead(members.node) or (is_copying and self.history.is_damaged(shard))
         reach = {peer: successors.reach(shard, peer) for peer in (members.node, *members.peers)}
 
         def rank(peer: int) -> tuple[bool, int, bool]:
@@ -258,13 +259,22 @@ class Upkeep:
 
         for peer in sorted(members.peers, key=rank, reverse=True):
             is_better = is_urgent or reach[peer] > successors.reach_lately(shard)
-            is_trusted = successors.is_trusted(peer) or members.roster.pins.get(shard.number) == peer
+            is_trusted = (successors.is_trusted(peer) and not is_copying) or members.roster.pins.get(
+                shard.number
+            ) == peer
             is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted
             # A node whose clock is wrong takes over from one whose disk is full, but from no other.
             if (is_better or is_due) and (may_lead(peer) or not is_writable) and successors.is_fit(peer, shard):
                 shard.replica.transfer(peer)
                 return not is_better
         return False
+
+    def _owes_history(self, shard: Shard) -> bool:
+        """A peer in reach is behind the log, and so needs the shard's trees."""
+        if not shard.store.catalog.archive.layers:
+            return False
+        first, progress = shard.keeper.log.first_index(shard.number), read_group(shard.replica.raft).progress
+        return any(its.matched + 1 < first and self.successors.has_heard(peer, 0.0) for peer, its in progress.items())
 
     def _maybe_send_snapshot_again(self, shard: Shard) -> None:
         replica, now = shard.replica, self._timers.now

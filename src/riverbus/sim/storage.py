@@ -72,7 +72,7 @@ class SimStorage(Storage):
             self._after(_STUCK_S, partial(self._work, lane))
             return
         job, done = self._lanes[lane].popleft()
-        failure = errno.ENOSPC if disk.is_full else errno.EIO if disk.are_trees_failing else None
+        failure = errno.ENOSPC if disk.is_full else errno.EMFILE if disk.are_trees_failing else None
         disk.trees.fail_writes(failure, self._random.randrange(2))
         job.run()
         disk.trees.fail_writes(None, 0)
@@ -186,7 +186,11 @@ class SimSnapshots:
                 try:
                     held.append(volume.open_tree(tree.id, tree.flushes))
                 except HistoryDamaged:
-                    held.append(Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id))
+                    try:
+                        held.append(Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id))
+                    except HistoryDamaged:
+                        source.engine.upkeep.history.scrub.suspect([tree.id])
+                        raise
         except OSError as error:
             return str(error)
         finally:

@@ -31,8 +31,8 @@ class HistoryUpkeep:
         self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch, mark: Callable[[int], None]
     ) -> None:
         self.cache = Cache(shards, storage, timers, disk, mark)
-        self._scrub = Scrub(storage, timers)
-        self._compactors = [Compactor(each, storage, timers, self._scrub, mark) for each in self.cache.flushers]
+        self.scrub = Scrub(storage, timers)
+        self._compactors = [Compactor(each, storage, timers, self.scrub, mark) for each in self.cache.flushers]
         self._erasures = list(map(Erasure, self.cache.flushers, self._compactors))
         self._collector = Worker(storage, "collect", timers)
         self._shards = shards
@@ -69,6 +69,9 @@ class HistoryUpkeep:
         """Raises OSError."""
         return set(self._storage.volume.ids()).difference(self._live())
 
+    def is_damaged(self, shard: Shard) -> bool:
+        return not self.scrub.damage.keys().isdisjoint(trees_of(shard.store.catalog.archive))
+
     def on_replaced(self, shard: int, old: StateMachine) -> None:
         self._replaced_flushes += old.catalog.flushes
         self.cache.on_replaced(shard, old.catalog)
@@ -92,7 +95,7 @@ class HistoryUpkeep:
                 self._compact(kind)
 
     def _look(self) -> None:
-        self._scrub.look(self._live())
+        self.scrub.look(self._live())
         is_tight = self._disk.spare_bytes < sum(each.retired_bytes for each in self._compactors)
         is_urgent = self._disk.is_full or is_tight or any(each.awaits_removal for each in self._erasures)
         for compactor in self._compactors:
@@ -158,13 +161,13 @@ class HistoryUpkeep:
             compactions=sum(each.compactions for each in self._compactors),
             compacted_bytes=sum(each.compacted_bytes for each in self._compactors),
             blocking_reads=self._storage.volume.blocking_reads,
-            damage=list(self._scrub.damage.values()),
+            damage=list(self.scrub.damage.values()),
         )
 
     def warnings(self) -> dict[str, str]:
         workers = [self._collector, *(worker for each in self._compactors for worker in each.workers.values())]
         warnings = {}
-        if damage := next(iter(self._scrub.damage.values()), None):
+        if damage := next(iter(self.scrub.damage.values()), None):
             warnings["damaged history"] = f"history on this node's disk is damaged, so replace the node: {damage}"
         if failure := self.cache.failure:
             warnings["flush"] = f"history can't be written to the disk, so it stays in memory: {failure}"
