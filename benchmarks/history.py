@@ -1,7 +1,7 @@
 """`python -m benchmarks.history`: what do 2,000,000 streams cost one node, at 1 GB and at 10 GB?
 
 Riverbus, redis-server and JetStream get the same messages, one after the other, and each is measured once. It needs
-16 GB of memory for Redis, and 30 GB of disk. docs/benchmarks/README.md has the method.
+22 GB of memory for Redis, and 30 GB of disk. docs/benchmarks/README.md has the method.
 """
 
 from __future__ import annotations
