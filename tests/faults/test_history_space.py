@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import signal
+import subprocess
 from contextlib import suppress
 from random import Random
 
@@ -88,3 +91,20 @@ async def test_a_disk_full_of_history_recovers_when_half_of_each_segment_is_dele
             await until(has_room, "the space is back", 60)
             assert len(await client.xrange("b")) == length
             assert await client.xadd("b", {"f": "again"})
+
+
+@pytest.mark.needs("mount", "umount")
+async def test_the_default_budget_grows_with_the_disk_at_a_reload(tmp_path):
+    cluster = make_cluster(tmp_path, 1)
+    (node,) = cluster.nodes
+
+    async def has_budget(size):
+        return (await node.status())["history"]["stored_bytes_max"] == size
+
+    with small_disk(tmp_path / "disk", 384 * MIB) as disk:
+        node.put_data_at(disk / "node")
+        async with supervised(cluster):
+            await until(lambda: has_budget(128 * MIB), "the budget is a third of the disk")
+            await asyncio.to_thread(subprocess.run, ["mount", "-o", "remount,size=768m", disk], check=True)
+            node.process.send_signal(signal.SIGHUP)
+            await until(lambda: has_budget(256 * MIB), "the budget has doubled")

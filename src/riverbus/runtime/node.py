@@ -62,6 +62,7 @@ from riverbus.runtime.descriptors import descriptor_budget, shortage
 from riverbus.runtime.disk.legacy import write_guards
 from riverbus.runtime.disk.online_backup import OnlineBackup
 from riverbus.runtime.disk.snapshots import SnapshotStore
+from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.notify import ServiceManager
@@ -329,7 +330,7 @@ class Node(Driver):
         reloaded = Reloaded(changed(self.config, config), changed(config, new))
         self.config = config
         self.turn.enter()
-        self.storage.stored_setting = config.limits.stored
+        self.storage.stored_setting, self.storage.stored_bytes = config.limits.stored, fitting_bytes(config.node.data)
         self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret), capacity_of(config))
         self.engine.registry.users.is_stale = True
         self._configure_clients(self.engine, self.clients)

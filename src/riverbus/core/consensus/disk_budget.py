@@ -70,6 +70,6 @@ class DiskBudget:
         if self._setting() != 0 or fitting >= min(stored, self._shards[0].store.stored_budget):
             return {}
         return {
-            "small disk": f"history takes more than half of the smallest voter's disk, which is {fitting / MIB:.0f} "
-            "MiB: enlarge that disk, delete data, or set limits.stored"
+            "small disk": f"history takes more than a third of the smallest voter's disk, which is "
+            f"{fitting / MIB:.0f} MiB: enlarge that disk and reload, delete data, or set limits.stored"
         }

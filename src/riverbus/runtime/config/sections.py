@@ -227,7 +227,7 @@ class Limits(Section):
         description="memory for keys, and for history that is not on disk; 0: what fits the smallest voter, at most "
         "4GiB",
     )
-    stored: Bytes = Field(default=0, description="space for history on disk; 0: half of the smallest voter's disk")
+    stored: Bytes = Field(default=0, description="space for history on disk; 0: a third of the smallest voter's disk")
     cache: Bytes = Field(default=0, description="memory for history on disk; 0: 256MiB, less on a small machine")
     client_memory: Bytes = Field(
         default=0,

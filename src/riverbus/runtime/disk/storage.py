@@ -23,6 +23,11 @@ def open_volume(data: Path, cache_bytes: int = limits.CACHE_BYTES_DEFAULT) -> Vo
     return Volume.open(data / FOLDER, cache_bytes // 8, randbits(63), for_history())
 
 
+def fitting_bytes(data: Path) -> int:
+    """The rest is for dead messages, and for the leader's trees beside a follower's own while it catches up."""
+    return shutil.disk_usage(data).total // 3
+
+
 def stop_at_io_error(loop: asyncio.AbstractEventLoop, error: Exception | None) -> None:
     """Stops the node, from any thread. Other failed writes, as on a full disk, are retried.
 
@@ -37,16 +42,16 @@ class DiskStorage(Storage):
     def __init__(self, data: Path, take: Callable[[Callable[[], None]], object], cache_bytes: int) -> None:
         """`take` calls a function within a turn."""
         make_directory(data / FOLDER)
-        super().__init__(open_volume(data, cache_bytes), shutil.disk_usage(data).total // 2)
+        super().__init__(open_volume(data, cache_bytes), fitting_bytes(data))
         self.cache_bytes = cache_bytes
         self._take = take
         self._threads: dict[Lane, FileThread] = {}
         self._jobs: set[Job] = set()
 
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
-        def tell(_: None) -> None:
+        def tell(error: Exception | None) -> None:
             self._jobs.discard(job)
-            stop_at_io_error(asyncio.get_running_loop(), job.error)
+            stop_at_io_error(asyncio.get_running_loop(), error)
             self._take(done)
 
         if lane not in self._threads:
