@@ -203,9 +203,14 @@ def test_replicas_agree_through_any_flushes(slow: None, seed: int, level: int) -
     assert followers
 
 
-@pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize(
-    "keys", [40_000, pytest.param(400_000, marks=pytest.mark.full), pytest.param(10**6, marks=pytest.mark.long)]
+    ("keys", "has_snapshot"),
+    [
+        (40_000, False),
+        (40_000, True),
+        pytest.param(1_000_000, False, marks=pytest.mark.full),
+        pytest.param(1_000_000, True, marks=pytest.mark.long),
+    ],
 )
 @pytest.mark.timeout(900)
 def test_no_entry_is_long_in_a_flush_of_many_keys(keys, has_snapshot):
