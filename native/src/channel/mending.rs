@@ -53,11 +53,13 @@ fn ahead(key: &[u8], power: usize) -> Vec<u8> {
 }
 
 /// Where rows can be read again behind the damage that follows a key: gallops past it, and walks back to its edge.
-fn resume_after(map: &dyn SortedMap, last: &[u8]) -> Vec<u8> {
+fn resume_after(map: &dyn SortedMap, last: &[u8]) -> PyResult<Vec<u8>> {
     let mut probes = (0..8 * PROBE_BYTES).map(|power| ahead(last, power)).take_while(|probe| **probe < *END);
-    let beyond = probes.find_map(|probe| map.range(&probe, END).next()?.ok()).map_or(END.into(), |row| row.0);
-    let back = map.range(last, &beyond).rev().map_while(Result::ok).take_while(|(key, _)| **key > *last);
-    back.last().map_or(beyond, |row| row.0).to_vec()
+    let found = probes.find_map(|probe| unless_damaged(map.range(&probe, END).next()?)).transpose()?;
+    let beyond = found.map_or(END.into(), |row| row.0);
+    let back = map.range(last, &beyond).rev().map_while(unless_damaged);
+    let edge = back.process_results(|rows| rows.take_while(|(key, _)| **key > *last).last())?;
+    Ok(edge.map_or(beyond, |row| row.0).to_vec())
 }
 
 #[derive(Default)]
@@ -121,7 +123,10 @@ impl Mending {
                 return Some(row.inspect(|(key, _)| key[..].clone_into(&mut last)));
             }
             let map = map.as_deref()?;
-            let before = resume_after(map, &last);
+            let before = match resume_after(map, &last) {
+                Ok(before) => before,
+                Err(error) => return Some(Err(error)),
+            };
             rest = (before != END).then(|| map.range(&before, END));
             lose(std::mem::replace(&mut last, before.clone()), before);
         });

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from riverbus._native import Volume
-from riverbus.commands import StoredShare, Sweep
+from riverbus.commands import StoredShare, Sweep, XGroupCreate, XGroupDestroy
 from riverbus.core.levels import LEVEL
 from riverbus.core.rules import ChannelRule, Rules
 from riverbus.core.state.backup import BackupReader, slices_of, states
@@ -113,6 +113,26 @@ def test_an_outdated_record_finds_the_later_messages(tmp_path):
     restored, losses = mend(slices_of(machine), tmp_path)
     assert messages_of(restored) == before
     assert losses[0].startswith("the catalog is damaged, and has 300 channels of 300")
+
+
+def test_a_loss_behind_an_outdated_record_is_a_gap(tmp_path):
+    machine = filled(tmp_path, 1, 1)
+    first, lost, last = (each.id for each in machine.range(b"s0", ID_MIN, ID_MAX))
+    archive = machine.catalog.archive
+    for tree in (archive.segments[1], *archive.layers[1:]):
+        shutil.rmtree(tmp_path / f"{tree.id:016x}")
+    restored, losses = mend(slices_of(machine), tmp_path)
+    assert lost <= restored.read_after(b"s0", first).gap_until < last
+    assert losses[0].startswith("s0 may have lost messages, from")
+
+
+def test_a_stream_whose_key_is_lost_is_named(tmp_path):
+    machine = filled(tmp_path, 1, 1)
+    for index, command in enumerate([XGroupCreate(b"s0", b"g", ID_MIN), XGroupDestroy(b"s0", b"g")], 5):
+        machine.apply(index, entry_of(10**6 + index, command))
+        make_cold(machine)
+    shutil.rmtree(tmp_path / f"{machine.catalog.archive.layers[-1].id:016x}")
+    assert mend(slices_of(machine), tmp_path)[1][0] == "s0 is left out: its last record is lost"
 
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 200))])

@@ -65,6 +65,9 @@ class _Recount:
         for count, channel in enumerate(self._channels(), 1):
             if self._is_superseded(channel):
                 flush.remove(channel.name)
+            elif channel.is_explicit and channel.stream is None:  # its key was in an earlier snapshot
+                flush.remove(channel.name)
+                self._report(channel, "is left out: its last record is lost")
             else:
                 self._mend(channel)
                 self._count(channel)
@@ -93,24 +96,28 @@ class _Recount:
         store, name = self._store, channel.name
         if name in store.partitions[crc32(name) % PARTITIONS] or name in store.tombstones:
             return True
-        if (key := self._space.disk_keys.of(channel)) is not None:
-            return key.name in self._space.partitions[crc32(key.name) % PARTITIONS]
-        return channel.is_explicit and channel.stream is None  # its key was in an earlier snapshot
+        key = self._space.disk_keys.of(channel)
+        return key is not None and key.name in self._space.partitions[crc32(key.name) % PARTITIONS]
 
     def _mend(self, channel: Channel) -> None:
-        length = channel.length
-        lost = [(MessageId(*first), MessageId(*last)) for first, last in self._mending.lost_ids(channel)]
+        length, last_id, ranges = channel.length, channel.last_id, self._mending.lost_ids(channel)
         self._mending.recount(channel)
-        if channel.length >= length:
+        if is_outdated := channel.last_id > last_id:  # then its length says nothing about a loss
+            ranges = sorted(dict([*ranges, *self._mending.lost_ids(channel)]).items())
+        lost = [(MessageId(*first), MessageId(*last)) for first, last in ranges]
+        if channel.length >= length and not (is_outdated and lost):
             return
         if lost:
             end = min(lost[-1][1], channel.last_id)
             channel.dropped_ms, channel.dropped_seq = max(channel.dropped_id, end)
             if channel.stream is not None:  # as after XDEL, so that groups don't trust their lag
                 channel.stream.max_deleted = max(channel.stream.max_deleted, end)
+        what = "may have lost" if is_outdated else f"has lost {length - channel.length} of {length}"
+        self._report(channel, f"{what} messages" + "".join(f", from {a} to {b}" for a, b in lost))
+
+    def _report(self, channel: Channel, text: str) -> None:
         if len(self.losses) < SALVAGE_LOSSES_MAX:
-            name, ids = redis_word(channel.name.removeprefix(APART_PREFIX)), [f", from {a} to {b}" for a, b in lost]
-            self.losses.append(f"{name} has lost {length - channel.length} of {length} messages{''.join(ids)}")
+            self.losses.append(f"{redis_word(channel.name.removeprefix(APART_PREFIX))} {text}")
         else:
             self._unlisted += 1
 
