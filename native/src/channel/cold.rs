@@ -45,6 +45,7 @@ pub enum Goal {
 pub struct Prefix {
     pub count: u64,
     pub bytes: u64,
+    /// If the cold messages end before the goal, this may be a deleted one.
     pub last: Id,
     /// The cold message that follows it.
     pub next: Option<Id>,

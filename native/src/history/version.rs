@@ -110,7 +110,7 @@ impl Version {
             for row in segment.map().range(&low, &high) {
                 let stored = Summary::of(&row?)?;
                 let live = if extent.edition == 0 { stored } else { self.recount(segment, extent.number, stored)? };
-                page.rows.extend((live.count > 0).then(|| live.row(extent.number)));
+                page.rows.push(live.row(extent.number));
                 progress.add(1)?;
                 left -= 1;
                 if left == 0 {
@@ -131,7 +131,7 @@ impl Version {
         for row in segment.map().range(&key(MESSAGES, number, stored.first), &key(MESSAGES, number, stored.last)) {
             live_pieces(&row?.1, stored.first, holes.iter().copied())?.iter().for_each(|piece| live.add(piece));
         }
-        Ok(live)
+        Ok(Summary { last: stored.last, ..live })
     }
 
     fn messages(&self, extent: &Extent, reverse: bool) -> PyResult<Page> {

@@ -164,11 +164,11 @@ def test_long_trims_skip_messages_among_holes(seed, monkeypatch):
     for _ in range(2):
         both.do(1, [b"s", XADD, [BODY] * 6000])
         make_cold(both.machine)
-    for holes in (dice.sample(range(12_000), 200), range(2000, 2600), dice.sample(range(12_000), 200)):
+    for holes in (dice.sample(range(12_000), 200), range(2000, 2600), dice.sample(range(12_000), 9000 * (seed > 1))):
         if seed % 2:
             finished(both.machine.catalog.archive.compact(both.machine.catalog.archive.segments))
         both.do(2, c.XDel(b"s", tuple(MessageId(1, seq) for seq in holes)))
-        assert both.machine.catalog.unflushed_bytes > 100 * len(holes), "holes take memory until a flush"
+        assert both.machine.catalog.unflushed_bytes >= 100 * len(holes), "holes take memory until a flush"
         make_cold(both.machine)
     monkeypatch.setattr(limits, "PREFETCH_BYTES_MAX", 4 * limits.MIB)
     monkeypatch.setattr("riverbus.core.state.probing._DOUBLINGS_MAX", 0)  # reading ahead would use up that budget
