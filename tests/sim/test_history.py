@@ -121,7 +121,7 @@ def test_a_follower_catches_up_though_the_leader_has_a_damaged_tree():
     assert "damaged history" in leader.engine.warnings()
 
 
-def test_a_stalled_node_is_not_handed_the_lead():
+def test_a_node_that_stays_stalled_does_not_lead():
     story = three_nodes()
     for step in ("stop 1", "wait 5", "start 1", "wait 2"):
         story.carry_out(step)

@@ -38,6 +38,7 @@ from riverbus.core.timers import Timers
 from riverbus.peer_messages import Health, Stage
 
 _PERIOD_S = 1.0
+_STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable. Shorter stalls are backpressure
 _SNAPSHOT_REPORT_S = 5.0  # an install may take longer: the follower ignores the same message while it is busy
 
 
@@ -63,7 +64,7 @@ class Upkeep:
         self._disk = disk
         self._mark = mark
         self._unready = unready
-        self._next_at = 0.0
+        self._next_at = self._unstalled_at = 0.0
         self.history = HistoryUpkeep(shards, settings.storage, timers, disk, mark)
         self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
         self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
@@ -202,13 +203,15 @@ class Upkeep:
             self._follow_budget()
         self.cleaning.on_tick(now)
         self.history.on_tick()
+        if not self._next_at or not any(shard.replica.is_stalled for shard in self._shards):
+            self._unstalled_at = now
         if self._health.stage == Stage.STARTS and not self._unready():
             self._say(self._health._replace(stage=Stage.SERVES))
         if now < self._next_at:
             return
         self._next_at = now + _PERIOD_S
         self._resting.clear()
-        is_writable = is_well and not self._disk.is_full and not any(each.replica.is_stalled for each in self._shards)
+        is_writable = is_well and not self._disk.is_full and now - self._unstalled_at < _STALLED_S
         self.agreement.tell_silent()
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then leaving.py hands over
@@ -259,10 +262,8 @@ class Upkeep:
 
         for peer in sorted(members.peers, key=rank, reverse=True):
             is_better = is_urgent or reach[peer] > successors.reach_lately(shard)
-            is_trusted = (successors.is_trusted(peer) and not is_copying) or members.roster.pins.get(
-                shard.number
-            ) == peer
-            is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted
+            is_trusted = successors.is_trusted(peer) or members.roster.pins.get(shard.number) == peer
+            is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted and not is_copying
             # A node whose clock is wrong takes over from one whose disk is full, but from no other.
             if (is_better or is_due) and (may_lead(peer) or not is_writable) and successors.is_fit(peer, shard):
                 shard.replica.transfer(peer)
