@@ -378,7 +378,7 @@ class StateMachine:
         """Do entries still free keys that FLUSHALL deleted? Then no snapshot may begin."""
         return bool(self.keyspace.flushed)
 
-    def begin_snapshot(self, start: Callable[[Job], None] = Job.run) -> SnapshotWriter:
+    def begin_snapshot(self, start: Callable[[Job], object] = Job.run) -> SnapshotWriter:
         """A snapshot of the state as it is now, written while entries are applied. There may be one at a time."""
         return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash, start)
 

@@ -250,7 +250,7 @@ class Catalog:
         if is_pinned:
             flush.pinned_records.append((name, record))
 
-    def finish_flush(self, start: Callable[[Job], None]) -> Generator[bytes, None, list[tuple[bytes, bytes]]]:
+    def finish_flush(self, start: Callable[[Job], object]) -> Generator[bytes, None, list[tuple[bytes, bytes]]]:
         """Yields b"" after each step. Returns the records of the pinned channels. Raises OSError."""
         flush = self._flush
         assert flush is not None

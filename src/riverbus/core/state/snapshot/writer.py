@@ -85,7 +85,7 @@ class SnapshotWriter:
     """Gives the slices of the state as it was when this was made. Each channel and key is preserved before a change."""
 
     def __init__(
-        self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes, start: Callable[[Job], None]
+        self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes, start: Callable[[Job], object]
     ) -> None:
         """`start` runs the job of the flush, at once or on another thread."""
         store = keyspace.store
