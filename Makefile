@@ -90,9 +90,12 @@ $(CLIENTS)/.ruby: | $(CLIENTS)/.python
 	@touch $@
 
 # Their own tests: source archives, of which pip checks the hashes, and what these tests need.
+# With `--no-binary :all:`, pip would spend minutes on compiling their build tools.
+SUITE_NAMES = $(shell sed -n 's/==.*//p' tests/clients/suites/sources.txt | paste -sd, -)
+
 $(CLIENTS)/.suites: $(wildcard tests/clients/suites/sources.txt tests/clients/suites/tools.lock) | $(CLIENTS)/.python
 	rm -rf $(CLIENTS)/suites
-	$(CLIENTS)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary :all: \
+	$(CLIENTS)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary $(SUITE_NAMES) \
 		--require-hashes --requirement tests/clients/suites/sources.txt --dest $(CLIENTS)/suites
 	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps \
 		--requirement tests/clients/suites/tools.lock --target $(CLIENTS)/suites/tools
