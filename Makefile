@@ -121,15 +121,15 @@ bytecode: setup
 	@$(BIN)/python -m compileall -q src
 
 # Files run in the order of their names. By the number of their tests, the slowest would come last, and run alone.
-TIER := $(PYTEST) --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5
+TIER := $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5 $(PYTEST_FLAGS)
 
 test: bytecode
-	$(TIER) -n 2 -m 'not full and not long' $(PYTEST_FLAGS)
+	$(TIER) -m 'not full and not long'
 
-# A test is skipped without a program that it needs. .ci/install installs them all. Many tests wait, so three run at once.
+# A test is skipped without a program that it needs. .ci/install installs them all.
 test-full: bytecode
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo test --manifest-path native/Cargo.toml --locked --quiet
-	$(TIER) -n 3 -m 'full and not long' $(PYTEST_FLAGS)
+	$(TIER) -m 'full and not long'
 
 check: setup
 	$(BIN)/ruff format --check .
