@@ -112,6 +112,11 @@ def memory_limit() -> int | None:
     return cgroups.memory_limit()
 
 
+def usable_cores() -> int:
+    allowed = len(os.sched_getaffinity(0))
+    return max(1, min(allowed, int(cgroups.processor_limit() or allowed)))
+
+
 def processor_ticks() -> tuple[int, int, int]:
     with suppress(OSError, ValueError):
         with open("/proc/stat", "rb") as file:

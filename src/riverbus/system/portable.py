@@ -176,6 +176,11 @@ def memory_limit() -> int | None:
     return None
 
 
+def usable_cores() -> int:
+    """How many cores this process can keep busy, within the limit of its container or service."""
+    return os.cpu_count() or 1
+
+
 def processor_ticks() -> tuple[int, int, int]:
     """The ticks of all processors: total, idle and stolen. Zeros if unknown."""
     return 0, 0, 0

@@ -31,6 +31,7 @@ FLAGS = {  # the keys that flags of `riverbus serve` set
     "node.join": "--join",
     "node.secret_file": "--secret-file",
     "node.shards": "--shards",
+    "node.workers": "--workers",
     "resp.listen": "--resp",
     "http.listen": "--http",
     "admin.listen": "--admin",

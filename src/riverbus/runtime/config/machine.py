@@ -1,4 +1,4 @@
-"""Asks the machine how much memory it has, which budgets fit into that, and whether it was suspended."""
+"""Asks the machine for its memory and cores, which budgets and workers fit into these, and whether it was suspended."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.consensus.budget import Capacity
 from riverbus.limits import MIB
+from riverbus.runtime.config.sections import WORKERS_MAX
 from riverbus.runtime.config.units import format_bytes
-from riverbus.system import memory_limit, suspended_s
+from riverbus.system import memory_limit, suspended_s, usable_cores
 
 if TYPE_CHECKING:
     from riverbus.runtime.config.config import Config
@@ -19,6 +20,20 @@ _COPIES = 2  # a snapshot holds on to what is dropped while it is written, and a
 _RETAINED_PART_MIN = 16  # even the smallest machine gives this part of its memory to data
 _CACHE_PART = 16  # the default cache takes at most this part of the memory
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
+_CORES_FOR_WORKERS_MIN = 4  # with fewer, a single worker would only add a hop
+_CORES_OF_NODE = 2  # its event loop, and its threads for Raft and the disk
+_MEMORY_PER_WORKER_MIN = 256 * MIB  # a worker's interpreter takes about a quarter of this
+
+
+def workers_of(config: Config) -> int:
+    """node.workers. For "auto", the cores that the node leaves free, if the memory allows so many."""
+    if config.node.workers != "auto":
+        return config.node.workers
+    cores = usable_cores()
+    if cores < _CORES_FOR_WORKERS_MIN:
+        return 0
+    fitting = min(cores - _CORES_OF_NODE, memory_bytes() // _MEMORY_PER_WORKER_MIN, WORKERS_MAX)
+    return fitting if fitting > 1 else 0
 
 
 def client_memory_of(config: Config) -> int:

@@ -28,6 +28,7 @@ from riverbus.units import parse_choice
 
 LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
 _HISTORY_MAX = 2**62  # UNLIMITED in core/rules.py
+WORKERS_MAX = 64  # the node writes a feed for each, and with more it does little else
 
 
 def _address(value: object) -> Address:
@@ -48,6 +49,15 @@ def _parts(value: object) -> object:
 
 def _cluster(value: object) -> object:
     return parse_cluster(value) if isinstance(value, str) else value
+
+
+def _workers(value: object) -> object:
+    text = str(parse_choice(value))
+    if text == "auto":
+        return text
+    if not (text.isascii() and text.isdigit() and int(text) <= WORKERS_MAX):
+        raise ValueError(f"write auto, or a number from 0 to {WORKERS_MAX}")
+    return int(text)
 
 
 Listen = Annotated[Address, BeforeValidator(_address)]
@@ -89,6 +99,11 @@ class Node(Section):
     leave: Milliseconds = Field(
         default=limits.LEAVE_MS_DEFAULT,
         description="how long a node that is told to stop may take to hand over its shards and clients",
+    )
+    workers: Annotated[int | Literal["auto"], BeforeValidator(_workers)] = Field(
+        default=0,
+        description='processes that serve the clients; 0: the node does; "auto": all cores but two, or 0 with fewer '
+        "than four",
     )
 
 
@@ -167,6 +182,23 @@ class Peer(Section):
         default=None,
         description="HOST:PORT where other nodes reach this one; default: as in node.cluster, or peer.listen",
     )
+    tls: Tls = Tls()
+
+
+class Gateway(Section):
+    """The link between edges and nodes. Both ends read this section."""
+
+    listen: Listen | None = Field(default=None, description="HOST:PORT where a node takes edges; default: no such port")
+    homes: Annotated[tuple[Listen, ...], BeforeValidator(_addresses)] = Field(
+        default=(),
+        max_length=limits.NODES_MAX,
+        description="for an edge, the gateway.listen of the nodes: HOST:PORT,...",
+    )
+    secret_file: Path | None = Field(
+        default=None,
+        description="file with the edges' secrets, one a line: a node accepts them all, and an edge uses the first",
+    )
+    plaintext: bool = Field(default=False, description="allow links without TLS beyond loopback")
     tls: Tls = Tls()
 
 
@@ -322,6 +354,7 @@ class Config(BaseSettings):
     http: Http = Http()
     admin: Admin = Admin()
     peer: Peer = Peer()
+    gateway: Gateway = Gateway()
     history: History = History()
     limits: Limits = Limits()
     tls: ClientTls = ClientTls()
