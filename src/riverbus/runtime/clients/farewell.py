@@ -25,14 +25,15 @@ IDLE_S = 1.0
 LEAVE_S = 5.0  # for clients that are never idle, or whose MULTI has no EXEC: they end with the node
 
 
-async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address]]) -> None:
+async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address]] | None) -> None:
     """Returns when the clients are gone. `others` are the nodes that can take them. Without any, it is no use to wait.
 
-    Their addresses are as clients should see them.
+    Their addresses are as clients should see them. None: there are some, behind a load balancer's address.
     """
     loop = clients.loop
     until = loop.time() + NOTICE_S
-    while (places := others()) and (left_s := until - loop.time()) > 0:
+    places: Sequence[Address] = ()
+    while (others is None or (places := others())) and (left_s := until - loop.time()) > 0:
         clients.turn.enter()
         for connection in clients.connections:
             _tell(connection, places)
@@ -42,7 +43,7 @@ async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address
     staying, leaving = list(clients.connections), list[ClientConnection]()
     size = max(SLICE_MIN, -(-len(staying) // SLICES))
     until = loop.time() + LEAVE_S
-    while others() and loop.time() < until:
+    while (others is None or others()) and loop.time() < until:
         leaving += staying[:size]
         del staying[:size]
         clients.turn.enter()

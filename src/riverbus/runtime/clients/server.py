@@ -63,12 +63,13 @@ class ClientConnection(ClientSocket):
         "is_throttled",
         "session",
     )
+    protocol_type = RedisProtocol
 
     def __init__(self, clients: ClientServer) -> None:
         super().__init__()
         self._clients = clients
         self._fresh_bytes = 0  # received since the session was weighed (core/sessions/holdings.py)
-        self._protocol = RedisProtocol()
+        self._protocol = self.protocol_type()
         self._deadline: asyncio.TimerHandle | None = None
         self._budget: Budget | None = None
         self._cost_s = limits.COSTLY_S  # processor time for a large piece of input; a guess at first

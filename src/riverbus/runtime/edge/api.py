@@ -24,7 +24,6 @@ from riverbus.core.edge import publishing, users
 from riverbus.core.edge.publishing import BadRequest, NewEvent
 from riverbus.core.edge.rates import Rates
 from riverbus.core.edge.signatures import is_signed_body, request_refusal
-from riverbus.core.engine import Engine
 from riverbus.edge_messages import CHANNEL_NAME, App, decode_json
 from riverbus.messages import BusError, MessageId
 from riverbus.runtime.edge.channel_info import PRESENCE, Attributes, ChannelInfo
@@ -33,6 +32,7 @@ from riverbus.runtime.edge.doors import is_foreign
 from riverbus.runtime.edge.responses import Response, failure, json
 from riverbus.runtime.edge.routing import GET, POST, Handler, Route
 from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
 
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
@@ -49,10 +49,10 @@ _batches = msgspec.json.Decoder(Batch)
 
 
 class Api:
-    def __init__(self, engine: Engine, turn: Turn) -> None:
-        self._engine = engine
+    def __init__(self, core: Core, turn: Turn) -> None:
+        self._core = core
         self._turn = turn
-        self._info = ChannelInfo(engine, turn)
+        self._info = ChannelInfo(core, turn)
         self._rates = Rates()  # the rates of messages, by the app's id
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
             (POST, "/apps/{app}/events", self._event),
@@ -70,7 +70,7 @@ class Api:
         ]
 
     def _count(self, exchange: Exchange, response: Response) -> None:
-        counters = self._engine.registry.counters
+        counters = self._core.registry.counters
         counters.api_answers[str(response.status)] += 1
         if (reason := _COUNTED.get(response.status)) is not None:
             counters.drop(reason, exchange.connection.port.address_of(exchange.request).host)
@@ -83,15 +83,15 @@ class Api:
             raise BadRequest(403, "the built-in app is for this machine: add an [[app]] to the configuration")
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
-        now_s = self._engine.wall_ms() / 1000
+        now_s = self._core.wall_ms() / 1000
         if refusal := request_refusal(app, request.method, exchange.path, query, now_s, exchange.prefix):
             raise BadRequest(401, refusal)
-        self._engine.edge.traffic[app.id].api_requests += 1
+        self._core.edge.traffic[app.id].api_requests += 1
         exchange.app, exchange.query = app, query
 
     def _app(self, id_: str | None, key: str | None) -> App:
         """By its id, or by its key if the path has no id. The built-in app takes any id. Raises BadRequest."""
-        for app in self._engine.edge.apps.values():
+        for app in self._core.edge.apps.values():
             if (app.key == key) if id_ is None else (app.is_local or app.id == id_):
                 return app
         raise BadRequest(404, "there is no such app")
@@ -119,7 +119,7 @@ class Api:
         self._spend(exchange.app, events)
         if wants_info:
             return self._publish_with_info(exchange.app, events, is_batch)
-        publishing.publish(self._engine.registry, exchange.app, events, partial(self._on_published, exchange))
+        publishing.publish(self._core.registry, exchange.app, events, partial(self._on_published, exchange))
         return None
 
     def _on_published(self, exchange: Exchange, outcome: list[MessageId] | BusError) -> None:
@@ -131,14 +131,14 @@ class Api:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
         wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
         queries = asyncio.gather(*[self._info.look_at(app, *each) for each in wanted], return_exceptions=True)
-        ids = await self._turn.told(publishing.publish, self._engine.registry, app, events)
+        ids = await self._turn.told(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
         if is_batch:
             return self._receipt(app, ids, {"batch": [next(iter(each.values()), {}) for each in found]})
         return self._receipt(app, ids, {"channels": found[0]})
 
     def _receipt(self, app: App, ids: Sequence[MessageId], info: Attributes) -> Response:
-        if (traffic := self._engine.edge.traffic.get(app.id)) is not None:  # a reload may have removed the app
+        if (traffic := self._core.edge.traffic.get(app.id)) is not None:  # a reload may have removed the app
             traffic.published_events += len(ids)
         return json(info, f"riverbus-ids: {', '.join(map(str, ids))}")
 
@@ -146,7 +146,7 @@ class Api:
         """Raises BadRequest if the app has published too much in this second."""
         if app.events_per_second:
             count = sum(len(event.targets()) for event in events)
-            if self._rates.is_over(app.id, app.events_per_second, self._engine.time(), count):
+            if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
                 raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
 
     # --- channels and users -------------------------------------------------------------------------------------------
@@ -179,7 +179,7 @@ class Api:
 
     def _terminate(self, exchange: Exchange) -> None:
         self._turn.enter()
-        users.terminate(self._engine, exchange.app, exchange.params["user"], partial(acknowledge, exchange))
+        users.terminate(self._core, exchange.app, exchange.params["user"], partial(acknowledge, exchange))
 
 
 def acknowledge(exchange: Exchange, outcome: object) -> None:

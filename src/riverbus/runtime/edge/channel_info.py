@@ -18,13 +18,13 @@ from riverbus.core.delivery import census
 from riverbus.core.delivery.topics import Told
 from riverbus.core.edge.members import members_of
 from riverbus.core.edge.traffic import AppTraffic
-from riverbus.core.engine import Engine
 from riverbus.core.glob import literal
 from riverbus.core.roster import name_of
 from riverbus.core.steps import Task, slices
 from riverbus.edge_messages import CHANNEL_NAME, App
-from riverbus.messages import ID_MAX, ID_MIN, Kind, Unavailable
+from riverbus.messages import Kind, Unavailable
 from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
 from riverbus.wire.pusher.encoder import read_event, text_of
 
 PRESENCE = "presence-"
@@ -36,21 +36,21 @@ _traffic = msgspec.json.Decoder(dict[str, AppTraffic])
 
 
 class ChannelInfo:
-    def __init__(self, engine: Engine, turn: Turn) -> None:
-        self._engine = engine
+    def __init__(self, core: Core, turn: Turn) -> None:
+        self._core = core
         self._turn = turn
-        engine.registry.topics.add(_TOPIC, lambda _: engine.edge.status())
+        core.registry.topics.add(_TOPIC, lambda _: core.edge.status())
 
     async def connections(self, app: App) -> Attributes:
         """The app's connections in the cluster. `uncounted_nodes` names the nodes that gave no count, if any."""
-        engine = self._engine
-        told: list[Told] = await self._turn.told(engine.registry.ask_all, _TOPIC, {})
+        core = self._core
+        told: list[Told] = await self._turn.told(core.registry.ask_all, _TOPIC, {})
         counts = {}
         for each in told:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
                 counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
         found: Attributes = {"connections": sum(counts.values())}
-        if uncounted := [name_of(peer) for peer in engine.members.peers if peer not in counts]:
+        if uncounted := [name_of(peer) for peer in core.members.peers if peer not in counts]:
             found["uncounted_nodes"] = uncounted
         return found
 
@@ -69,7 +69,7 @@ class ChannelInfo:
 
     async def look_at(self, app: App, names: Sequence[str], attributes: Collection[str]) -> dict[str, Attributes]:
         """These attributes of each channel. Only presence channels have a `user_count`."""
-        engine = self._engine
+        core = self._core
         found: dict[str, Attributes] = {name: {} for name in names}
         channels = [app.prefix + name.encode() for name in names]
         counts, _ = await asyncio.gather(  # either may take most of the time that there is for an answer
@@ -80,24 +80,25 @@ class ChannelInfo:
             found[name]["subscription_count"] = count
         for name, channel in zip(names, channels, strict=True):
             if "user_count" in attributes and name.startswith(PRESENCE):
-                found[name]["user_count"] = len(members_of(engine, channel))
+                found[name]["user_count"] = len(await self._turn.told(self._read, partial(members_of, core, channel)))
             if "cache" in attributes:
-                found[name]["cache"] = await self._turn.told(self._read_newest, channel)
+                found[name]["cache"] = await self._turn.told(self._read, partial(self._newest, channel))
         return found
 
-    def _read_newest(self, channel: bytes, tell: Callable[[object], None]) -> None:
-        read = partial(self._newest, channel)
-        self._engine.registry.reads.call(read, tell, lambda error: tell(Unavailable(error.text.removeprefix("ERR "))))
+    def _read(self, read: Callable[[], object], tell: Callable[[object], None]) -> None:
+        """It may have to wait for the disk, or for a gateway's home."""
+        self._core.registry.reads.call(read, tell, lambda error: tell(Unavailable(error.text.removeprefix("ERR "))))
 
     async def users(self, app: App, name: str) -> list[str]:
         channel = app.prefix + name.encode()
         await self._catch_up([channel])
-        return members_of(self._engine, channel)
+        users: list[str] = await self._turn.told(self._read, partial(members_of, self._core, channel))
+        return users
 
     async def _catch_up(self, channels: list[bytes]) -> None:
         """Waits until this node knows all about these channels that was true when it was asked."""
         if channels:
-            await self._turn.told(self._engine.await_read_index, map(self._engine.shard_of, channels))
+            await self._turn.told(self._core.await_read_index, map(self._core.shard_of, channels))
 
     async def _subscribers(self, channels: list[bytes]) -> list[int]:
         """How many each channel has."""
@@ -109,12 +110,12 @@ class ChannelInfo:
 
     def _newest(self, channel: bytes) -> Attributes | None:
         """The event that the next subscriber of a cache channel begins with."""
-        engine = self._engine
-        messages = engine.machine(channel).range(channel, ID_MIN, ID_MAX, 1, reverse=True)
+        core = self._core
+        messages = core.history.newest(channel, 1)
         if not messages or messages[0].kind == Kind.XADD:
             return None
-        age_ms = engine.time_ms(engine.shard_of(channel)) - messages[0].id.ms
-        ttl_s = (engine.view.rule_of(channel).age_ms - age_ms) // 1000
+        age_ms = core.time_ms(core.shard_of(channel)) - messages[0].id.ms
+        ttl_s = (core.view.rule_of(channel).age_ms - age_ms) // 1000
         return {"data": text_of(read_event(messages[0].body)), "ttl": max(0, min(ttl_s, TTL_S_MAX))}
 
     async def _ask(self, question: census.Question, kind: type[census.AnswerT]) -> list[census.AnswerT]:
@@ -122,8 +123,8 @@ class ChannelInfo:
         own: object
         others: list[bytes]
         own, others = await asyncio.gather(
-            _in_turns(census.answer(self._engine.registry, question)),
-            self._turn.told(self._engine.ask_peers, census.encode(question)),
+            _in_turns(census.answer(self._core.registry, question)),
+            self._turn.told(self._core.ask_peers, census.encode(question)),
         )
         assert isinstance(own, kind)
         answers: list[census.AnswerT] = [own]

@@ -17,7 +17,6 @@ import msgspec
 from riverbus import limits
 from riverbus.core.edge.publishing import BadRequest, publish_one
 from riverbus.core.edge.signatures import sign
-from riverbus.core.engine import Engine
 from riverbus.edge_messages import App, Event
 from riverbus.runtime.edge import doors, health
 from riverbus.runtime.edge.api import acknowledge, decode
@@ -25,6 +24,7 @@ from riverbus.runtime.edge.dispatch import Exchange
 from riverbus.runtime.edge.responses import Response, json
 from riverbus.runtime.edge.routing import GET, Handler, Route
 from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
 
 CHANNEL = "presence-chat"
 _STATIC = Path(__file__).with_name("static")
@@ -39,10 +39,10 @@ class _Line(msgspec.Struct):
     text: str
 
 
-def routes(engine: Engine, turn: Turn) -> list[Route]:
+def routes(core: Core, turn: Turn) -> list[Route]:
     def built_in(exchange: Exchange) -> App | None:
         """The built-in app, if there is one and this request may use it."""
-        app = next((app for app in engine.edge.apps.values() if app.is_local), None)
+        app = next((app for app in core.edge.apps.values() if app.is_local), None)
         return None if app is None or doors.is_foreign(app, exchange.request.headers) else app
 
     def home(exchange: Exchange) -> Response:
@@ -60,7 +60,7 @@ def routes(engine: Engine, turn: Turn) -> list[Route]:
 
     return [
         Route("/", health.METHODS, home),
-        local("/chat", partial(_say, engine, turn)),
+        local("/chat", partial(_say, core, turn)),
         local("/pusher/auth", _sign_channel),
         local("/broadcasting/auth", _sign_channel),
         local("/pusher/user-auth", _sign_user),
@@ -74,13 +74,13 @@ def _file(name: str, media_type: str, _: Exchange) -> Response:
     return Response(200, body, f"{media_type}; charset=utf-8", ("cache-control: max-age=3600",))
 
 
-def _say(engine: Engine, turn: Turn, exchange: Exchange) -> None:
+def _say(core: Core, turn: Turn, exchange: Exchange) -> None:
     """Answered when a majority of the nodes has it on disk. The chat repeats it until then, with the same number."""
     line = decode(exchange, msgspec.json.Decoder(_Line))
     channel, key = exchange.app.prefix + CHANNEL.encode(), f"{line.page}-{line.number}"
     payload = msgspec.json.encode(Event("say", msgspec.Raw(msgspec.json.encode(line))))
     turn.enter()
-    publish_one(engine.registry, channel, payload, key.encode(), partial(acknowledge, exchange))
+    publish_one(core.registry, channel, payload, key.encode(), partial(acknowledge, exchange))
 
 
 def _sign_channel(exchange: Exchange) -> Response:

@@ -8,11 +8,11 @@ health checks (health.py) and the built-in app's chat (demo.py).
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from random import randrange
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, unquote
@@ -21,7 +21,6 @@ from riverbus import limits
 from riverbus.core.counters import PAGE_REFUSED, PAGES_FULL
 from riverbus.core.edge import subscribing
 from riverbus.core.edge.session import EdgeSession
-from riverbus.core.engine import Engine
 from riverbus.core.roster import name_of
 from riverbus.edge_messages import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
@@ -36,6 +35,7 @@ from riverbus.runtime.edge.routing import GET, Route, Router
 from riverbus.runtime.http_server import HttpServer, Request
 from riverbus.runtime.security.tls import Certificates, Gate
 from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import PusherEncoder
@@ -51,32 +51,43 @@ _RETRY_MS = (1000, 3000)
 _UNBUFFERED = ("cache-control: no-store", "x-accel-buffering: no")
 _KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
 _STOPS = Failure(4200, "this node stops")
+_ABOUT_S = 1.0
 _SLICE_S = 0.1  # pages leave a node that stops in slices
 _IDLE_S = 1.0  # then a kept connection ends; before that, behind an answer, when no request is on its way
 
 
 class EdgeServer:
-    def __init__(self, engine: Engine, turn: Turn, pages_max: int, proxies: Sequence[Network] = ()) -> None:
-        """`proxies` say from where their clients come, and are believed."""
+    def __init__(
+        self, core: Core, turn: Turn, pages_max: int, proxies: Sequence[Network] = (), *, posts_hooks: bool = True
+    ) -> None:
+        """`proxies` say from where their clients come, and are believed. Only nodes post webhooks."""
+        self._core = core
+        self._posts_hooks = posts_hooks
         self.turn = turn
-        self.edge = engine.edge
+        self.edge = core.edge
         self.loop = asyncio.get_running_loop()
         self.pace = Pace(self.loop)
         self.pages_max = pages_max
         self.proxies = proxies
         self.body_bytes = 0  # of all requests in flight
         self.http = HttpServer(partial(EdgeConnection, self), limits.EDGE_REQUESTS_MAX, _KEEP_ALIVE_S)
-        self.about = {  # for the built-in app's page
-            "node": name_of(engine.members.node),
-            "process": os.getpid(),
-            "redis": engine.access().config().get("port"),
-        }
+        self._about: dict[str, object] = {}
+        self._about_until = -inf
         self._poster: HttpPoster | None = None
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
         self._websocket = Route("/app/{key}", GET, partial(self._hand_over, self._open_websocket))
         self._stream = Route("/sse/{key}/{channel}", GET, partial(self._hand_over, self._open_stream))
-        checks = health.routes(engine, lambda: self.http.is_draining)
-        self._router = Router([*Api(engine, turn).routes, *checks, *demo.routes(engine, turn), self._stream])
+        checks = health.routes(core, lambda: self.http.is_draining)
+        self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream])
+
+    @property
+    def about(self) -> dict[str, object]:
+        """For the built-in app's page: the node, which at a gateway is its present home."""
+        if (now := self.loop.time()) >= self._about_until:
+            shown, node = self._core.access().config(), name_of(self._core.topology().node)
+            self._about = {"node": node, "process": int(shown.get("process-id", 0)), "redis": shown.get("port")}
+            self._about_until = now + _ABOUT_S
+        return self._about
 
     def configure(self, apps: Sequence[App]) -> None:
         self.turn.enter()
@@ -84,7 +95,7 @@ class EdgeServer:
             app.key: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
             for app in apps
         }
-        if self._poster is None and any(app.webhooks for app in apps):
+        if self._posts_hooks and self._poster is None and any(app.webhooks for app in apps):
             from riverbus.runtime.edge.webhooks import HttpPoster  # the import takes a tenth of a second, and 5 MiB
 
             self._poster = self.edge.hooks.poster = HttpPoster(self.turn)

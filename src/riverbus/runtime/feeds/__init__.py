@@ -1,0 +1,1 @@
+"""Links between gateways and their homes."""

@@ -1,0 +1,109 @@
+"""The connection between a gateway and its home, at either end, over a Unix socket, TCP or TLS.
+
+It implements `FeedLink` of core/ports.py. Each frame follows its length, in four bytes with the highest first. The
+other end is trusted by now: whoever needs a handshake does it first, and then calls `take_over`.
+
+The owner is told of the end exactly once, never from within its own call of `send` or `close`, and of no frame after
+`close`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from struct import Struct
+from typing import cast
+
+from riverbus import limits
+
+_LENGTH = Struct(">I")
+_JOIN_BYTES_MAX = 64 * limits.KIB  # joining small pieces is cheaper than writing them as a vector
+
+
+def _nothing(*_: object) -> None:
+    pass
+
+
+class Link(asyncio.Protocol):
+    """Set the three callbacks before the event loop goes on, or before `take_over`."""
+
+    def __init__(self) -> None:
+        self.on_frame: Callable[[bytes], None] = _nothing
+        self.on_lost: Callable[[str], None] = _nothing  # with the reason
+        self.on_writable: Callable[[], None] = _nothing  # a backlog has drained
+        self.reason = ""  # why it has ended
+        self._transport: asyncio.Transport | None = None
+        self._held = bytearray()  # the beginning of a frame
+        self._wanted = 0  # `_held` has no whole frame below this size
+
+    def take_over(self, transport: asyncio.Transport, received: bytes = b"") -> None:
+        """Go on with another protocol's connection. `received` is what that has read beyond its own end."""
+        transport.set_protocol(self)
+        self.connection_made(transport)
+        if received:
+            self.data_received(received)
+
+    # --- the core's side (FeedLink) -----------------------------------------------------------------------------------
+
+    def send(self, frame: bytes) -> None:
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return
+        if len(frame) <= _JOIN_BYTES_MAX:
+            transport.write(_LENGTH.pack(len(frame)) + frame)
+        else:
+            transport.writelines((_LENGTH.pack(len(frame)), frame))
+
+    def backlog_bytes(self) -> int:
+        return 0 if self._transport is None else self._transport.get_write_buffer_size()
+
+    def close(self, reason: str) -> None:
+        """Idempotent. The last frames, which may tell the reason, still arrive if the other end reads."""
+        transport = self._transport
+        self.reason = self.reason or reason
+        if transport is None or transport.is_closing():
+            return
+        if transport.get_write_buffer_size():
+            transport.abort()
+        else:
+            transport.close()
+            asyncio.get_running_loop().call_later(limits.CLOSE_LINGER_S, transport.abort)  # TLS waits for an answer
+
+    # --- the transport's side -----------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        if self.reason:
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        held = self._held
+        if held:
+            held += data
+            if len(held) < self._wanted:
+                return
+            data = bytes(held)
+            held.clear()
+        at, end = 0, len(data)
+        while at < end and not self.reason:
+            size = _LENGTH.unpack_from(data, at)[0] if end - at >= _LENGTH.size else 0
+            if size > limits.FEED_FRAME_BYTES_MAX:
+                self.close(f"a frame has {size} bytes, and at most {limits.FEED_FRAME_BYTES_MAX} are allowed")
+            elif (after := at + _LENGTH.size + size) > end:
+                held += memoryview(data)[at:]
+                self._wanted = _LENGTH.size + size
+                return
+            else:
+                self.on_frame(data[at + _LENGTH.size : after])
+                at = after
+
+    def resume_writing(self) -> None:
+        self.on_writable()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.reason = self.reason or ("the other end has closed the link" if error is None else str(error))
+        on_lost = self.on_lost
+        self.on_frame = self.on_lost = self.on_writable = _nothing  # nobody collects cycles (runtime/collector.py)
+        self._transport = None
+        self._held.clear()
+        on_lost(self.reason)

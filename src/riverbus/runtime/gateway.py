@@ -1,0 +1,179 @@
+"""Runs a gateway in an event loop, with its Redis clients and its pages. A worker and an edge inherit this.
+
+The subclass gives it a link to a home (`attach`), and clients once the home has answered (`started`): an edge listens,
+and a worker gets sockets from its node. An exception in the gateway stops the process, as one in an engine does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import structlog
+
+from riverbus.core.gateway.gateway import Gateway
+from riverbus.runtime.clients.farewell import send_away
+from riverbus.runtime.clients.rates import rates_of
+from riverbus.runtime.clients.server import ClientConnection, ClientServer
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.machine import client_memory_of
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.descriptors import descriptor_budget
+from riverbus.runtime.edge.server import EdgeServer
+from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.security.tls import NodeCertificates
+from riverbus.runtime.turning import Turning
+from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
+from riverbus.wire.redis.protocol import GatewayProtocol
+from riverbus.wire.redis.table import ROWS
+from riverbus.wire.redis.users import categories_of
+
+log = structlog.get_logger("riverbus.gateway")
+
+
+class GatewayFailure(Exception):
+    """Why the gateway has stopped by itself. The text is for the operator."""
+
+
+class _Connection(ClientConnection):
+    __slots__ = ()
+    protocol_type = GatewayProtocol
+
+
+class GatewayDriver(Turning):
+    """`open()`, `attach(link)`, `await started`, `await listen()`, `await stopped`, then `await close()`."""
+
+    def __init__(self, config: Config) -> None:
+        super().__init__()
+        self.config = config
+        self.started: asyncio.Future[None] = self.loop.create_future()  # a home has answered
+        self.stopped: asyncio.Future[None] = self.loop.create_future()  # by `stop`, or with a GatewayFailure
+        self.link: Link | None = None
+        self.certificates = NodeCertificates(config)
+        self.gateway = Gateway(
+            secrets.randbits(64), categories_of(ROWS), secrets.token_bytes, self.turn.touch, config.journal.size
+        )
+        self._is_running = True
+        encoders = Resp2Encoder(), Resp3Encoder()
+        self.clients = ClientServer(self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection)
+        self.edge = EdgeServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
+        self.gateway.on_apps = self.edge.configure
+
+    # --- start and end ------------------------------------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Raises ConfigError."""
+        self.certificates.open()
+        self.configure(self.config)
+        self._set_tick()
+
+    def configure(self, config: Config) -> None:
+        """Use these limits from now on. Users, rules and apps come from the home."""
+        self.config = config
+        self.turn.enter()
+        self.edge.pages_max = sessions_max = descriptor_budget(config.limits.sessions)
+        self.clients.configure(sessions_max, config.limits.connections_per_address, rates_of(config))
+        self.gateway.registry.holdings.budget_bytes = client_memory_of(config)
+
+    async def listen(self) -> None:
+        """Opens the ports for Redis clients and for browsers. Raises OSError."""
+        http = self.config.http
+        await self.clients.listen(self.config.resp.listen, self.certificates.get("tls"))
+        await self.edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
+
+    async def drain(self, others: Callable[[], Sequence[Address]] | None = None) -> None:
+        """Lets nobody in any more, and returns when the clients are gone. The caller sets the deadline.
+
+        `others` are the places that can take them. None: a load balancer knows some, behind the same address.
+        """
+        leaving = [send_away(self.clients, others)]
+        if others is None or others():
+            leaving.append(self.edge.send_away(self.config.http.drain / 1000))
+        await asyncio.gather(*leaving)
+
+    def stop(self) -> None:
+        if not self.stopped.done():
+            self.stopped.set_result(None)
+
+    async def close(self) -> None:
+        """Idempotent. The link closes last, because the clients' ends have something to tell the home."""
+        self.stop()
+        self.certificates.close()
+        if self._is_running:
+            await asyncio.gather(self.edge.close(), self.clients.close())
+            await asyncio.sleep(0)  # the last turn
+        self._is_running = False
+        self._cancel_timers()
+        if self.link is not None:
+            self.link.close("this gateway stops")
+        await asyncio.sleep(0)
+
+    def fail(self, error: BaseException) -> None:
+        self._is_running = False
+        self.clients.abort()
+        self.edge.http.drain()
+        if not self.stopped.done():
+            is_worded = isinstance(error, GatewayFailure)
+            self.stopped.set_exception(error if is_worded else GatewayFailure(f"{type(error).__name__}: {error}"))
+
+    def on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+        """The loop's exception handler, in a process that runs only this gateway: log the traceback, and stop."""
+        error, message = context.get("exception"), str(context.get("message", "an error that nobody handled"))
+        cause = error if isinstance(error, BaseException) else None
+        log.critical(f"the gateway stops: {message}", error=repr(error), exc_info=cause)
+        self.fail(cause or GatewayFailure(message))
+
+    # --- the home -----------------------------------------------------------------------------------------------------
+
+    def attach(self, link: Link, transport: asyncio.Transport | None = None, received: bytes = b"") -> None:
+        """`link` leads to the next home; the last one's must be lost. With a transport, it takes that over."""
+        assert self.link is None
+        self.link = link
+        link.on_frame = partial(self._take_while_running, self.gateway.on_frame)
+        link.on_lost, link.on_writable = self._on_link_lost, self.turn.enter
+        if transport is not None:
+            link.take_over(transport)
+        self._take_while_running(self.gateway.on_link_up, link)
+        if received:
+            link.data_received(received)
+
+    def _on_link_lost(self, reason: str) -> None:
+        self.link = None
+        if self._is_running:
+            self.take(self.gateway.on_link_down)
+            self.on_home_lost(reason)
+
+    def on_home_lost(self, reason: str) -> None:
+        """The link has ended, by either side. `attach` may be called again."""
+
+    # --- turns --------------------------------------------------------------------------------------------------------
+
+    def _take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
+        if self._is_running:
+            self.take(act, *arguments)
+
+    def _begin_turn(self) -> None:
+        self.gateway.begin_turn(*self._now())
+
+    def _end_turn(self) -> None:
+        if not self._is_running:
+            return
+        gateway = self.gateway
+        try:
+            gateway.timers.fire()
+            gateway.end_turn()
+            self.clients.flush()
+            gateway.flush()
+        except BaseException as error:
+            self.fail(error)
+            raise
+        self._set_timer(gateway.timers.next_at())
+        if not self.started.done() and gateway.is_started:
+            self.started.set_result(None)
+
+    def _on_tick(self) -> None:
+        if self._is_running:
+            self.take(self.gateway.on_tick)
+            self._set_tick()

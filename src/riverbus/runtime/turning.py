@@ -1,0 +1,100 @@
+"""Runs a core, which is an engine or a gateway, on an event loop: its turns, its ticks and its timers.
+
+Every input of the core belongs to a turn (turn.py), whose end acts on all of them at once. An exception in the core
+stops the process, because its state may be wrong from then on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol
+
+from riverbus import limits
+from riverbus.core.ports import Backend
+from riverbus.runtime.turn import Turn
+
+if TYPE_CHECKING:
+    from riverbus.core.edge.edge import Edge
+    from riverbus.core.sessions.registry import Registry
+
+
+class Core(Backend, Protocol):
+    """What the clients' ports need of an engine or a gateway."""
+
+    @property
+    def registry(self) -> Registry: ...
+
+    @property
+    def edge(self) -> Edge: ...
+
+    def is_unfit(self) -> bool: ...
+
+
+class Turning(ABC):
+    """A subclass begins and ends the turns of its core, and calls `_set_timer` after each."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.turn = Turn(self.loop, self._begin_turn, self._end_turn)
+        self._tick: asyncio.TimerHandle | None = None
+        self._tick_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at: float | None = None
+        self._woken_at = 0.0  # what the last timer was set for
+
+    @abstractmethod
+    def _begin_turn(self) -> None: ...
+
+    @abstractmethod
+    def _end_turn(self) -> None: ...
+
+    @abstractmethod
+    def _on_tick(self) -> None: ...
+
+    @abstractmethod
+    def fail(self, error: BaseException) -> None:
+        """An internal error has happened: stop."""
+
+    def take(self, act: Callable[..., None], *arguments: object) -> None:
+        """Give the core an input, within a turn."""
+        self.turn.enter()
+        try:
+            act(*arguments)
+        except BaseException as error:
+            self.fail(error)
+            raise
+
+    def _now(self) -> tuple[float, int]:
+        """The monotonic time and the wall clock's milliseconds, for the beginning of a turn."""
+        return max(self.loop.time(), self._woken_at), time.time_ns() // 1_000_000
+
+    def _set_timer(self, next_at: float | None) -> None:
+        if next_at != self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_at = next_at
+            self._timer = None if next_at is None else self.loop.call_at(next_at, self._on_timer, next_at)
+
+    def _on_timer(self, at: float) -> None:
+        """uvloop's clock moves in milliseconds, and may show a little less than `at`.
+
+        For the core it is `at` now. Otherwise nothing would be due, and the process would spin until the clock moves.
+        """
+        self._timer = self._timer_at = None
+        self._woken_at = max(self._woken_at, at)
+        self.turn.enter()
+
+    def _set_tick(self) -> None:
+        """After a stall comes one tick, not all those that were missed: a stall must not become an election."""
+        now = self.loop.time()
+        last_at = now if self._tick is None else self._tick_at
+        self._tick_at = max(last_at + limits.TICK_S, now + limits.TICK_S / 2)
+        self._tick = self.loop.call_at(self._tick_at, self._on_tick)
+
+    def _cancel_timers(self) -> None:
+        for handle in (self._tick, self._timer):
+            if handle is not None:
+                handle.cancel()
