@@ -13,14 +13,16 @@ from tools.reference.markdown import code, table
 _HEAD = """# Metrics
 
 Each node serves these at `/metrics` on its admin port, with the standard `process_*` metrics. A metric with labels
-appears once it has a value. [Monitoring](../operate/monitoring.md) has a dashboard and alerts."""
+appears once it has a value. A node's metrics include its workers. An edge serves those about its own clients, and
+`riverbus_edge_*`. [Monitoring](../operate/monitoring.md) has a dashboard and alerts."""
 
 
 def page() -> str:
     histograms = {row.field: Histogram((1.0,)) for row in metrics.HISTOGRAMS}
-    exported = metrics.Metrics(_status, histograms, Counters).render().decode()
+    exporters = [metrics.Metrics(each, histograms, Counters) for each in (_status, lambda: Status(is_gateway=True))]
+    families = {it.name: it for each in exporters for it in text_string_to_metric_families(each.render().decode())}
     rows = []
-    for family in text_string_to_metric_families(exported):
+    for family in families.values():
         if family.name.startswith("riverbus_"):
             name = f"{family.name}_total" if family.type == "counter" else family.name
             labels = ", ".join(code(label) for label in family.samples[0].labels if label != "le")

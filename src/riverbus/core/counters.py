@@ -1,11 +1,13 @@
 """The counters of a node's sessions, for /metrics, INFO and `riverbus status`. They are plain numbers.
 
 Every way in which a message or a connection is given up is in `dropped`, by reason (promise 8).
+A gateway reports the growth of its `totals`, and its home adds that to its own counters (core/sessions/gateways.py).
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
+from collections.abc import Mapping
 from itertools import accumulate
 
 import msgspec
@@ -102,6 +104,13 @@ class Latency:
         self.usec += other.usec
         self.counts = [one + more for one, more in zip(self.counts, other.counts, strict=True)]
 
+    def table(self) -> dict[str, int]:
+        return {"usec": round(self.usec), **{str(bits): count for bits, count in enumerate(self.counts) if count}}
+
+    def add_table(self, table: Mapping[str, int]) -> None:
+        self.usec += table.get("usec", 0)
+        self.counts = [count + table.get(str(bits), 0) for bits, count in enumerate(self.counts)]
+
     def percentile(self, percent: float) -> int:
         """About how many microseconds were enough for this percentage of the commands."""
         wanted = sum(self.counts) * percent / 100
@@ -110,6 +119,19 @@ class Latency:
 
 
 PUBLISHES = ("publish", "spublish", "bus.publish", "bus.publishrun", "xadd")
+
+Totals = dict[str, dict[str, int]]  # by table and key
+# Not `expired_keys`: every process that follows the log sees the same ones.
+_NUMBERS = (
+    "published_messages",
+    "delivered_messages",
+    "early_answers",
+    "connections_opened",
+    "bytes_read",
+    "bytes_written",
+)
+_TABLES = ("dropped", "commands", "errors", "api_answers", "failed", "rejected")
+_LATENCY = "latency of "
 
 
 class Counters:
@@ -192,6 +214,46 @@ class Counters:
         for figures in (self.latencies, self.failed, self.rejected):
             figures.clear()
 
+    def _counts(self) -> Totals:
+        numbers = {name: getattr(self, name) for name in _NUMBERS}
+        return {"numbers": numbers, **{name: dict(getattr(self, name)) for name in _TABLES}}
+
+    def totals(self) -> Totals:
+        return {
+            **self._counts(),
+            "deliveries": self.deliveries.table(),
+            **{_LATENCY + name: latency.table() for name, latency in self.latencies.items()},
+        }
+
+    def add(self, more: Totals) -> None:
+        """Ignores what it does not know: an edge may be of a newer release."""
+        for name, table in more.items():
+            if name in _TABLES:
+                counts = getattr(self, name)
+                for key, count in table.items():
+                    counts[key] = counts.get(key, 0) + count
+            elif name.startswith(_LATENCY):
+                self.latencies[name.removeprefix(_LATENCY)].add_table(table)
+            elif name == "deliveries":
+                self.deliveries.add_table(table)
+            elif name == "numbers":
+                for key in table.keys() & _NUMBERS:
+                    setattr(self, key, getattr(self, key) + table[key])
+
+    def since_reset(self, now: float, other: Counters | None = None) -> Counters:
+        """A copy for INFO, in which all counts begin at the last reset. Those of `other` are added."""
+        total = Counters()
+        for each in (self,) if other is None else (self, other):
+            opened, expired, errors, commands = each.before_reset
+            before = {"numbers": {"connections_opened": opened}, "errors": errors, "commands": commands}
+            total.add(growth(each._counts(), before))
+            for name, latency in each.latencies.items():
+                total.latencies[name].add(latency)
+            total.expired_keys += each.expired_keys - expired
+            each.measure_rate(now)
+            total.commands_per_second += each.commands_per_second
+        return total
+
     @property
     def acknowledgements(self) -> Latency:
         """The latency of all publishes since the start: from their arrival at this node until they were answered."""
@@ -201,13 +263,9 @@ class Counters:
                 found.add(latency)
         return found
 
-    @property
-    def errors_since_reset(self) -> dict[str, int]:
-        return _more(self.errors, self.before_reset[2])
 
-    @property
-    def commands_since_reset(self) -> dict[str, int]:
-        return _more(self.commands, self.before_reset[3])
+def growth(now: Totals, before: Totals) -> Totals:
+    return {name: more for name, table in now.items() if (more := _more(table, before.get(name, {})))}
 
 
 def _more(now: dict[str, int], before: dict[str, int]) -> dict[str, int]:

@@ -2,11 +2,16 @@
 
 health.py gathers it. The field names are those of the JSON, so they are public. Every field has a default, so that the
 status of an earlier release decodes too. Counts of events are totals since the node's start.
+
+A node's figures include its workers. Those of its edges stand apart, because each edge has metrics of its own.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+
 from msgspec import Struct, field
+from msgspec.structs import asdict
 
 
 class ShardStatus(Struct):
@@ -90,6 +95,79 @@ class SessionsStatus(Struct):
     api_answers: dict[str, int] = {}
     dropped: dict[str, int] = {}
 
+    def plus(self, other: SessionsStatus) -> SessionsStatus:
+        total = SessionsStatus()
+        for name, value in asdict(self).items():
+            more = getattr(other, name)
+            setattr(total, name, summed(value, more) if isinstance(value, dict) else value + more)
+        return total
+
+
+def summed(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
+    total = Counter(one)
+    total.update(other)
+    return dict(total)
+
+
+class Usage(Struct):
+    """What a process uses of its machine."""
+
+    memory_bytes: int = 0  # resident
+    user_s: float = 0.0  # processor time
+    system_s: float = 0.0
+    files: int = 0  # open descriptors
+    files_max: int = 0
+
+
+class GatewayStatus(Struct):
+    """A worker or an edge, as its home sees it."""
+
+    name: str = ""
+    is_worker: bool = False
+    up_s: int = 0  # since it was linked
+    clients: int = 0
+    browsers: int = 0
+    watched: int = 0  # channels and patterns
+    behind_s: float = 0.0  # for how long its feed has lagged
+    silent_s: float = 0.0  # for how long its report is overdue
+    backlog_bytes: int = 0  # sent, and not yet taken by the network
+    usage: Usage = field(default_factory=Usage)
+
+    @property
+    def lag_s(self) -> float:
+        return max(self.behind_s, self.silent_s)
+
+    @property
+    def title(self) -> str:
+        return self.name if self.is_worker else f"edge {self.name}"
+
+
+class GatewaysStatus(Struct):
+    """The workers and edges of a node."""
+
+    linked: list[GatewayStatus] = []
+    workers_ended: int = 0  # each is started again
+    workers_memory_bytes: int = 0
+    workers_user_s: float = 0.0  # also of those that have ended
+    workers_system_s: float = 0.0
+    at_edges: SessionsStatus | None = None  # None if this node has never had an edge
+
+    @property
+    def workers(self) -> int:
+        return sum(each.is_worker for each in self.linked)
+
+    @property
+    def edges(self) -> int:
+        return len(self.linked) - self.workers
+
+    @property
+    def lagging(self) -> int:
+        return sum(each.lag_s >= 1.0 for each in self.linked)
+
+    @property
+    def workers_processor_s(self) -> float:
+        return self.workers_user_s + self.workers_system_s
+
 
 class BasicStatus(Struct):
     """All that a node reports while it starts or stops."""
@@ -133,6 +211,19 @@ class Status(BasicStatus):
     stalls: int = 0
     backup_at: int = 0  # in Unix seconds
     replicas_differ: bool = False
+    gateways: GatewaysStatus = field(default_factory=GatewaysStatus)
+    is_gateway: bool = False  # this is the status of an edge or a worker: it has sessions and apps, and no shards
+    home: int = 0  # of a gateway: the node that feeds it, 0 if none
+
+    @property
+    def has_home(self) -> bool:
+        return bool(self.home)
+
+    @property
+    def all_sessions(self) -> SessionsStatus:
+        """With those at this node's edges."""
+        at_edges = self.gateways.at_edges
+        return self.sessions if at_edges is None else self.sessions.plus(at_edges)
 
     @property
     def led_shards(self) -> set[int]:

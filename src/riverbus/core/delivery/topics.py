@@ -2,7 +2,8 @@
 
 A topic is a name and a function. The function gets what was asked, as text, and returns what JSON can have; a long one
 is a task of the run queue (core/steps.py). It raises ValueError to refuse what was asked. Any part of a node adds
-topics (`Delivery.topics`), and `ask_all` gets the answers of all nodes in reach.
+topics (`Delivery.topics`), and `ask_all` gets the answers of all nodes in reach. A topic about clients asks
+the node's workers and edges, too (`ask_gateways`), and includes their answers in its own.
 
 Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is not valid
 text.
@@ -11,20 +12,23 @@ text.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from inspect import isgenerator
 from traceback import extract_tb
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from riverbus.core.roster import name_of
 from riverbus.core.steps import Task
-from riverbus.limits import ANSWER_BYTES_MAX
+from riverbus.limits import ANSWER_BYTES_MAX, BYTES_PER_US, COMMAND_DEADLINE_S
 
 Given = Mapping[str, str]
 Tell = Callable[[Given], object]
 ROWS_DEFAULT, ROWS_MAX = 100, 1000  # the rows of an answer that lists something
+NO_ANSWER = "no answer in time"
+GATEWAYS_S = COMMAND_DEADLINE_S / 2  # a node waits so long for its gateways: another node may be waiting for it
+Found = TypeVar("Found")
 _ESCAPE = re.compile(rb"\\(?:\\|x([0-9a-f]{2}))")
 
 
@@ -34,6 +38,38 @@ class Told(msgspec.Struct, frozen=True):
     node: int  # its peer number
     json: bytes = b""
     refusal: str = ""
+    unheard: dict[str, str] = {}  # its gateways that are missing in the answer, with the reason
+
+
+class Inquiry(int):
+    """A task yields it, as a cost, to ask this node's gateways. core/sessions/gateways.py resumes the task then.
+
+    Any other driver goes on at once, as if there were no gateways.
+    """
+
+    topic: str
+    given: Given
+    origins: Collection[int] | None  # of the gateways to ask; None: all
+    wait_s: float
+    answers: list[tuple[int, str, Told]]  # origin, name, and what it told
+
+
+def ask_gateways(
+    topic: str, given: Given, kind: type[Found], origins: Collection[int] | None = None, wait_s: float = GATEWAYS_S
+) -> Task[list[tuple[int, str, Found]]]:
+    """The origin, name and answer of each gateway that has one in time."""
+    inquiry = Inquiry()
+    inquiry.topic, inquiry.given, inquiry.origins, inquiry.wait_s, inquiry.answers = topic, given, origins, wait_s, []
+    yield inquiry
+    found = []
+    for at, (origin, name, told) in enumerate(inquiry.answers):
+        if told.json:
+            try:
+                found.append((origin, name, msgspec.json.decode(told.json, type=kind)))
+            except msgspec.DecodeError as error:
+                inquiry.answers[at] = origin, name, Told(0, refusal=f"its release answers otherwise: {error}")
+            yield len(told.json) // BYTES_PER_US
+    return found
 
 
 class Topics:
@@ -49,10 +85,11 @@ class Topics:
         tell = self._tells.get(topic)
         if tell is None:
             return Told(node, refusal=f"this node's version knows nothing about {topic}")
+        inquiries: list[Inquiry] = []
         try:
             found: Any = tell(given)
             if isgenerator(found):
-                found = yield from found
+                found = yield from _noting(found, inquiries)
             json = msgspec.json.encode(found)  # UnicodeEncodeError: a client's bytes were taken for text
         except ValueError as error:
             return Told(node, refusal=shown(str(error)))
@@ -62,23 +99,40 @@ class Topics:
         except Exception as error:  # noqa: BLE001 - all nodes are asked at once: a mistake must not end them all
             at = extract_tb(error.__traceback__)[-1]
             return Told(node, refusal=f"a mistake in Riverbus: {error!r} at {at.name}:{at.lineno}")
-        return Told(node, json) if len(json) <= ANSWER_BYTES_MAX else Told(node, refusal="the answer is too long")
+        if len(json) > ANSWER_BYTES_MAX:
+            return Told(node, refusal="the answer is too long")
+        unheard = {name: told.refusal for each in inquiries for _, name, told in each.answers if told.refusal}
+        return Told(node, json, unheard=unheard)
+
+
+def _noting(task: Task[Found], inquiries: list[Inquiry]) -> Task[Found]:
+    while True:
+        try:
+            cost = next(task)
+        except StopIteration as end:
+            found: Found = end.value
+            return found
+        if type(cost) is Inquiry:
+            inquiries.append(cost)
+        yield cost
 
 
 def joined(told: Sequence[Told], nodes: Sequence[int]) -> dict[str, object]:
     """The answers by node, and the nodes that have none, with the reason. Raises ValueError: this node refused.
 
-    `nodes` are the peer numbers of all members, with this node first.
+    `nodes` are the peer numbers of all members, with this node first. A gateway without an answer is among the
+    silent ones, as in `1/worker-2`.
     """
     by_node = {each.node: each for each in told}
     if (own := by_node.get(nodes[0])) is not None and own.refusal:
         raise ValueError(own.refusal)
     answers = {name_of(node): msgspec.Raw(each.json) for node, each in sorted(by_node.items()) if each.json}
     silent = {
-        name_of(node): by_node[node].refusal if node in by_node else "no answer in time"
+        name_of(node): by_node[node].refusal if node in by_node else NO_ANSWER
         for node in nodes
         if node not in by_node or by_node[node].refusal
     }
+    silent |= {f"{name_of(each.node)}/{name}": why for each in told for name, why in each.unheard.items()}
     return {"nodes": answers, "silent": silent}
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import asdict
 
 from riverbus import limits
-from riverbus.core.counters import CLIENTS_MEMORY
+from riverbus.core.counters import CLIENTS_MEMORY, Counters
 from riverbus.core.glob import Glob
 from riverbus.core.status import Status
 from riverbus.messages import Reply
@@ -29,6 +29,10 @@ Fields = Mapping[str, object]
 
 
 # --- INFO -------------------------------------------------------------------------------------------------------------
+
+
+def _counters(registry: Registry) -> Counters:
+    return registry.counters.since_reset(registry.backend.time())
 
 
 def _server(registry: Registry, _: Status) -> Fields:
@@ -107,23 +111,21 @@ def _human(size: int) -> str:
 
 
 def _stats(registry: Registry, status: Status) -> Fields:
-    counters, sizes = registry.counters, status.sessions.subscriptions
-    connections_before, expired_before, _, _ = counters.before_reset
-    counters.measure_rate(registry.backend.time())
+    counters, sizes = _counters(registry), status.sessions.subscriptions
     return {
-        "total_connections_received": status.sessions.opened - connections_before,
-        "total_commands_processed": sum(counters.commands_since_reset.values()),
+        "total_connections_received": counters.connections_opened,
+        "total_commands_processed": sum(counters.commands.values()),
         "instantaneous_ops_per_sec": round(counters.commands_per_second),
         "total_net_input_bytes": counters.bytes_read,
         "total_net_output_bytes": counters.bytes_written,
         "rejected_connections": status.sessions.rejected,
-        "expired_keys": counters.expired_keys - expired_before,
+        "expired_keys": counters.expired_keys,
         "evicted_keys": 0,
         "evicted_clients": status.sessions.dropped[CLIENTS_MEMORY],
         "pubsub_channels": sizes["channel"],
         "pubsub_patterns": sizes["pattern"],
         "pubsubshard_channels": sizes["shard"],
-        "total_error_replies": sum(counters.errors_since_reset.values()),
+        "total_error_replies": counters.error_replies,
     }
 
 
@@ -155,7 +157,8 @@ def _history(_: Registry, status: Status) -> Fields:
 
 def _commandstats(registry: Registry, _: Status) -> Fields:
     """`usec` is the time until a command is answered, which for a write is that of the disks."""
-    counters, calls = registry.counters, registry.counters.commands_since_reset
+    counters = _counters(registry)
+    calls = counters.commands
     fields: dict[str, object] = {}
     for name in filter(None, dict.fromkeys((*calls, *counters.rejected))):
         count = calls.get(name, 0)
@@ -170,14 +173,14 @@ def _commandstats(registry: Registry, _: Status) -> Fields:
 def _latencystats(registry: Registry, _: Status) -> Fields:
     return {
         f"latency_percentiles_usec_{name}": ",".join(f"p{part:g}={latency.percentile(part)}" for part in (50, 99, 99.9))
-        for name, latency in registry.counters.latencies.items()
+        for name, latency in _counters(registry).latencies.items()
         if name
     }
 
 
 def latency_histogram(registry: Registry, names: tuple[bytes, ...]) -> Reply:
     """The reply of LATENCY HISTOGRAM: for each command, how many calls took at most so many microseconds."""
-    latencies = registry.counters.latencies
+    latencies = _counters(registry).latencies
     wanted = [name.decode("utf-8", "replace").lower() for name in names] or list(latencies)
     found: dict[Reply, Reply] = {}
     for name in wanted:
@@ -189,7 +192,7 @@ def latency_histogram(registry: Registry, names: tuple[bytes, ...]) -> Reply:
 
 
 def _errorstats(registry: Registry, _: Status) -> Fields:
-    return {f"errorstat_{code}": f"count={count}" for code, count in registry.counters.errors_since_reset.items()}
+    return {f"errorstat_{code}": f"count={count}" for code, count in _counters(registry).errors.items()}
 
 
 _SECTIONS: dict[str, Callable[[Registry, Status], Fields] | Fields] = {

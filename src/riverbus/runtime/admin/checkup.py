@@ -10,11 +10,11 @@ import msgspec
 
 from riverbus.console.doctor import Finding, examine
 from riverbus.console.facts import Facts, Machine
+from riverbus.core.delivery.topics import NO_ANSWER
 from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
 
 About = Callable[[str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
-NO_ANSWER = "no answer in time"
 
 
 class _Clients(msgspec.Struct):

@@ -92,6 +92,7 @@ FIRST = (
 ROWS: dict[str, Sequence[Row]] = {
     "Node": (*metrics.NODE, metrics.PEERS, *metrics.HISTOGRAMS, *metrics.LATENCIES),
     "Clients and messages": (*metrics.SESSIONS, *metrics.LABELLED),
+    "Workers and edges": (*metrics.GATEWAYS, *metrics.EDGE),
     "Apps": metrics.APPS,
     "Shards": metrics.SHARDS,
     "History on disk": metrics.HISTORY,

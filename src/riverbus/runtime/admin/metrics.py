@@ -2,6 +2,8 @@
 
 The tables below map fields of the status to metrics. Names have the form `riverbus_<part>_<what>_<unit or total>`, with
 base units. Labels have few values, such as a shard, a peer or a reason, but never a channel's name.
+
+A node's metrics include its workers, and leave out the clients of its edges: each edge has metrics of its own.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from prometheus_client.registry import Collector
 
 from riverbus.core.counters import Counters, Latency
 from riverbus.core.roster import name_of
-from riverbus.core.status import BasicStatus, Status
+from riverbus.core.status import BasicStatus, GatewaysStatus, Status
 from riverbus.runtime.turn import Histogram
 
 
@@ -89,6 +91,16 @@ SESSIONS = (
     Row("delivered_messages", "riverbus_messages_delivered_total", "messages delivered to subscribers of this node"),
     Row("early_answers", "riverbus_messages_answered_early_total", "messages acknowledged before they were in the log"),
     Row("error_replies", "riverbus_clients_error_replies_total", "errors answered"),
+)
+GATEWAYS = (
+    Row("workers", "riverbus_workers_linked", "workers of this node that run"),
+    Row("workers_ended", "riverbus_workers_restarts_total", "workers that have ended, and were started again"),
+    Row("edges", "riverbus_edges_linked", "edges whose home this node is"),
+    Row("lagging", "riverbus_gateways_lagging", "workers and edges that are a second or more behind this node"),
+)
+EDGE = (
+    Row("ready", "riverbus_edge_ready", "at an edge: 1 if it serves clients now"),
+    Row("has_home", "riverbus_edge_linked", "at an edge: 1 if a node feeds it"),
 )
 APPS = (
     Row("connected", "riverbus_app_connected", "the app's WebSockets and event streams at this node"),
@@ -185,7 +197,7 @@ class Metrics(Collector):
         self._counters = counters
         self._registry = CollectorRegistry()
         self._registry.register(self)
-        ProcessCollector(registry=self._registry)
+        self._process = ProcessCollector(registry=None)
 
     def render(self) -> bytes:
         return generate_latest(self._registry)
@@ -193,17 +205,15 @@ class Metrics(Collector):
     def collect(self) -> Iterable[Metric]:
         status = self._status()
         yield InfoMetricFamily("riverbus_build", "the version that runs", {"version": status.version})
-        yield from _families(NODE, {"": status})
-        links = {name_of(peer): peer in status.peers_up for peer in status.voters if peer != status.node}
-        yield from _family(PEERS, links, "peer")
+        if isinstance(status, Status) and status.is_gateway:
+            yield from _families(EDGE, {"": status})
+        else:
+            yield from _of_node(status)
         if isinstance(status, Status):
             if cluster_id := status.cluster_id:
                 yield InfoMetricFamily("riverbus_cluster", "the cluster that this node belongs to", {"id": cluster_id})
-            yield from _families(SHARDS, {str(shard.shard): shard for shard in status.shards}, "shard")
             yield from _families(SESSIONS, {"": status.sessions})
             yield from _families(APPS, status.apps, "app_id")
-            yield from _families(HISTORY, {"": status.history})
-            yield from _families(LOG, {"": status.log})
             for row in LABELLED:
                 yield from _family(row, attrgetter(row.field)(status), row.label)
         for row in HISTOGRAMS:
@@ -212,6 +222,28 @@ class Metrics(Collector):
         if (counters := self._counters()) is not None:
             for row in LATENCIES:
                 yield _histogram(row, _in_seconds(getattr(counters, row.field)))
+        yield from self._of_processes(status.gateways if isinstance(status, Status) else GatewaysStatus())
+
+    def _of_processes(self, gateways: GatewaysStatus) -> Iterable[Metric]:
+        """Memory and processor time include the workers. Descriptors don't, as each process has its own limit."""
+        more = {
+            "process_resident_memory_bytes": gateways.workers_memory_bytes,
+            "process_cpu_seconds_total": gateways.workers_processor_s,
+        }
+        for family in self._process.collect():
+            family.samples = [each._replace(value=each.value + more.get(each.name, 0)) for each in family.samples]
+            yield family
+
+
+def _of_node(status: BasicStatus) -> Iterable[Metric]:
+    yield from _families(NODE, {"": status})
+    links = {name_of(peer): peer in status.peers_up for peer in status.voters if peer != status.node}
+    yield from _family(PEERS, links, "peer")
+    if isinstance(status, Status):
+        yield from _families(SHARDS, {str(shard.shard): shard for shard in status.shards}, "shard")
+        yield from _families(GATEWAYS, {"": status.gateways})
+        yield from _families(HISTORY, {"": status.history})
+        yield from _families(LOG, {"": status.log})
 
 
 def _families(rows: Iterable[Row], parts: Mapping[str, object], label: str = "") -> Iterable[Metric]:

@@ -13,7 +13,8 @@ of their own.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -22,11 +23,12 @@ from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
-from starlette.routing import Route
+from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import pages
-from riverbus.core.status import BasicStatus
+from riverbus.core.status import BasicStatus, Status
+from riverbus.messages import BusError
 from riverbus.runtime.admin.doors import EVERYBODY_READS, Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
 from riverbus.runtime.admin.operating import OPERATIONS, Operated, Operation, answer
@@ -36,10 +38,11 @@ from riverbus.runtime.security.tls import Certificates, Gate
 
 CHECKS = ("/livez", "/readyz")
 FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
+Prepare = Callable[[], Awaitable[None]]
 
 
-class StatusSource(Operated, Protocol):
-    """The node, as the admin server sees it."""
+class Checked(Protocol):
+    """A node or an edge, as health checks and monitoring see it."""
 
     def status(self) -> BasicStatus: ...
 
@@ -52,7 +55,25 @@ class StatusSource(Operated, Protocol):
         ...
 
 
-def application(source: StatusSource, render_metrics: Callable[[], bytes], door: Door) -> Starlette:
+class StatusSource(Checked, Operated, Protocol):
+    """The node, as the admin server sees it."""
+
+
+def _route(path: str, answer: Callable[[Request], Response], door: Door, prepare: Prepare | None = None) -> Route:
+    # It is async because starlette would run a plain function in another thread than the engine.
+    async def endpoint(request: Request) -> Response:
+        if path not in FOR_ALL and (refusal := door.refusal(request, False)) is not None:
+            return refusal
+        if prepare is not None:
+            await prepare()
+        return answer(request)
+
+    return Route(path, endpoint, methods=["GET"])
+
+
+def _monitoring(
+    source: Checked, render_metrics: Callable[[], bytes], door: Door, refresh: Prepare | None = None
+) -> list[Route]:
     def livez(request: Request) -> Response:
         return JSONResponse({"live": True})
 
@@ -69,16 +90,18 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], door:
     def metrics(request: Request) -> Response:
         return Response(render_metrics(), media_type=CONTENT_TYPE_LATEST)
 
+    checks = [_route("/livez", livez, door), _route("/readyz", readyz, door)]
+    return [*checks, _route("/status", status, door, refresh), _route("/metrics", metrics, door, refresh)]
+
+
+def application(source: StatusSource, render_metrics: Callable[[], bytes], door: Door) -> Starlette:
+    async def refresh() -> None:
+        if isinstance(status := source.status(), Status) and status.gateways.workers:
+            with suppress(BusError):  # the node stops
+                await source.about("refresh", {}, is_alone=True)
+
     def rights(request: Request) -> Response:
         return JSONResponse(door.rights(request), headers={"cache-control": "no-store"})
-
-    def route(path: str, answer: Callable[[Request], Response]) -> Route:
-        # It is async because starlette would run a plain function in another thread than the engine.
-        async def endpoint(request: Request) -> Response:
-            refusal = None if path in FOR_ALL else door.refusal(request, False)
-            return refusal or answer(request)
-
-        return Route(path, endpoint, methods=["GET"])
 
     def operation_route(operation: Operation) -> Route:
         async def endpoint(request: Request) -> Response:
@@ -88,16 +111,19 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], door:
 
         return Route(operation.path, endpoint, methods=[operation.method])
 
-    routes = [route("/livez", livez), route("/readyz", readyz), route("/status", status), route("/metrics", metrics)]
-    routes += [*map(operation_route, OPERATIONS), route("/api/rights", rights)]
+    routes = _monitoring(source, render_metrics, door, refresh)
+    routes += [*map(operation_route, OPERATIONS), _route("/api/rights", rights, door)]
+    return _served(routes, pages.routes())
+
+
+def _served(routes: list[Route], unlisted: Sequence[BaseRoute] = ()) -> Starlette:
     paths = ", ".join(dict.fromkeys(each.path for each in routes))
-    routes += pages.routes()
 
     async def not_found(request: Request, error: Exception) -> Response:
         return PlainTextResponse(f"no such path; there are {paths}\n", 404)
 
     handlers: dict[Any, Callable[[Request, Exception], Awaitable[Response]]] = {404: not_found}
-    return Starlette(routes=routes, exception_handlers=handlers)
+    return Starlette(routes=[*routes, *unlisted], exception_handlers=handlers)
 
 
 class _InLine:
@@ -113,11 +139,11 @@ class _InLine:
         await self._served(scope, receive, send)
 
 
-class AdminServer:
-    """Serves `application` at one place: a port or a socket. The node starts and closes it."""
+class _Server:
+    """Serves an application at one place: a port or a socket."""
 
-    def __init__(self, source: StatusSource, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
-        self._server = asgi_server(_InLine(application(source, render_metrics, door)))
+    def __init__(self, served: Starlette) -> None:
+        self._server = asgi_server(_InLine(served))
         self._file: Path | None = None
 
     async def start(self, address: Address, certificates: Certificates | None = None) -> Address:
@@ -137,3 +163,17 @@ class AdminServer:
         await self._server.close()
         if self._file is not None:
             self._file.unlink(missing_ok=True)
+
+
+class AdminServer(_Server):
+    """Serves `application`. The node starts and closes it."""
+
+    def __init__(self, source: StatusSource, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
+        super().__init__(application(source, render_metrics, door))
+
+
+class EdgeAdminServer(_Server):
+    """An edge has only health checks, /status and /metrics. All else about it is told by its home."""
+
+    def __init__(self, source: Checked, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
+        super().__init__(_served(_monitoring(source, render_metrics, door)))
