@@ -82,18 +82,22 @@ def reload(cluster: Cluster) -> None:
 def check(
     file: Annotated[Path, typer.Argument(help="A TOML file.")],
     json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+    edge: Annotated[bool, typer.Option("--edge", help="Check it for `riverbus edge`.")] = False,
 ) -> None:
     """Check a configuration, together with the environment's settings and the files that it names."""
+    from riverbus.runtime.config.checks import edge_problems, node_problems
     from riverbus.runtime.config.config import ConfigError, load
-    from riverbus.runtime.config.doubts import doubts
-    from riverbus.runtime.security.accounts import read_secret, server_context, user_of
+    from riverbus.runtime.config.doubts import doubts, edge_doubts
+    from riverbus.runtime.security.accounts import edge_context, read_edge_secrets, read_secret, server_context, user_of
 
     problems: list[str] = []
     warnings: list[str] = []
     try:
-        config = load(file)
-        warnings = doubts(config)
-        read_secret(config.node.secret_file)
+        config = load(file, check=edge_problems if edge else node_problems)
+        warnings = edge_doubts(config) if edge else doubts(config)
+        read_edge_secrets(config.gateway.secret_file, b"" if edge else read_secret(config.node.secret_file))
+        if edge:
+            edge_context("gateway.tls", config.gateway.tls)
         for name, tls in config.tls_sections.items():
             if tls.is_on:
                 server_context(name, tls)

@@ -18,6 +18,7 @@ from riverbus.cli.conformance import conformance
 from riverbus.cli.console import console
 from riverbus.cli.dev import dev
 from riverbus.cli.doctor import doctor
+from riverbus.cli.edge import edge
 from riverbus.cli.explain import explain
 from riverbus.cli.fuzz import fuzz
 from riverbus.cli.init import init
@@ -34,7 +35,7 @@ from riverbus.cli.upgrade import upgrade
 from riverbus.messages import BusError
 
 _PANELS = {  # the panels of --help
-    "Run a node": (serve, dev, init),
+    "Run a node": (serve, edge, dev, init),
     "Publish and read": (pub, sub, log, channels, erase),
     "See what happens": (status, doctor, top, console, explain, trace),
     "Change a cluster": (member, drain, transfer, upgrade, restore, salvage),

@@ -6,9 +6,10 @@ has an error, the node changes nothing.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from riverbus.runtime.config.checks import contradictions, exposures
+from riverbus.runtime.config.checks import edge_problems, node_problems
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.users import Section
 
@@ -28,13 +29,15 @@ def merged(old: Config, new: Config, shards: int) -> Config:
 
     Raises ConfigError if they don't fit.
     """
-    sections = {name: getattr(new, name) for name in _SECTIONS}
-    limits = type(old.limits).model_fields.keys() - _FIXED_LIMITS
-    for name, keys in (("limits", limits), ("resp", {"publish_count"}), ("sentinel", {"user", "password"})):
-        sections[name] = getattr(old, name).model_copy(update={key: getattr(getattr(new, name), key) for key in keys})
-    config = old.model_copy(update=sections)
+    keys = {
+        "limits": type(old.limits).model_fields.keys() - _FIXED_LIMITS,
+        "resp": {"publish_count"},
+        "sentinel": {"user", "password"},
+        "gateway": {"secret_file"},
+    }
+    config = _taking(old, new, _SECTIONS, keys)
     # A new file without users is right if it listens on loopback only. But this node keeps its old addresses.
-    problems = [*contradictions(config), *exposures(config)]
+    problems = node_problems(config)
     if new.node.data == old.node.data:
         for name, was in (("id", old.node.id), ("shards", shards)):
             if getattr(new.node, name) not in (was, None):
@@ -48,6 +51,22 @@ def merged(old: Config, new: Config, shards: int) -> Config:
     if problems:
         raise ConfigError(problems)
     return config
+
+
+def merged_at_edge(old: Config, new: Config) -> Config:
+    """Like `merged`, for a running edge."""
+    config = _taking(old, new, ("limits", "log"), {"gateway": {"secret_file", "homes"}})
+    if problems := edge_problems(config):
+        raise ConfigError(problems)
+    return config
+
+
+def _taking(old: Config, new: Config, whole: Iterable[str], keys: Mapping[str, Iterable[str]]) -> Config:
+    """`old` with some whole sections of `new`, and some keys of others."""
+    sections = {name: getattr(new, name) for name in whole}
+    for name, some in keys.items():
+        sections[name] = getattr(old, name).model_copy(update={key: getattr(getattr(new, name), key) for key in some})
+    return old.model_copy(update=sections)
 
 
 def changed(old: Config, new: Config) -> list[str]:

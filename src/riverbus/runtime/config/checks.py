@@ -22,11 +22,9 @@ def contradictions(config: Config) -> list[str]:
     for member, place in node.cluster.items():
         if place.port and (first := places.setdefault(place, member)) != member:
             problems.append(f"node.cluster: nodes {first} and {member} have the same address, {place}")
-    for name, tls in config.tls_sections.items():
-        if (tls.cert is None) != (tls.key is None):
-            problems.append(f"{name}: cert and key go together")
-        if tls.ca is not None and tls.cert is None:
-            problems.append(f"{name}: ca needs cert and key")
+    problems += _incomplete_tls(config)
+    if config.gateway.listen is not None and config.gateway.secret_file is None:
+        problems.append("gateway.listen: needs gateway.secret_file, a secret for edges that is not the cluster's")
     if config.peer.tls.is_on and config.peer.tls.ca is None:
         problems.append("peer.tls: needs ca, so that nodes can check each other's certificates")
     names = [user.name for user in config.user]
@@ -34,12 +32,39 @@ def contradictions(config: Config) -> list[str]:
     return [*problems, *apps.contradictions(config.app)]
 
 
+def _incomplete_tls(config: Config) -> list[str]:
+    problems = []
+    for name, tls in config.tls_sections.items():
+        if (tls.cert is None) != (tls.key is None):
+            problems.append(f"{name}: cert and key go together")
+        if tls.ca is not None and tls.cert is None:
+            problems.append(f"{name}: ca needs cert and key")
+    return problems
+
+
 def exposures(config: Config) -> list[str]:
     """Problems with authentication: a node must not listen on a network without it."""
+    problems = client_exposures(config, config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
+    problems += _admin_exposures(config)
+    if not config.peer_listen.is_loopback and config.node.secret_file is None:
+        problems.append(
+            f"peer.listen: {config.peer_listen} can be reached from a network: set node.secret_file (--secret-file)"
+        )
+    gateway = config.gateway
+    if gateway.listen is not None and not (gateway.listen.is_loopback or gateway.tls.is_on or gateway.plaintext):
+        problems.append(
+            f"gateway.listen: {gateway.listen} can be reached from a network: set gateway.tls.cert and key, or "
+            "gateway.plaintext if you trust that network"
+        )
+    return problems
+
+
+def client_exposures(config: Config, resp: Address, asks_for_certificates: bool, http: Address) -> list[str]:
+    """The dangers of serving this configuration's users and apps on these ports, a node's own or an edge's."""
     problems = []
-    if not config.resp.listen.is_loopback and not config.tls.asks_for_certificates:
+    if not resp.is_loopback and not asks_for_certificates:
         fix = 'or ask clients for certificates (tls.ca, client_certificates = "required")'
-        reached = f"resp.listen: {config.resp.listen} can be reached from a network"
+        reached = f"resp.listen: {resp} can be reached from a network"
         if not config.user:
             problems.append(f"{reached}: add a [[user]] with a password, {fix}")
         problems += [
@@ -47,12 +72,33 @@ def exposures(config: Config) -> list[str]:
             for user in config.user
             if user.is_nopass and user.enabled
         ]
-    if not config.admin.listen.is_loopback and config.admin.token is None:
-        problems.append(f"admin.listen: {config.admin.listen} can be reached from a network: set admin.token")
-    if not config.peer_listen.is_loopback and config.node.secret_file is None:
-        problems.append(
-            f"peer.listen: {config.peer_listen} can be reached from a network: set node.secret_file (--secret-file)"
-        )
-    if not config.http.listen.is_loopback:
-        problems += apps.exposures(config.app, config.http.listen)
-    return problems
+    return problems if http.is_loopback else [*problems, *apps.exposures(config.app, http)]
+
+
+def _admin_exposures(config: Config) -> list[str]:
+    if config.admin.listen.is_loopback or config.admin.token is not None:
+        return []
+    return [f"admin.listen: {config.admin.listen} can be reached from a network: set admin.token"]
+
+
+def node_problems(config: Config) -> list[str]:
+    return [*contradictions(config), *exposures(config)]
+
+
+def edge_problems(config: Config) -> list[str]:
+    """An edge's users and apps are its home's, so the home checks `client_exposures` when the edge logs in."""
+    gateway, problems = config.gateway, _incomplete_tls(config)
+    if not gateway.homes:
+        problems.append("gateway.homes: name the gateway.listen of some nodes (--homes HOST:PORT,...)")
+    problems += [
+        f"gateway.homes: {home} is no address to connect to"
+        for home in gateway.homes
+        if home.is_everywhere or not home.port
+    ]
+    if gateway.secret_file is None:
+        problems.append("gateway.secret_file: name a file with a secret that the nodes accept (--secret-file)")
+    if gateway.listen is not None:
+        problems.append("gateway.listen: only a node takes edges")
+    elif (gateway.tls.cert is None) != (gateway.tls.key is None):
+        problems.append("gateway.tls: cert and key go together")
+    return [*problems, *_admin_exposures(config)]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from pydantic import BaseModel, ValidationError
 
 from riverbus.runtime.config.acl_file import read_acl_file
 from riverbus.runtime.config.apps import AppSection, with_variables
-from riverbus.runtime.config.checks import contradictions, exposures
+from riverbus.runtime.config.checks import node_problems
 from riverbus.runtime.config.sections import LAYERS, Config
 from riverbus.runtime.config.users import Section
 from riverbus.runtime.config.variables import ENVIRONMENT_PREFIX, settings_in
@@ -24,7 +24,7 @@ from riverbus.text_files import read_text
 
 __all__ = ["Config", "ConfigError", "load"]
 
-FLAGS = {  # the keys that flags of `riverbus serve` set
+FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
     "node.data": "--data",
     "node.id": "--node-id",
     "node.cluster": "--cluster",
@@ -36,6 +36,7 @@ FLAGS = {  # the keys that flags of `riverbus serve` set
     "http.listen": "--http",
     "admin.listen": "--admin",
     "peer.listen": "--peer",
+    "gateway.homes": "--homes",
     "tls.cert": "--tls-cert",
     "tls.key": "--tls-key",
     "tls.ca": "--tls-ca",
@@ -51,7 +52,10 @@ class ConfigError(Exception):
 
 
 def load(
-    path: Path | None = None, flags: Mapping[str, Any] | None = None, environ: Mapping[str, str] | None = None
+    path: Path | None = None,
+    flags: Mapping[str, Any] | None = None,
+    environ: Mapping[str, str] | None = None,
+    check: Callable[[Config], list[str]] = node_problems,
 ) -> Config:
     """Raises ConfigError with all problems. `flags` is a tree of sections that has only the given flags."""
     layers: dict[str, Any] = {
@@ -70,7 +74,7 @@ def load(
             [_problem(item, layers, path, app_variables) for item in error.errors(include_url=False)]
         ) from None
     config = _with_acl_file(config)
-    if problems := [*contradictions(config), *exposures(config)]:
+    if problems := check(config):
         raise ConfigError(problems)
     return config
 

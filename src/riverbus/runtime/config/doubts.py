@@ -9,20 +9,28 @@ from riverbus.limits import KIB
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_warnings
 from riverbus.runtime.config.variables import ignored_in
+from riverbus.runtime.reload import changed
 
 _NODE_BYTES_MIN = 64 * KIB  # less is useless for a node, and plausible as a number of megabytes
 _CHANNEL_BYTES_MIN = 4 * KIB
+_OF_NODES = ("[[", "node.", "peer.", "sentinel.", "acl.", "history.", "durable.", "limits.failed_logins")
+_OF_EDGES = ("node.leave", "node.relative_to", "node.data")  # the image sets the last one for every command
 
 
 def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
     """One line for each warning."""
-    ignored = [f"{variable}: is not a setting, and is ignored" for variable in ignored_in(environ, Config)]
-    return [
-        *_small_sizes(config),
-        *memory_warnings(config).values(),
-        *_missing_app(config),
-        *ignored,
-    ]
+    return [*_small_sizes(config), *memory_warnings(config).values(), *_missing_app(config), *_ignored(environ)]
+
+
+def edge_doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
+    """The same for an edge."""
+    of_nodes = [name for name in changed(Config(), config) if name.startswith(_OF_NODES) and name not in _OF_EDGES]
+    unused = [f"{name}: is a setting of nodes, and an edge ignores it" for name in of_nodes]
+    return [*_small_sizes(config), *unused, *_ignored(environ)]
+
+
+def _ignored(environ: Mapping[str, str]) -> list[str]:
+    return [f"{variable}: is not a setting, and is ignored" for variable in ignored_in(environ, Config)]
 
 
 def _small_sizes(config: Config) -> Iterator[str]:

@@ -22,7 +22,8 @@ _CACHE_PART = 16  # the default cache takes at most this part of the memory
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 _CORES_FOR_WORKERS_MIN = 4  # with fewer, a single worker would only add a hop
 _CORES_OF_NODE = 2  # its event loop, and its threads for Raft and the disk
-_MEMORY_PER_WORKER_MIN = 256 * MIB  # a worker's interpreter takes about a quarter of this
+_WORKER_BYTES = 64 * MIB  # its interpreter with its modules
+_WORKERS_PART = 8  # "auto" spends at most this part of the memory on them
 
 
 def workers_of(config: Config) -> int:
@@ -32,8 +33,12 @@ def workers_of(config: Config) -> int:
     cores = usable_cores()
     if cores < _CORES_FOR_WORKERS_MIN:
         return 0
-    fitting = min(cores - _CORES_OF_NODE, memory_bytes() // _MEMORY_PER_WORKER_MIN, WORKERS_MAX)
+    fitting = min(cores - _CORES_OF_NODE, memory_bytes() // _WORKERS_PART // _WORKER_BYTES, WORKERS_MAX)
     return fitting if fitting > 1 else 0
+
+
+def _processes_bytes(config: Config) -> int:
+    return _PROCESS_BYTES + workers_of(config) * _WORKER_BYTES
 
 
 def client_memory_of(config: Config) -> int:
@@ -51,7 +56,7 @@ def cache_of(config: Config) -> int:
 def capacity_of(config: Config) -> Capacity:
     """How much this node can retain beside its other budgets."""
     memory = memory_bytes()
-    left = memory - _PROCESS_BYTES - config.journal.size - client_memory_of(config) - cache_of(config)
+    left = memory - _processes_bytes(config) - config.journal.size - client_memory_of(config) - cache_of(config)
     fitting = max(left // _COPIES // MIB * MIB, memory // _RETAINED_PART_MIN)
     return Capacity(min(fitting, limits.NODE_RETAINED_BYTES_DEFAULT), not config.limits.retained)
 
@@ -64,7 +69,8 @@ def retained_of(config: Config) -> int:
 def memory_warnings(config: Config) -> dict[str, str]:
     """A warning, by subject, if the settings need more memory than there is."""
     memory, retained = memory_bytes(), retained_of(config)
-    needed = _PROCESS_BYTES + _COPIES * retained + config.limits.client_memory + config.journal.size + cache_of(config)
+    needed = _processes_bytes(config) + _COPIES * retained
+    needed += config.limits.client_memory + config.journal.size + cache_of(config)
     if needed <= memory:
         return {}
     sizes = {

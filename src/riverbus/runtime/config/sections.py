@@ -23,7 +23,7 @@ from riverbus.runtime.config.units import (
     parse_cluster,
     parse_duration,
 )
-from riverbus.runtime.config.users import ClientTls, Section, Tls, User
+from riverbus.runtime.config.users import ClientTls, GatewayTls, Section, Tls, User
 from riverbus.units import parse_choice
 
 LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
@@ -199,7 +199,11 @@ class Gateway(Section):
         description="file with the edges' secrets, one a line: a node accepts them all, and an edge uses the first",
     )
     plaintext: bool = Field(default=False, description="allow links without TLS beyond loopback")
-    tls: Tls = Tls()
+    tls: GatewayTls = GatewayTls()
+
+    def is_sealed(self, home: Address) -> bool:
+        """Whether an edge connects to this home with TLS."""
+        return self.tls.is_on or self.tls.ca is not None or not (home.is_loopback or self.plaintext)
 
 
 def _one_of(*words: str) -> BeforeValidator:
@@ -392,5 +396,6 @@ class Config(BaseSettings):
 
     @property
     def tls_sections(self) -> dict[str, Tls]:
-        """The TLS sections, by the names that they have in the file."""
-        return {"tls": self.tls, "peer.tls": self.peer.tls, "admin.tls": self.admin.tls, "http.tls": self.http.tls}
+        """The TLS sections of the ports, by the names that they have in the file."""
+        found = {"tls": self.tls, "peer.tls": self.peer.tls, "admin.tls": self.admin.tls, "http.tls": self.http.tls}
+        return found if self.gateway.listen is None else found | {"gateway.tls": self.gateway.tls}

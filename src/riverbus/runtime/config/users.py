@@ -38,6 +38,14 @@ class ClientTls(Tls):
         return self.ca is not None and self.client_certificates == "required"
 
 
+class GatewayTls(Tls):
+    ca: Path | None = Field(
+        default=None,
+        description="PEM file with authorities: at an edge, those of its homes (default: the system's); at a node, "
+        "edges then need a certificate from one of them",
+    )
+
+
 class User(Section):
     """A password is plain text, or "sha256:" with hex digits, or the text that `riverbus config password` prints."""
 

@@ -21,7 +21,7 @@ from riverbus.runtime.peers.handshake import Handshake, State
 from riverbus.wire.peers.frame_nouns import Frame, Role
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode_into
 
-_TLS_RECORD = re.compile(rb"[\x15\x16]\x03[\x01-\x04]")  # the first bytes of TLS, which no frame has
+TLS_RECORD = re.compile(rb"[\x15\x16]\x03[\x01-\x04]")  # the first bytes of TLS, which no frame has
 _JOIN_BYTES_MAX = 64 * KIB  # joining small pieces is cheaper than writing them as a vector
 
 
@@ -145,7 +145,7 @@ class PeerConnection(asyncio.Protocol):
             return
         is_first, decoder = not self.bytes_in, self._decoder
         self.bytes_in += len(data)
-        if is_first and _TLS_RECORD.match(data):
+        if is_first and TLS_RECORD.match(data):
             self.drop("it speaks TLS and this node does not: set peer.tls on both nodes or on neither")
             return
         self.heard_at = self._loop.time()

@@ -152,7 +152,12 @@ class Handshake:
         assert self.theirs is not None
         dialer, acceptor = (self.mine, self.theirs) if self.dials else (self.theirs, self.mine)
         part = b"riverbus peer: dialer\n" if by_dialer else b"riverbus peer: acceptor\n"
-        return Proof(hmac.digest(form or self._secret, part + encode(dialer) + encode(acceptor), hashlib.sha256))
+        return Proof(digest_of(form or self._secret, part, encode(dialer), encode(acceptor)))
+
+
+def digest_of(secret: bytes, side: bytes, dialers_hello: bytes, acceptors_hello: bytes) -> bytes:
+    """The content of a proof. `side` names the protocol and who proves, so that no proof can be sent back."""
+    return hmac.digest(secret, side + dialers_hello + acceptors_hello, hashlib.sha256)
 
 
 _DIALER, _ACCEPTOR = True, False

@@ -11,6 +11,7 @@ import ssl
 import stat
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import version
+from json import detect_encoding
 from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 
@@ -27,6 +28,7 @@ from riverbus.wire.redis.table import ROWS
 from riverbus.wire.redis.users import categories_of
 
 SECRET_BYTES_MIN = 16
+EDGE_SECRETS_MAX = 256  # a node tries each at a login
 _VERSION = version("riverbus")
 _RUN_ID = secrets.token_hex(20)  # monitoring tools see by it that a node has restarted
 _CATEGORIES = categories_of(ROWS)
@@ -123,8 +125,8 @@ def _config_shown(config: Config) -> dict[str, str]:
     }
 
 
-def read_secret(path: Path | None) -> bytes:
-    """The cluster's secret, or b"" without a path. Raises ConfigError."""
+def read_secret(path: Path | None, name: str = "node.secret_file") -> bytes:
+    """The cluster's secret, or b"" without a path. `name` is that of the setting. Raises ConfigError."""
     if path is None:
         return b""
     try:
@@ -133,12 +135,37 @@ def read_secret(path: Path | None) -> bytes:
             mode = os.fstat(file.fileno()).st_mode
             secret = file.read(64 * limits.KIB).strip()
     except OSError as error:
-        raise ConfigError([f"node.secret_file: {path}: {error.strerror}"]) from None
+        raise ConfigError([f"{name}: {path}: {error.strerror}"]) from None
     if stat.S_ISREG(mode) and mode & (stat.S_IRWXG | stat.S_IRWXO) & ~stat.S_IRGRP:
-        raise ConfigError([f"node.secret_file: {path} is open to other users: chmod 600 {shell_word(path)}"])
+        raise ConfigError([f"{name}: {path} is open to other users: chmod 600 {shell_word(path)}"])
     if len(secret) < SECRET_BYTES_MIN:
-        raise ConfigError([f"node.secret_file: {path} must hold at least {SECRET_BYTES_MIN} bytes"])
+        raise ConfigError([f"{name}: {path} must hold at least {SECRET_BYTES_MIN} bytes"])
     return secret
+
+
+def read_edge_secrets(path: Path | None, cluster_secret: bytes = b"") -> tuple[bytes, ...]:
+    """The lines of the file, except empty ones and comments; none without a path. Raises ConfigError."""
+    if path is None:
+        return ()
+    name = "gateway.secret_file"
+    of_cluster = _lines_of(cluster_secret)
+    found = []
+    for number, line in enumerate(_lines_of(read_secret(path, name)), start=1):
+        if not line or line.startswith("#"):
+            continue
+        if line in of_cluster:
+            raise ConfigError([f"{name}: {path} has the cluster's secret: give edges one of their own"])
+        if len(line) < SECRET_BYTES_MIN or not line.isprintable():
+            raise ConfigError([f"{name}: {path}: line {number} must be text of at least {SECRET_BYTES_MIN} characters"])
+        found.append(line.encode())
+    if not 0 < len(found) <= EDGE_SECRETS_MAX:
+        raise ConfigError([f"{name}: {path} must hold 1 to {EDGE_SECRETS_MAX} secrets, one a line"])
+    return tuple(found)
+
+
+def _lines_of(data: bytes) -> list[str]:
+    """Stripping the file may have cut its last character, a line end, in two."""
+    return [line.strip() for line in data.decode(detect_encoding(data), "ignore").splitlines()]
 
 
 def server_context(name: str, tls: Tls) -> ssl.SSLContext:
@@ -156,6 +183,14 @@ def server_context(name: str, tls: Tls) -> ssl.SSLContext:
 def client_context(name: str, tls: Tls) -> ssl.SSLContext:
     """The TLS context for connecting to another node, with the same certificate. TLS must be on. Raises ConfigError."""
     return _context(name, tls, ssl.PROTOCOL_TLS_CLIENT)
+
+
+def edge_context(name: str, tls: Tls) -> ssl.SSLContext:
+    """The TLS context with which an edge connects to its homes. It needs no certificate. Raises ConfigError."""
+    try:
+        return certificates.client_context(tls.ca, tls.cert, tls.key)
+    except ValueError as error:
+        raise ConfigError([f"{name}: {error}"]) from None
 
 
 def _context(name: str, tls: Tls, protocol: int) -> ssl.SSLContext:

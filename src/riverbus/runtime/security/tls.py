@@ -23,7 +23,7 @@ from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.users import Tls
 from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.peers.newcomers import Newcomers
-from riverbus.runtime.security.accounts import client_context, server_context
+from riverbus.runtime.security.accounts import client_context, edge_context, server_context
 
 log = structlog.get_logger("riverbus.tls")
 
@@ -36,6 +36,7 @@ _CONNECT = {
     "admin.tls": "a client of this port connects with https:// (--tls-ca of riverbus' commands)",
     "http.tls": "a page of this port connects with https:// or wss://",
     "peer.tls": "is peer.tls set on both nodes?",
+    "gateway.tls": "is gateway.tls set at the node, and gateway.tls.ca (--homes-ca) at the edge?",
 }
 
 
@@ -70,6 +71,14 @@ class Certificates:
         return [_stamp(path) for path in (self._tls.cert, self._tls.key, self._tls.ca) if path is not None]
 
 
+class DialingCertificates(Certificates):
+    """Those of an edge for its homes. Only `dialing` is of use, and TLS need not be on."""
+
+    def _read(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+        context = edge_context(self.name, self._tls)
+        return context, context
+
+
 def _stamp(path: Path) -> tuple[int, int, int] | None:
     """Changes when the file changes, or when a link points to another file."""
     try:
@@ -93,6 +102,10 @@ class NodeCertificates:
         sections = self._config.tls_sections
         self._opened = {name: Certificates(name, tls) for name, tls in sections.items() if tls.is_on}
         self._timer = self._loop.call_later(limits.CERTIFICATES_LOOK_S, self._on_timer)
+
+    def add(self, certificates: Certificates) -> None:
+        """Look after these, too. Call it after `open`."""
+        self._opened[certificates.name] = certificates
 
     def get(self, name: str) -> Certificates | None:
         """None if TLS is off there."""
@@ -165,7 +178,7 @@ class Gate:
     def end(self, arrival: _Arrival, error: BaseException | None) -> None:
         """The handshake has ended, perhaps with an error."""
         self._handshakes.leave(arrival)
-        reason = arrival.refusal if error is None else _reason(error, self._certificates.name)
+        reason = arrival.refusal if error is None else reason_of(error, self._certificates.name)
         if reason:
             self._on_failure(arrival.address, reason)
 
@@ -212,7 +225,7 @@ def sealed_transport(transport: asyncio.Transport) -> asyncio.Transport:
     return cast(_Arrival, transport.get_extra_info("uvloop.sslproto")).transport
 
 
-def _reason(error: BaseException, name: str) -> str:
+def reason_of(error: BaseException, name: str) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"{REFUSED}{error.verify_message}"
     if isinstance(error, ssl.SSLError):

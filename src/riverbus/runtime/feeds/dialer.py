@@ -1,0 +1,168 @@
+"""Finds a home for an edge. The homes are tried in a random order, so edges spread over them, and the last one last.
+
+A write has less than a second for a change of home. So the next home is tried as soon as one has failed or has been
+silent for HEAD_START_S. The slow attempt goes on, for the home may just be far away, and the first to succeed is taken.
+A home that fails, or whose link ends at once, is left alone for a time that doubles.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import ssl
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from random import Random
+
+import structlog
+
+from riverbus import limits
+from riverbus.feed_messages import VERSION
+from riverbus.runtime.config.units import Address, words_of
+from riverbus.runtime.feeds.greeting import Greeting, Unfinished
+from riverbus.runtime.feeds.login import NONCE_BYTES, Doors, EdgeLogin, Hello, LoginError
+from riverbus.runtime.security.tls import reason_of
+
+log = structlog.get_logger("riverbus.edge")
+
+HEAD_START_S = 0.1
+PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
+STEADY_S = 2.0  # a link that ends sooner counts as a failure
+_SAID_S = 60.0  # the same trouble with a home is logged once in this time
+
+
+@dataclass
+class _Home:
+    address: Address
+    pause_s: float = 0.0
+    not_before: float = 0.0
+    trouble: str = ""
+    said_at: float = 0.0
+
+
+class Dialer:
+    """`await find()`, `on_lost` when that link has ended, and again. `tls` has a home's context, or None."""
+
+    def __init__(
+        self, name: str, doors: Doors, tls: Callable[[Address], ssl.SSLContext | None], random: Random
+    ) -> None:
+        self.cluster_id = ""  # that of the first home. Positions in the log mean nothing in another cluster
+        self._name = name
+        self._doors = doors
+        self._tls = tls
+        self._random = random
+        self._loop = asyncio.get_running_loop()
+        self._secret = b""
+        self._homes: list[_Home] = []  # the next to try is the first
+        self._linked: _Home | None = None
+        self._linked_at = 0.0
+
+    @property
+    def home(self) -> Address | None:
+        return None if self._linked is None else self._linked.address
+
+    def configure(self, homes: Sequence[Address], secret: bytes) -> None:
+        """For the next call of `find`."""
+        known = {home.address: home for home in self._homes}
+        self._homes = [known.get(address) or _Home(address) for address in dict.fromkeys(homes)]
+        self._random.shuffle(self._homes)
+        self._secret = secret
+
+    def troubles(self) -> list[str]:
+        return sorted(f"{home.address}: {home.trouble}" for home in self._homes if home.trouble)
+
+    async def find(self) -> tuple[asyncio.Transport, bytes]:
+        """A connection whose feed begins, and what was read of that. Hand it to a `Link` before the loop goes on."""
+        while True:
+            greeting, home = await self._race()
+            if not greeting.transport.is_closing():  # its login was some rounds of the loop ago
+                break
+            self._on_failure(home, "the home has closed the connection")
+        login = greeting.login
+        assert isinstance(login, EdgeLogin)
+        login.accept()
+        self.cluster_id, self._linked, self._linked_at = login.cluster_id, home, self._loop.time()
+        return greeting.transport, login.rest
+
+    def on_lost(self, reason: str) -> None:
+        home, self._linked = self._linked, None
+        assert home is not None
+        self._homes.sort(key=lambda each: each is home)
+        if self._loop.time() < self._linked_at + STEADY_S:
+            self._on_failure(home, reason)
+        else:
+            home.pause_s, home.trouble = 0.0, ""
+            log.warning("the link to the home has ended", home=str(home.address), reason=reason)
+
+    async def _race(self) -> tuple[Greeting, _Home]:
+        turns = [asyncio.Event() for _ in range(len(self._homes) + 1)]
+        turns[0].set()
+        tries = {
+            self._loop.create_task(self._keep_trying(home, turns[at], turns[at + 1])): home
+            for at, home in enumerate(self._homes)
+        }
+        try:
+            done, _ = await asyncio.wait(tries, return_when=asyncio.FIRST_COMPLETED)
+            first = next(task for task in tries if task in done)
+            return first.result(), tries.pop(first)
+        finally:
+            for task in tries:
+                if not task.cancel() and not task.cancelled() and task.exception() is None:
+                    task.result().transport.abort()
+
+    async def _keep_trying(self, home: _Home, turn: asyncio.Event, next_turn: asyncio.Event) -> Greeting:
+        await turn.wait()
+        head_start = self._loop.call_later(HEAD_START_S, next_turn.set)
+        try:
+            while True:
+                if (pause_s := home.not_before - self._loop.time()) > 0:
+                    next_turn.set()
+                    await asyncio.sleep(pause_s)
+                try:
+                    return await self._log_in(home.address)
+                except (LoginError, OSError, UnicodeError) as error:  # the last one: a name that can't be in the DNS
+                    self._on_failure(home, _reason(error))
+                    next_turn.set()
+        finally:
+            head_start.cancel()
+
+    async def _log_in(self, address: Address) -> Greeting:
+        hello = Hello(VERSION, secrets.token_bytes(NONCE_BYTES), self._name, self.cluster_id, self._doors)
+        ended: asyncio.Future[LoginError | None] = self._loop.create_future()
+
+        def on_end(_: Greeting, error: LoginError | None) -> None:
+            with suppress(asyncio.InvalidStateError):  # the attempt was cancelled
+                ended.set_result(error)
+
+        secret, tls = self._secret, self._tls(address)
+        greeting = Greeting(lambda send: EdgeLogin(hello, secret, send), on_end)
+        async with asyncio.timeout(limits.HANDSHAKE_DEADLINE_S):
+            await self._loop.create_connection(lambda: greeting, *address, ssl=tls)
+        try:
+            error = await ended
+        except asyncio.CancelledError:
+            greeting.drop("another home was faster")
+            raise
+        if isinstance(error, Unfinished) and not greeting.login.theirs.nonce:
+            hint = "is that its gateway.listen, and has it TLS?" if tls is None else "does it want a certificate?"
+            raise LoginError(f"the home has closed the connection without a word: {hint}")
+        if error is not None:
+            raise LoginError(f"refused: {error}" if error.is_theirs else str(error))
+        return greeting
+
+    def _on_failure(self, home: _Home, reason: str) -> None:
+        now = self._loop.time()
+        home.pause_s = min(PAUSE_S_MAX, max(PAUSE_S_MIN, 2 * home.pause_s))
+        home.not_before = now + home.pause_s * self._random.uniform(0.5, 1.0)
+        if reason != home.trouble or now >= home.said_at + _SAID_S:
+            log.warning("no link to a home", home=str(home.address), reason=reason)
+            home.trouble, home.said_at = reason, now
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, ssl.SSLError):
+        return f"TLS: {reason_of(error, 'gateway.tls')}"
+    if isinstance(error, TimeoutError):
+        return f"no connection within {limits.HANDSHAKE_DEADLINE_S:g} s"
+    return (words_of(error) if isinstance(error, OSError) else str(error)) or "the home has closed the connection"

@@ -1,0 +1,205 @@
+"""An edge's process: a gateway with ports of its own, a dialer that keeps it linked to some home, and an admin port.
+
+It writes no file. The admin port answers from the beginning, so that an edge without a home can say why. The ports for
+clients open once a home has told it the users and apps, and stay open while it changes homes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import socket
+import ssl
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+
+import structlog
+
+import riverbus
+from riverbus.core.status import Status
+from riverbus.edge_messages import App
+from riverbus.runtime.admin import logs
+from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.metrics import Metrics
+from riverbus.runtime.admin.server import EdgeAdminServer
+from riverbus.runtime.admin.watch import Watch
+from riverbus.runtime.config.apps import BUILT_IN
+from riverbus.runtime.config.config import Config, ConfigError
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.descriptors import shortage
+from riverbus.runtime.feeds.dialer import Dialer
+from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, Doors
+from riverbus.runtime.gateway import GatewayDriver
+from riverbus.runtime.notify import ServiceManager
+from riverbus.runtime.peers.connection import report_failure
+from riverbus.runtime.reload import changed, merged_at_edge
+from riverbus.runtime.security.accounts import read_edge_secrets
+from riverbus.runtime.security.tls import DialingCertificates
+from riverbus.runtime.stalls import StallWatch
+
+log = structlog.get_logger("riverbus.edge")
+
+_LOOK_S = 1.0
+
+
+def name_of(config: Config) -> str:
+    """What operators see of an edge: its machine, and the port for Redis clients, which tells neighbours apart."""
+    return f"{re.sub(r'[^!-~]', '?', socket.gethostname())}:{config.resp.listen.port}"[-NAME_LENGTH_MAX:]
+
+
+class EdgeProcess(GatewayDriver):
+    """`await run()` until `leave()` or a failure, then `await close()`."""
+
+    def __init__(self, config: Config, reread: Callable[[], Config]) -> None:
+        """`reload` calls `reread` to load the configuration again. Both raise ConfigError."""
+        super().__init__(config)
+        self._reread = reread
+        self._dialing = DialingCertificates("gateway.tls", config.gateway.tls)
+        doors = Doors(config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
+        self._dialer = Dialer(name_of(config), doors, self._tls_for, Random())
+        self._finding: asyncio.Task[None] | None = None
+        self._leaving: asyncio.Task[None] | None = None
+        self._takes_clients = False
+        self._look_at = 0.0
+        self._said_home: Address | None = None
+        self._stalls = StallWatch(self.loop)
+        self._watch = Watch(lambda: 0)
+        self._manager = ServiceManager(self.loop, self.unready)
+        histograms = {"turns": self.turn.durations, "lag": self._stalls.lags}
+        metrics = Metrics(self.status, histograms, lambda: self.gateway.registry.counters)
+        token = config.admin.token
+        self._admin = EdgeAdminServer(self, metrics.render, Door(None if token is None else token.get_secret_value()))
+        self.gateway.on_apps = self._on_apps
+
+    # --- start and end ------------------------------------------------------------------------------------------------
+
+    async def run(self, on_started: Callable[[], None]) -> None:
+        """Raises ConfigError, OSError, GatewayFailure."""
+        config = self.config
+        edge_secrets = read_edge_secrets(config.gateway.secret_file)
+        self.open()
+        self.certificates.add(self._dialing)
+        await self._admin.start(config.admin.listen, self.certificates.get("admin.tls"))
+        self._manager.start()
+        self._use_homes(edge_secrets[0])
+        await asyncio.wait([self.started, self.stopped], return_when=asyncio.FIRST_COMPLETED)
+        if not self.stopped.done():
+            await self.listen()
+            self._takes_clients = True
+            if not config.resp.listen.is_loopback and not config.tls.is_on:
+                log.warning("clients' passwords and messages cross the network in the clear: see tls.cert and tls.key")
+            log.info("edge started", edge=name_of(config), resp=str(config.resp.listen), http=str(config.http.listen))
+            on_started()
+            self._stalls.begin()
+        await self.stopped
+
+    def leave(self) -> None:
+        """Stop as soon as the clients have left for other edges. A second call stops at once."""
+        if not self._takes_clients or self._leaving is not None:
+            self.stop()
+        else:
+            self._leaving = self.loop.create_task(self._leave(), name="leaving")
+            self._leaving.add_done_callback(partial(report_failure, self.loop))
+
+    async def _leave(self) -> None:
+        try:
+            async with asyncio.timeout(self.config.node.leave / 1000):
+                await self.drain()
+        except TimeoutError:
+            log.warning("this edge stops before all clients have left: node.leave is over")
+        self.stop()
+
+    async def close(self) -> None:
+        self.stop()
+        for task in (self._finding, self._leaving):
+            if task is not None:
+                task.cancel()
+        self._manager.stop()
+        self._stalls.stop()
+        await super().close()
+        await self._admin.close()
+
+    def reload(self) -> None:
+        """Read certificates, secret and configuration again. If they have an error, the old settings go on."""
+        self.certificates.look(True)
+        try:
+            new = self._reread()
+            config = merged_at_edge(self.config, new)
+            edge_secrets = read_edge_secrets(config.gateway.secret_file)
+        except ConfigError as error:
+            log.error("the changed configuration is not taken: the old settings go on", problems=error.problems)
+            return
+        taken = changed(self.config, config)
+        self.configure(config)
+        self._use_homes(edge_secrets[0])
+        if any(name.startswith("log.") for name in taken):
+            logs.configure(config.log.level, config.log.format)
+        log.info("the configuration was read again", taken=taken, needs_restart=changed(config, new))
+
+    # --- homes --------------------------------------------------------------------------------------------------------
+
+    def _use_homes(self, secret: bytes) -> None:
+        homes = self.config.gateway.homes
+        self._dialer.configure(homes, secret)
+        self.gateway.has_other_homes = len(set(homes)) > 1
+        if self.link is None:
+            self._find_home()
+        elif self._dialer.home not in homes:
+            self.link.close("it is no longer one of gateway.homes")
+
+    def _tls_for(self, home: Address) -> ssl.SSLContext | None:
+        return self._dialing.dialing if self.config.gateway.is_sealed(home) else None
+
+    def _find_home(self) -> None:
+        if self._finding is not None:
+            self._finding.cancel()
+        if not self.stopped.done():
+            self._finding = self.loop.create_task(self._link_up(), name="finding a home")
+            self._finding.add_done_callback(partial(report_failure, self.loop))
+
+    async def _link_up(self) -> None:
+        transport, received = await self._dialer.find()
+        self.attach(Link(), transport, received)
+
+    def on_home_lost(self, reason: str) -> None:
+        self._said_home = None
+        self._dialer.on_lost(reason)
+        self._find_home()
+
+    def _on_apps(self, apps: Sequence[App]) -> None:
+        """The built-in app's secret is public, so a port that a network can reach never has it."""
+        self.edge.configure([app for app in apps if app != BUILT_IN or self.config.http.listen.is_loopback])
+
+    def _end_turn(self) -> None:
+        super()._end_turn()
+        if self.stopped.done():
+            return
+        if self.gateway.home and self._said_home != self._dialer.home:
+            self._said_home = self._dialer.home
+            log.info("this edge has a home", home=str(self._said_home))
+        if self._takes_clients and (now := self.loop.time()) >= self._look_at:
+            self._look_at, registry = now + _LOOK_S, self.gateway.registry
+            self._watch.look(self.status(), now, registry.users.log, registry.counters.last_dropped)
+
+    # --- the admin endpoints ask --------------------------------------------------------------------------------------
+
+    def status(self) -> Status:
+        status = self.gateway.status()
+        status.version, status.process = riverbus.__version__, os.getpid()
+        status.cluster_id = self._dialer.cluster_id or None
+        status.reasons = self.unready()
+        status.ready, status.stalls = not status.reasons, self._stalls.count
+        return status
+
+    def unready(self) -> list[str]:
+        if self._leaving is not None or self.stopped.done():
+            return ["this edge is stopping"]
+        reasons = self.gateway.unready() or ([] if self._takes_clients else ["this edge is starting"])
+        return [*reasons, *self._dialer.troubles()] if reasons and not self.gateway.home else reasons
+
+    def warnings(self) -> list[str]:
+        settings = self.config.limits
+        return list(shortage(settings.sessions, "sessions" in settings.model_fields_set).values())

@@ -1,0 +1,232 @@
+"""The login of an edge at a home. Both prove that they know a secret of the edges, and then either may refuse.
+
+    edge                            home
+    HELLO            ------------>
+                     <------------  HELLO
+    PROOF            ------------>
+                     <------------  PROOF, WELCOME
+    ACCEPTED         ------------>                     the feed begins behind this
+
+Either side may send REFUSED instead. A frame is a line: MAGIC and JSON, which a port of another kind rejects at once.
+Proofs are made as between nodes (peers/handshake.py). A later version may change all but REFUSED and HELLO's version.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable, Sequence
+from typing import Annotated
+
+import msgspec
+
+from riverbus.feed_messages import VERSION
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.peers.connection import TLS_RECORD
+from riverbus.runtime.peers.handshake import digest_of
+
+MAGIC = b"RIVERBUS-FEED "
+LINE_BYTES_MAX = 4096  # all that a stranger can make the other side hold
+NAME_LENGTH_MAX = 128
+NONCE_BYTES = 16
+_REASON_LENGTH_MAX = 600  # it fits into a line, whatever JSON has to escape
+_EDGE, _HOME = b"riverbus feed: edge\n", b"riverbus feed: home\n"
+
+
+class Doors(msgspec.Struct, frozen=True):
+    """An edge's ports for clients. The home's users and apps must be safe to serve there."""
+
+    resp: Address
+    asks_for_certificates: bool
+    http: Address
+
+
+class Hello(msgspec.Struct, tag=True):
+    """A home tells a stranger only its version."""
+
+    version: int
+    nonce: bytes
+    name: Annotated[str, msgspec.Meta(max_length=NAME_LENGTH_MAX, pattern=r"\A[!-~]*\Z")] = ""
+    cluster_id: str = ""  # that of the edge's former homes
+    doors: Doors | None = None
+
+
+class Proof(msgspec.Struct, tag=True):
+    digest: bytes
+
+
+class Welcome(msgspec.Struct, tag=True):
+    cluster_id: str
+
+
+class Accepted(msgspec.Struct, tag=True):
+    pass
+
+
+class Refused(msgspec.Struct, tag=True):
+    reason: str
+
+
+class _Versioned(msgspec.Struct):
+    """What every version can read of a frame."""
+
+    version: int = VERSION
+
+
+Frame = Hello | Proof | Welcome | Accepted | Refused
+
+
+class LoginError(Exception):
+    """The text is for the logs of both sides, so it says "edge" and "home". `is_theirs`: the other side refused."""
+
+    def __init__(self, reason: str, is_theirs: bool = False) -> None:
+        super().__init__("".join(each if each.isprintable() else "?" for each in reason[:_REASON_LENGTH_MAX]))
+        self.is_theirs = is_theirs
+
+
+def encode(frame: Frame) -> bytes:
+    return MAGIC + msgspec.json.encode(frame) + b"\r\n"
+
+
+class Login:
+    """One side of a login, without I/O. It calls `send` with each line."""
+
+    other = ""  # "edge" or "home"
+
+    def __init__(self, mine: Hello, send: Callable[[bytes], None]) -> None:
+        self.mine = mine
+        self.theirs = Hello(VERSION, b"")
+        self.rest = b""  # received, and not read yet. After the login, that is the start of the feed
+        self._send = send
+        self._expected: type[Frame] | None = Hello
+        self._hellos = {"edge": b"", "home": b""}  # as they were sent
+
+    @property
+    def is_done(self) -> bool:
+        return self._expected is None
+
+    def start(self) -> None:
+        """The connection is there."""
+
+    def receive(self, data: bytes) -> None:
+        """Raises LoginError. The other side has been told the reason by then."""
+        self.rest += data
+        try:
+            while not self.is_done and (frame := self._next()) is not None:
+                self._expected = self._on_frame(frame)
+        except LoginError as error:
+            if not error.is_theirs:
+                self._send(encode(Refused(str(error))))
+            raise
+
+    def _on_frame(self, frame: Frame) -> type[Frame] | None:
+        """Returns what has to come next."""
+        raise NotImplementedError
+
+    def _next(self) -> Frame | None:
+        if TLS_RECORD.match(self.rest):
+            raise LoginError(f"only the {self.other} speaks TLS: see gateway.tls at both")
+        if not MAGIC.startswith(self.rest[: len(MAGIC)]):
+            raise LoginError(f"the {self.other} speaks another protocol: gateway.homes must name a gateway.listen")
+        size = self.rest.find(b"\n", 0, LINE_BYTES_MAX) + 1
+        if not size:
+            if len(self.rest) >= LINE_BYTES_MAX:
+                raise LoginError(f"the {self.other} sent a bad frame: it has more than {LINE_BYTES_MAX} bytes")
+            return None
+        line, self.rest = self.rest[:size], self.rest[size:]
+        frame = self._decoded(line[len(MAGIC) :])
+        if isinstance(frame, Refused):
+            raise LoginError(frame.reason, is_theirs=True)
+        if type(frame) is not self._expected:
+            raise LoginError(f"the {self.other} sent a bad frame: a {type(frame).__name__} out of turn")
+        if isinstance(frame, Hello):
+            self.theirs, self._hellos[self.other] = frame, line
+        return frame
+
+    def _decoded(self, text: bytes) -> Frame:
+        try:
+            if (version := msgspec.json.decode(text, type=_Versioned).version) != VERSION:
+                edge, home = (version, VERSION) if self.other == "edge" else (VERSION, version)
+                raise LoginError(f"the edge speaks version {edge} of the feed, the home {home}: install one release")
+            frame: Frame = msgspec.json.decode(text, type=Frame)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise LoginError(f"the {self.other} sent a bad frame: {error}") from None
+        return frame
+
+    def _digest(self, secret: bytes, side: bytes) -> bytes:
+        return digest_of(secret, side, self._hellos["edge"], self._hellos["home"])
+
+
+class EdgeLogin(Login):
+    """When it is done, the home waits for `accept`. So an edge can try several homes at once, and take one."""
+
+    other = "home"
+
+    def __init__(self, mine: Hello, secret: bytes, send: Callable[[bytes], None]) -> None:
+        super().__init__(mine, send)
+        self.cluster_id = ""
+        self._secret = secret
+
+    def start(self) -> None:
+        self._hellos["edge"] = encode(self.mine)
+        self._send(self._hellos["edge"])
+
+    def accept(self) -> None:
+        self._send(encode(Accepted()))
+
+    def _on_frame(self, frame: Frame) -> type[Frame] | None:
+        if isinstance(frame, Hello):
+            self._send(encode(Proof(self._digest(self._secret, _EDGE))))
+            return Proof
+        if isinstance(frame, Proof):
+            if not hmac.compare_digest(frame.digest, self._digest(self._secret, _HOME)):
+                raise LoginError("the home does not know the edge's secret")
+            return Welcome
+        assert isinstance(frame, Welcome)
+        self.cluster_id = frame.cluster_id
+        return None
+
+
+class HomeLogin(Login):
+    """`judge` returns why an edge that knows a secret is refused, or ""."""
+
+    other = "edge"
+
+    def __init__(
+        self,
+        nonce: bytes,
+        secrets: Sequence[bytes],
+        cluster_id: str,
+        judge: Callable[[Doors], str],
+        send: Callable[[bytes], None],
+    ) -> None:
+        super().__init__(Hello(VERSION, nonce), send)
+        self.secret = b""  # the one that the edge has proved
+        self._secrets = secrets
+        self._cluster_id = cluster_id
+        self._judge = judge
+
+    def _on_frame(self, frame: Frame) -> type[Frame] | None:
+        if isinstance(frame, Hello):
+            self._hellos["home"] = encode(self.mine)
+            self._send(self._hellos["home"])
+            return Proof
+        if isinstance(frame, Proof):
+            self._on_proof(frame.digest)
+            return Accepted
+        return None
+
+    def _on_proof(self, digest: bytes) -> None:
+        fitting = [secret for secret in self._secrets if hmac.compare_digest(digest, self._digest(secret, _EDGE))]
+        if not fitting:
+            raise LoginError("the edge's secret is not in the home's gateway.secret_file")
+        self.secret, theirs = fitting[0], self.theirs
+        if theirs.cluster_id not in ("", self._cluster_id):
+            raise LoginError(
+                f"the edge serves another cluster, {theirs.cluster_id}, and the home belongs to {self._cluster_id}: "
+                "correct gateway.homes, or restart the edge"
+            )
+        if theirs.doors is None or not theirs.name:
+            raise LoginError("the edge sent a bad frame: its HELLO lacks its name or its ports")
+        if reason := self._judge(theirs.doors):
+            raise LoginError(reason)
+        self._send(encode(Proof(self._digest(self.secret, _HOME))) + encode(Welcome(self._cluster_id)))

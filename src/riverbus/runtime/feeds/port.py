@@ -1,0 +1,184 @@
+"""A node's port for edges (`gateway.listen`). An edge that has logged in gets a feed (core/feeds/).
+
+Strangers cost little: there are at most NEWCOMERS_MAX, each with one short line and a deadline, and the log takes only
+a few of their refusals. After a reload, an edge that could no longer log in loses its link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+import structlog
+
+from riverbus.core.access.logins import host_of
+from riverbus.runtime.config.checks import client_exposures
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.units import cannot_listen
+from riverbus.runtime.descriptors import newcomers_max
+from riverbus.runtime.driver import Driver
+from riverbus.runtime.feeds.greeting import Greeting, Unfinished
+from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.feeds.login import NONCE_BYTES, Doors, HomeLogin, LoginError
+from riverbus.runtime.peers.newcomers import Newcomers
+from riverbus.runtime.security.accounts import read_edge_secrets
+from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
+
+log = structlog.get_logger("riverbus.edges")
+
+EDGES_MAX = 1024  # of one node: each has a send buffer, and takes a part of every turn
+NEWCOMERS_MAX = 256  # the edges of a dead node come at once, and one that is pushed out tries again
+MOVE_S = 3.0  # for edges to find another home before this one stops. One that knows no other stays to the end
+_SAID_S = 10.0
+_SAID_MAX = 32  # different refusals that are logged in _SAID_S
+
+
+class _Linked(NamedTuple):
+    name: str
+    address: str
+    secret: bytes
+    doors: Doors
+
+
+class FeedPort:
+    """Does nothing without `gateway.listen`. The node has called `engine.feeds.start` by the time of `start`."""
+
+    def __init__(self, node: Driver) -> None:
+        self._node = node
+        self._cluster_id = ""
+        self._secrets: tuple[bytes, ...] = ()
+        self._listener: asyncio.Server | None = None
+        self._gate: Gate | None = None
+        self._newcomers: Newcomers[Greeting] = Newcomers()
+        self._linked: dict[Link, _Linked] = {}
+        self._is_empty = asyncio.Event()
+        self._said: set[tuple[str, str]] = set()
+        self._said_until = 0.0
+
+    @staticmethod
+    def read_secrets(config: Config, cluster_secret: bytes) -> tuple[bytes, ...]:
+        """For `configure`. Raises ConfigError."""
+        return read_edge_secrets(config.gateway.listen and config.gateway.secret_file, cluster_secret)
+
+    def configure(self, edge_secrets: tuple[bytes, ...]) -> None:
+        """Call it before `start`, and when the node's configuration has changed."""
+        if edge_secrets != self._secrets:
+            for greeting in self._newcomers:
+                greeting.drop("the home's secrets have changed during the login")
+        self._secrets = edge_secrets
+        for link, edge in self._linked.items():
+            if reason := self._danger(edge.doors) if edge.secret in edge_secrets else "its secret is revoked":
+                link.close(reason)
+
+    async def start(self, cluster_id: str, certificates: Certificates | None) -> None:
+        """Raises OSError."""
+        if (address := self._node.config.gateway.listen) is None:
+            return
+        self._cluster_id = cluster_id
+        self._gate = None if certificates is None else Gate(certificates, self._on_tls_failure)
+        try:
+            self._listener = await self._node.loop.create_server(self._accept, *address, backlog=EDGES_MAX)
+        except OSError as error:
+            raise cannot_listen(address, error) from error
+        if certificates is None and not address.is_loopback:
+            log.warning("edges' passwords and messages cross the network in the clear: see gateway.tls")
+
+    async def send_away(self) -> None:
+        """Takes no more edges, and waits for the others to move. They do so because their home drains."""
+        self._refuse_all()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MOVE_S):
+                while self._linked:
+                    self._is_empty.clear()
+                    await self._is_empty.wait()
+
+    def close(self) -> None:
+        """Idempotent."""
+        self._refuse_all()
+        for link in self._linked:
+            link.close("this node stops")
+
+    def _refuse_all(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+        if self._gate is not None:
+            self._gate.close()
+        for greeting in self._newcomers:
+            greeting.drop("the home stops")
+
+    # --- logins -------------------------------------------------------------------------------------------------------
+
+    def _accept(self) -> asyncio.Protocol:
+        greeting = Greeting(self._new_login, self._on_login, self._on_connected)
+        return greeting if self._gate is None else self._gate.behind(greeting)
+
+    def _new_login(self, send: Callable[[bytes], None]) -> HomeLogin:
+        return HomeLogin(secrets.token_bytes(NONCE_BYTES), self._secrets, self._cluster_id, self._judge, send)
+
+    def _on_connected(self, greeting: Greeting) -> None:
+        if len(self._newcomers) >= newcomers_max(NEWCOMERS_MAX):
+            self._newcomers.give_up().drop("too many connections have not logged in")
+        self._newcomers.enter(greeting, host_of(greeting.address))
+
+    def _judge(self, doors: Doors) -> str:
+        return f"the home has {EDGES_MAX} edges" if len(self._linked) >= EDGES_MAX else self._danger(doors)
+
+    def _danger(self, doors: Doors) -> str:
+        problems = client_exposures(self._node.config, doors.resp, doors.asks_for_certificates, doors.http)
+        return f"the home's users or apps would let strangers in at the edge: {problems[0]}" if problems else ""
+
+    def _on_login(self, greeting: Greeting, error: LoginError | None) -> None:
+        self._newcomers.leave(greeting)
+        login = greeting.login
+        assert isinstance(login, HomeLogin)
+        if error is not None:
+            if not isinstance(error, Unfinished):
+                self._say_refused(greeting.address, login.theirs.name, str(error))
+            return
+        assert login.theirs.doors is not None
+        if self._node.engine is None or self._judge(login.theirs.doors):  # things may have changed since the proof
+            greeting.transport.abort()
+            return
+        edge = _Linked(login.theirs.name, greeting.address, login.secret, login.theirs.doors)
+        self._node.take(self._open_feed, edge, greeting.transport, login.rest)
+
+    def _on_tls_failure(self, address: str, reason: str) -> None:
+        if not reason.startswith(WENT_AWAY):
+            self._say_refused(address, "", f"TLS: {reason}")
+
+    def _say_refused(self, address: str, name: str, reason: str) -> None:
+        if (now := self._node.loop.time()) >= self._said_until:
+            self._said.clear()
+            self._said_until = now + _SAID_S
+        if (key := (host_of(address), reason)) not in self._said and len(self._said) < _SAID_MAX:
+            self._said.add(key)
+            log.warning("an edge is refused", address=address, edge=name, reason=reason)
+
+    # --- links --------------------------------------------------------------------------------------------------------
+
+    def _open_feed(self, edge: _Linked, transport: asyncio.Transport, received: bytes) -> None:
+        engine, link = self._node.engine, Link()
+        assert engine is not None
+        link.take_over(transport)
+        self._linked[link] = edge
+        feed = engine.feeds.open(link, edge.name, False)
+        link.on_frame = partial(self._take, feed.on_frame)
+        link.on_lost = partial(self._on_lost, link, feed.on_closed)
+        link.on_writable = self._node.turn.enter
+        log.info("an edge is linked", edge=edge.name, address=edge.address)
+        link.data_received(received)
+
+    def _take(self, act: Callable[..., None], *arguments: object) -> None:
+        if self._node.engine is not None:
+            self._node.take(act, *arguments)
+
+    def _on_lost(self, link: Link, on_closed: Callable[[], None], reason: str) -> None:
+        edge = self._linked.pop(link)
+        log.info("an edge is gone", edge=edge.name, address=edge.address, reason=reason)
+        if not self._linked:
+            self._is_empty.set()
+        self._take(on_closed)
