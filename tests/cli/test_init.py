@@ -11,12 +11,14 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 from typer.testing import CliRunner
 
 from riverbus import system
 from riverbus.cli.main import app
+from riverbus.runtime.config.checks import edge_problems
 from riverbus.runtime.config.config import load
-from riverbus.runtime.security.accounts import server_context
+from riverbus.runtime.security.accounts import read_edge_secrets, server_context
 from tests.runtime.certificates import strict_client
 
 CLUSTER = Path("riverbus-cluster")
@@ -199,3 +201,37 @@ def test_printed_commands_are_quoted():
 def test_other_commands_do_not_import_cryptography():
     program = "import sys, riverbus.cli.main, riverbus.runtime.node; assert 'cryptography' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def edge_config_of(edge):
+    return load(CLUSTER / f"edge-{edge}/riverbus.toml", environ={}, check=edge_problems)
+
+
+@pytest.mark.parametrize("first", ["a b", "a b --edge a", "a b --edge a --base-port 9000"])
+def test_each_edge_has_its_own_secret_that_all_nodes_take_and_none_of_theirs(first):
+    init(*first.split())
+    assert (config_of(1).node.workers, config_of(1).gateway.listen is not None) == ("auto", "--edge" in first)
+    assert ("Restart" in init("--add", "--edge", "a")) == ("--edge" not in first)
+    assert "Reload" in init("--add", "a", "--edge", "a")
+    init("--add", "a")
+    init("--renew")
+    nodes = [config_of(node) for node in (1, 3, 4)]
+    edges = [edge_config_of(number + 1) for number in range(2 + first.count("--edge"))]
+    secrets = tuple(read_edge_secrets(edge.gateway.secret_file)[0] for edge in edges)
+    assert len(set(secrets)) == len(edges)
+    assert {read_edge_secrets(node.gateway.secret_file) for node in [*nodes, config_of(2)]} == {secrets}
+    assert edges[-1].gateway.homes[2] == ("a", nodes[1].gateway.listen.port)
+    places = [part.listen for each in nodes + edges for part in (each.resp, each.http, each.admin)]
+    places += [part.listen for each in nodes for part in (each.peer, each.gateway)]
+    assert len(set(places)) == len(places)
+    of_edge = b"".join(path.read_bytes() for path in (CLUSTER / "edge-1").iterdir())
+    for name in ("node-1/secret", "client/operator-token", "client/app-secret"):
+        assert (CLUSTER / name).read_bytes().strip() not in of_edge
+    assert (CLUSTER / "edge-1/edge.pem.1").exists()
+
+
+def test_an_edges_certificate_can_not_dial_a_peer_port():
+    init("a", "--edge", "b")
+    certificate = x509.load_pem_x509_certificate((CLUSTER / "edge-1/edge.pem").read_bytes())
+    usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert list(usages) == [x509.ExtendedKeyUsageOID.SERVER_AUTH]

@@ -2,6 +2,7 @@
 
 Node i (from 0) serves Redis clients on port P+i. Its ports for peers and admin follow, each a stride higher. Browsers
 have one port for all nodes, so that a page whose node was killed finds another one at the same address.
+Edges, and the nodes' ports for them, begin four strides above P.
 When the cluster can commit, dev_page.py prints the addresses and some commands to try. In a pipe the last line is
 `ready`. If a node ends before that, the command prints the end of its log and fails.
 
@@ -42,6 +43,7 @@ BASE_PORT, HTTP_PORT, CONSOLE_PORT = 6380, 6001, 9601
 STRIDE_MIN = 10
 READY_DEADLINE_S = 60.0
 POLL_S = 0.1
+_PROGRAM = (sys.executable, "-m", "riverbus.cli")
 REVIVE_S = 5.0  # long enough to see that the others go on without it
 
 
@@ -58,6 +60,9 @@ def _any_certificate(tls: Tls) -> ssl.SSLContext | None:
 
 def dev(
     nodes: Annotated[int, typer.Option(min=1, max=limits.NODES_MAX, help="Number of nodes.")] = 3,
+    edges: Annotated[
+        int, typer.Option(min=0, max=limits.NODES_MAX, help="Number of edges, whose clients outlive a node.")
+    ] = 0,
     base_port: Annotated[
         int, typer.Option(metavar="P", min=1, max=65_535, help="Node i (from 0) serves Redis clients on P+i.")
     ] = BASE_PORT,
@@ -75,14 +80,16 @@ def dev(
     ] = REVIVE_S,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C. A node that is killed comes back."""
-    stride = max(STRIDE_MIN, nodes)
-    if (last := base_port + 3 * stride) >= 65_535:
-        output.fail(f"--base-port {base_port}: {nodes} nodes need the ports up to {last + 1}", code=output.USAGE)
-    more = [] if shards is None else ["--shards", str(shards)]
-    more += [] if config is None else ["--config", str(config)]
+    stride = max(STRIDE_MIN, nodes, edges)
+    last, of_edges = base_port + 3 * stride, range(base_port + 4 * stride, base_port + 8 * stride) if edges else ()
+    if (highest := max([last + 1, *of_edges])) > 65_535:
+        output.fail(f"--base-port {base_port}: {nodes} nodes need the ports up to {highest}", code=output.USAGE)
+    configured_by = [] if config is None else ["--config", str(config)]
+    more = [*configured_by] if shards is None else ["--shards", str(shards), *configured_by]
     settings = _settings(config)
     try:
         secret_file = _secret_file(data / "secret", 32)
+        edge_secret = _secret_file(data / "edge-secret", 32) if edges else None
         token = read_text(_secret_file(data / "operator-token", 16)).strip()
     except OSError as error:
         output.fail(f"--data {data}: {error.strerror}")
@@ -93,9 +100,13 @@ def dev(
         output.fail(
             f"--http-port {http_port}: the nodes use the ports from {base_port} to {last - 1}", code=output.USAGE
         )
+    if http_port in of_edges:
+        output.fail(f"--http-port {http_port}: edges use {of_edges[0]} to {of_edges[-1]}", code=output.USAGE)
     http = Address("127.0.0.1", http_port or (HTTP_PORT if base_port == BASE_PORT else last))
     more += ["--secret-file", str(secret_file), "--http", str(http)]
     members = _plan(nodes, base_port, stride, data, more, settings.admin)
+    if edge_secret is not None:
+        members += _plan_edges(edges, members, of_edges[0], stride, edge_secret, configured_by)
     chat = "" if settings.app else f"{'https' if settings.http.tls.is_on else 'http'}://{http}"
     console = Address("127.0.0.1", CONSOLE_PORT if base_port == BASE_PORT else last + 1)
     raise typer.Exit(asyncio.run(_run(members, settings, revive, chat, console, token)))
@@ -135,27 +146,43 @@ def _plan(count: int, base_port: int, stride: int, data: Path, more: list[str], 
         return Address("127.0.0.1", base_port + kind * stride + number)
 
     cluster = ",".join(f"{number + 1}={address(1, number)}" for number in range(count))
-    program = [sys.executable, "-m", "riverbus.cli", "serve"]
     members = []
     for number in range(count):
         resp, peer, admin = (address(kind, number) for kind in range(3))
-        command = [*program, "--node-id", str(number + 1), "--data", str(data / f"node-{number + 1}")]
+        command = [*_PROGRAM, "serve", "--node-id", str(number + 1), "--data", str(data / f"node-{number + 1}")]
         command += ["--resp", str(resp), "--peer", str(peer), "--admin", str(admin)]
         command += ["--cluster", cluster, *more]
-        members.append(Node(number + 1, resp, peer, admin, data / f"node-{number + 1}.log", command, token, tls))
+        log = data / f"node-{number + 1}.log"
+        members.append(Node(number + 1, resp, admin, log, command, token, tls, {"RIVERBUS_HTTP_SHARED": "true"}))
     return members
+
+
+def _plan_edges(count: int, nodes: list[Node], first: int, stride: int, secret: Path, more: list[str]) -> list[Node]:
+    """A stride of ports each for the edges' Redis clients, browsers and admin, and for their links to the nodes."""
+    homes = [f"127.0.0.1:{first + 3 * stride + at}" for at in range(len(nodes))]
+    for node, home in zip(nodes, homes, strict=True):
+        node.environment |= {"RIVERBUS_GATEWAY_LISTEN": home, "RIVERBUS_GATEWAY_SECRET_FILE": str(secret)}
+    edges = []
+    for at in range(count):
+        resp, http, admin = (Address("127.0.0.1", first + kind * stride + at) for kind in range(3))
+        command = [*_PROGRAM, "edge", "--homes", ",".join(homes), "--secret-file", str(secret)]
+        command += ["--resp", str(resp), "--http", str(http), "--admin", str(admin), *more]
+        log = secret.with_name(f"edge-{at + 1}.log")
+        edges.append(Node(at + 1, resp, admin, log, command, nodes[0].token, nodes[0].tls, {}, http))
+    return edges
 
 
 async def _run(members: list[Node], config: Config, revive_s: float, chat: str, console_at: Address, token: str) -> int:
     """The exit code. `chat` is the built-in app's page, if there is one. `token` is the operator's."""
     loop = asyncio.get_running_loop()
     console: DevConsole | None = None
+    nodes = [member for member in members if member.http is None]
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop.set)
     try:
         if output.is_terminal():
-            output.console().print(f"Starting {len(members)} nodes ...", style="dim")
+            output.console().print(f"Starting {len(nodes)} nodes ...", style="dim")
         for node in members:
             await node.start()
         stopping = asyncio.create_task(stop.wait())
@@ -167,7 +194,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
         if problems := readying.result():
             output.complain(*problems)
             return output.FAILED
-        console = _console(members, token)
+        console = _console(nodes, token)
         login = f"#token={token}" if config.admin.operator_token is None else ""  # else whoever set it knows it
         url = f"http://{await console.start(console_at)}/{login}"
         _introduce(members, config, revive_s, chat, url)
@@ -175,7 +202,8 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
     finally:
         if console is not None:
             await console.close()
-        await asyncio.gather(*(node.stop() for node in members))
+        for group in ([edge for edge in members if edge not in nodes], nodes):
+            await asyncio.gather(*(member.stop() for member in group))
 
 
 def _console(members: list[Node], token: str) -> DevConsole:
@@ -188,21 +216,21 @@ def _console(members: list[Node], token: str) -> DevConsole:
 async def _until_ready(members: list[Node]) -> list[str]:
     """Wait until every node can commit. Returns the problems that make this impossible, or []."""
     deadline = asyncio.get_running_loop().time() + READY_DEADLINE_S
-    waiting: dict[int, str] = {node.id: "has not been asked" for node in members}
+    waiting: dict[str, str] = {node.name: "has not been asked" for node in members}
     while waiting:
         for node in members:
             if node.process is not None and node.process.returncode is not None:
-                return [f"node {node.id} ended with code {node.process.returncode}", *node.log_tail()]
+                return [f"{node.name} ended with code {node.process.returncode}", *node.log_tail()]
         if asyncio.get_running_loop().time() > deadline:
-            return [f"node {id_} is not ready after {READY_DEADLINE_S:.0f} s: {why}" for id_, why in waiting.items()]
+            return [f"{name} is not ready after {READY_DEADLINE_S:.0f} s: {why}" for name, why in waiting.items()]
         for node in members:
-            if node.id in waiting:
+            if node.name in waiting:
                 reasons = await asyncio.to_thread(node.unready)
                 if reasons:
-                    waiting[node.id] = reasons
+                    waiting[node.name] = reasons
                 else:
                     node.is_ready = True
-                    del waiting[node.id]
+                    del waiting[node.name]
         if waiting:
             await asyncio.sleep(POLL_S)
     return []
@@ -223,14 +251,30 @@ def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, 
             node.log,
         )
         for node in members
+        if node.http is None
     ]
-    dev_page.show(rows, str(members[0].admin), revive_s, chat, console)
+    pages = "https" if config.http.tls.is_on else "http"
+    edges = [
+        dev_page.EdgeRow(
+            edge.id,
+            f"{redis}://{edge.resp}",
+            f"{pages}://{edge.http}",
+            f"{http}://{edge.admin}/metrics",
+            edge.process.pid,
+            edge.log,
+        )
+        for edge in members
+        if edge.http is not None and edge.process is not None
+    ]
+    dev_page.show(rows, edges, str(members[0].admin), revive_s, chat, console)
 
 
 async def _watch(members: list[Node], revive_s: float, stopping: asyncio.Task[bool]) -> int:
     """Returns the exit code, when the command is told to stop or when no node is left that could come back."""
     keeping = [asyncio.create_task(_keep(node, revive_s)) for node in members]
-    left = asyncio.ensure_future(asyncio.wait(keeping))
+    left = asyncio.ensure_future(
+        asyncio.wait([task for task, node in zip(keeping, members, strict=True) if node.http is None])
+    )
     if sys.stdin is not None and sys.stdin.isatty():
         asyncio.get_running_loop().add_reader(sys.stdin.fileno(), _on_keys, members)
     try:
@@ -238,7 +282,7 @@ async def _watch(members: list[Node], revive_s: float, stopping: asyncio.Task[bo
     finally:
         for task in keeping:
             task.cancel()
-        await left  # from now on no task starts a node
+        await asyncio.wait([left, *keeping])  # from now on no task starts a node
     if stopping.done():
         return 0
     output.errors.print("riverbus: no node is left")
@@ -254,30 +298,28 @@ async def _keep(node: Node, revive_s: float) -> None:
         if code > 0:  # it ended by itself, and its log has the reason
             output.errors.print("\n".join(node.log_tail()))
             if problems:
-                output.errors.print(
-                    f"node {node.id} ended with code {code} once more; start it again with:", style="red"
-                )
+                output.errors.print(f"{node.name} ended with code {code} once more; start it again with:", style="red")
                 output.errors.print(f"  {' '.join(map(shell_word, node.command))}")
                 return
         how = f"was killed by signal {-code}" if code < 0 else f"ended with code {code}"
-        output.errors.print(f"node {node.id} {how}: it comes back in {revive_s:g} s", style="yellow")
+        output.errors.print(f"{node.name} {how}: it comes back in {revive_s:g} s", style="yellow")
         node.wanted.clear()
         with suppress(TimeoutError):
             await asyncio.wait_for(node.wanted.wait(), revive_s)
         await node.start()
-        output.errors.print(f"node {node.id} starts again, as process {node.process.pid}", style="dim")
+        output.errors.print(f"{node.name} starts again, as process {node.process.pid}", style="dim")
         problems = await _until_ready([node])
         if not problems:
-            output.errors.print(f"node {node.id} is back, and has what it missed", style="green")
+            output.errors.print(f"{node.name} is back, and has what it missed", style="green")
 
 
 def _on_keys(members: list[Node]) -> None:
-    """A line from the terminal: the numbers of nodes to kill, or to bring back at once."""
+    """A line from the terminal: the numbers of nodes (or e1, ... for edges) to kill, or to bring back at once."""
     if os.tcgetpgrp(sys.stdin.fileno()) != os.getpgrp():
         return  # this process is in the background, so the line is for the shell
     line = os.read(sys.stdin.fileno(), 4096)
     if not line:  # Ctrl-D
         asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
     for node in members:
-        if str(node.id).encode() in line.split():
+        if node.key.encode() in line.split():
             node.change("start" if node.state == "stopped" else "kill")

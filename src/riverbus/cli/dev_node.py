@@ -1,4 +1,4 @@
-"""The process of one node of `riverbus dev`."""
+"""The process of one node or edge of `riverbus dev`."""
 
 from __future__ import annotations
 
@@ -24,17 +24,27 @@ CHANGES = {"kill": signal.SIGKILL, "pause": signal.SIGSTOP, "resume": signal.SIG
 class Node:
     id: int
     resp: Address
-    peer: Address
     admin: Address
     log: Path
     command: list[str]
     token: str | None  # for reading
     tls: ssl.SSLContext | None
+    environment: dict[str, str]
+    http: Address | None = None  # an edge's own; the nodes share one
     process: asyncio.subprocess.Process | None = None
     log_begin: int = 0  # where the log of the present process begins
     wanted: asyncio.Event = field(default_factory=asyncio.Event)  # start it now, without the usual pause
     is_ready: bool = False
     is_paused: bool = False
+
+    @property
+    def name(self) -> str:
+        return f"node {self.id}" if self.http is None else f"edge {self.id}"
+
+    @property
+    def key(self) -> str:
+        """What to type for it."""
+        return str(self.id) if self.http is None else f"e{self.id}"
 
     def ask(self, path: str) -> tuple[int, Any]:
         """Like `admin_client.ask`, with any certificate: the process number in /status proves who answers."""
@@ -70,7 +80,7 @@ class Node:
                 stderr=log,
                 start_new_session=True,  # Ctrl-C must reach only the parent, which then stops the nodes
                 preexec_fn=system.parent_death_hook(),
-                env={"RIVERBUS_LOG_FORMAT": "text", **os.environ, "RIVERBUS_HTTP_SHARED": "true"},
+                env={"RIVERBUS_LOG_FORMAT": "text", **os.environ, **self.environment},
             )
 
     def unready(self) -> str:

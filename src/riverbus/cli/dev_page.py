@@ -31,6 +31,15 @@ class Row(NamedTuple):
     log: Path
 
 
+class EdgeRow(NamedTuple):
+    id: int
+    redis: str  # URL
+    pages: str  # URL
+    metrics: str  # URL
+    process: int
+    log: Path
+
+
 def program() -> str:
     """How to call `riverbus` from another terminal, where the virtual environment may not be active."""
     here = Path(sys.executable).with_name("riverbus")
@@ -61,13 +70,17 @@ def suggestions(rows: list[Row], admin: str) -> list[tuple[str, str]]:
     return found
 
 
-def show(rows: list[Row], admin: str, revive_s: float, chat: str, console_url: str) -> None:
+def show(rows: list[Row], edges: list[EdgeRow], admin: str, revive_s: float, chat: str, console_url: str) -> None:
     commands = suggestions(rows, admin)
     if not output.is_terminal():
         for row in rows:
             output.say(
                 f"node {row.id}: {row.redis}  {row.metrics}  process {row.process}  "
                 f"leads shards {row.shards}  log {row.log}"
+            )
+        for edge in edges:
+            output.say(
+                f"edge {edge.id}: {edge.redis}  {edge.pages}  {edge.metrics}  process {edge.process}  log {edge.log}"
             )
         if chat:
             output.say(f"chat  {chat}  open it twice")
@@ -81,9 +94,10 @@ def show(rows: list[Row], admin: str, revive_s: float, chat: str, console_url: s
         table.add_column(heading, no_wrap=True)
     for row in rows:
         table.add_row(str(row.id), Text(row.redis, "bold"), row.shards, str(row.process))
+    parts: list[Table | str] = [table, "", _edge_table(edges)] if edges else [table]
     console = output.console()
     title = f"Riverbus: {len(rows)} nodes on this machine, one bus" if len(rows) > 1 else "Riverbus: one node"
-    console.print(Panel(Group(table), title=title, title_align="left", border_style="cyan", expand=False))
+    console.print(Panel(Group(*parts), title=title, title_align="left", border_style="cyan", expand=False))
     if chat:
         console.print(Text.assemble(("\nchat", "bold"), "  ", (chat, "bold green"), "  open it twice"))
     console.print(Text.assemble(("console", "bold"), "  ", (console_url, "bold green")), soft_wrap=True)
@@ -100,5 +114,16 @@ def show(rows: list[Row], admin: str, revive_s: float, chat: str, console_url: s
         )
     else:
         console.print("[bold]Kill a node:[/] type its number here, and Enter.", markup=True)
+    if edges:
+        console.print("The clients of an edge even stay connected. To kill an edge, type e1.")
     console.print(f"It comes back after {revive_s:g} s, or when you type its number again. Ctrl-C stops everything;")
     console.print(f"the data stays in {rows[0].log.parent}, the logs too.\n", soft_wrap=True)
+
+
+def _edge_table(edges: list[EdgeRow]) -> Table:
+    table = Table(box=None, pad_edge=False, header_style="dim")
+    for heading in ("edge", "for Redis clients", "for browsers", "process"):
+        table.add_column(heading, no_wrap=True)
+    for edge in edges:
+        table.add_row(f"e{edge.id}", Text(edge.redis, "bold"), edge.pages, str(edge.process))
+    return table

@@ -19,6 +19,9 @@ def init(
         typer.Argument(metavar="HOST...", help="Each node's host name or IP address. Repeat one to share a machine."),
     ] = None,
     directory: Annotated[Path, typer.Option("--dir", help="Where to write.")] = Path("riverbus-cluster"),
+    edge: Annotated[
+        list[str] | None, typer.Option(metavar="HOST", help="Also write an edge for this machine. Repeatable.")
+    ] = None,
     name: Annotated[
         list[str] | None, typer.Option(help="One more name for the certificates, such as a balancer's. Repeatable.")
     ] = None,
@@ -31,29 +34,30 @@ def init(
         typer.Option(min=1, max=65_535, help="Give each node four ports of its own, from this one on."),
     ] = None,
     days: Annotated[int, typer.Option(min=1, max=3650, help="How long the nodes' certificates are valid.")] = 730,
-    add: Annotated[bool, typer.Option("--add", help="Write more nodes for the cluster in --dir.")] = False,
-    renew: Annotated[bool, typer.Option("--renew", help="Renew all nodes' certificates in --dir.")] = False,
+    add: Annotated[bool, typer.Option("--add", help="Write more nodes or edges for the cluster in --dir.")] = False,
+    renew: Annotated[bool, typer.Option("--renew", help="Renew all certificates in --dir.")] = False,
 ) -> None:
     """Write what a secure cluster needs: each node's configuration, certificates, passwords and tokens."""
     from riverbus.runtime.provision import files
 
-    if renew and (hosts or add or listen or base_port):
+    if renew and (hosts or edge or add or listen or base_port):
         output.fail("--renew is for all nodes, and takes only --dir, --name and --days", code=output.USAGE)
-    if not renew and not hosts:
+    if not renew and not hosts and not (add and edge):
         output.fail("name the nodes, as in: riverbus init 10.0.0.1 10.0.0.2 10.0.0.3", code=output.USAGE)
     with output.usage_errors():
         layout = files.read_layout(directory) if add or renew else Layout()
         layout.update(_split(name), listen, base_port)
         old = list(layout.members)
         new = layout.add(_split(hosts))
+        edges = layout.add_edges(_split(edge))
         if renew:
             steps = _after_renewal(directory, files.renew(directory, layout, days), days)
         elif add:
-            files.add(directory, layout, new, days)
-            steps = _after_adding(directory, old, new)
+            old = files.add(directory, layout, new, edges, days)
+            steps = _after_adding(directory, old, new, edges, len(edges) == len(layout.edges))
         else:
             files.create(directory, layout, days)
-            steps = _after_creation(directory, new, days)
+            steps = _after_creation(directory, new, edges, days)
     output.say(*steps)
     if not old and len(new) % 2 == 0:
         output.errors.print(f"warning: {len(new)} nodes survive no more failures than {len(new) - 1}")
@@ -63,9 +67,10 @@ def _split(words: Sequence[str] | None) -> list[str]:
     return [part.strip() for word in words or () for part in word.split(",")]
 
 
-def _after_creation(directory: Path, members: Sequence[Member], days: int) -> Iterator[str]:
+def _after_creation(directory: Path, members: Sequence[Member], edges: Sequence[Member], days: int) -> Iterator[str]:
     yield f"Wrote {directory}, with certificates for {days} days. Keep it private, for --add and --renew."
     yield from _starting(directory, members)
+    yield from _starting(directory, edges)
     yield from ("", "When all nodes run, try:")
     login = ("--tls-ca", directory / "client/ca.pem", "--password-file", directory / "client/password")
     yield _command("riverbus", "pub", "chat", "hello", "--url", f"rediss://{_addresses(members, 'resp')}", *login)
@@ -74,35 +79,50 @@ def _after_creation(directory: Path, members: Sequence[Member], days: int) -> It
     yield f"Browsers use app 1 at wss://{members[0].address('http')}. Its key and secret are in {directory / 'client'}."
 
 
-def _after_adding(directory: Path, old: Sequence[Member], new: Sequence[Member]) -> Iterator[str]:
-    yield f"Wrote {', '.join(member.folder for member in new)} in {directory}."
+def _after_adding(
+    directory: Path, old: Sequence[Member], new: Sequence[Member], edges: Sequence[Member], are_first_edges: bool
+) -> Iterator[str]:
+    yield f"Wrote {', '.join(member.folder for member in (*new, *edges))} in {directory}."
+    if edges:
+        changed = ("riverbus.toml", "edge-secrets") if are_first_edges else ("edge-secrets",)
+        then = "Restart them one at a time" if are_first_edges else "Reload them"
+        yield from ("", f"Changed {' and '.join(changed)} of {', '.join(member.folder for member in old)}.")
+        yield f"{then}." if old[0].is_local else f"{then}, after copying:"
+        for member in () if old[0].is_local else old:
+            yield from (_copy(directory / member.folder / name, member, f"{member.folder}/") for name in changed)
     yield from _starting(directory, new)
-    yield from ("", "Then add them to the cluster:")
-    ids = [member.id for member in new]
-    yield _command("riverbus", "member", "add", *ids, *_admin_options(directory, old))
+    if new:
+        yield from ("", "Then add them to the cluster:")
+        yield _command("riverbus", "member", "add", *(member.id for member in new), *_admin_options(directory, old))
+    yield from _starting(directory, edges)
 
 
 def _after_renewal(directory: Path, members: Sequence[Member], days: int) -> Iterator[str]:
-    yield f"Renewed node.pem of {', '.join(member.folder for member in members)} for {days} days."
+    names = " and ".join(dict.fromkeys(f"{member.kind}.pem" for member in members))
+    yield f"Renewed {names} of {', '.join(member.folder for member in members)} for {days} days."
     yield "A running node reloads that file within 10 s."
     if not members[0].is_local:
         yield from ("", "Copy each to its node's folder. With systemd, copy it on to /etc/riverbus.")
         for member in members:
-            yield _copy(directory / member.folder / "node.pem", member, f"{member.folder}/")
+            yield _copy(directory / member.folder / f"{member.kind}.pem", member, f"{member.folder}/")
 
 
 def _starting(directory: Path, members: Sequence[Member]) -> Iterator[str]:
-    if members[0].is_local:
-        yield from ("", "Start the nodes:")
-        for member in members:
-            yield _command("riverbus", "serve", "--config", directory / member.folder / "riverbus.toml") + " &"
+    """For nodes, or for edges."""
+    if not members:
         return
-    yield from ("", "Copy each node's folder to its machine:")
+    kind, command = ("node", "serve") if members[0].kind == "node" else ("edge", "edge")
+    if all(member.is_local for member in members):
+        yield from ("", f"Start the {kind}s:")
+        for member in members:
+            yield _command("riverbus", command, "--config", directory / member.folder / "riverbus.toml") + " &"
+        return
+    yield from ("", f"Copy each {kind}'s folder to its machine:")
     for member in members:
         yield _copy(directory / member.folder, member)
-    yield from ("", "Start each node there, or install its folder for systemd (docs/start/install.md):")
+    yield from ("", f"Start each {kind} there, or install its folder for systemd (docs/start/install.md):")
     for member in members:
-        yield _command("riverbus", "serve", "--config", f"{member.folder}/riverbus.toml")
+        yield _command("riverbus", command, "--config", f"{member.folder}/riverbus.toml")
 
 
 def _copy(source: Path, member: Member, target: str = "") -> str:

@@ -20,6 +20,7 @@ Key = ec.EllipticCurvePrivateKey
 
 AUTHORITY_DAYS = 20 * 365
 PEER_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)  # a node both accepts and dials
+EDGE_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH,)  # with this, an edge can't dial a peer port
 _BACKDATING = timedelta(days=1)  # for machines whose clocks are behind
 
 

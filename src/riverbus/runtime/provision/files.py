@@ -1,4 +1,4 @@
-"""Writes a cluster's directory: a folder for each node, one for clients, and one for the authority.
+"""Writes a cluster's directory: a folder for each node and edge, one for clients, and one for the authority.
 
 Each function prepares all contents before it writes any. They raise OSError, and ValueError for the operator.
 """
@@ -22,7 +22,15 @@ import tomli_w
 from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.disk.files import new_file
-from riverbus.runtime.provision.authority import CertificateAuthority, Key, key_pem, new_key, read_key
+from riverbus.runtime.provision.authority import (
+    EDGE_USAGES,
+    PEER_USAGES,
+    CertificateAuthority,
+    Key,
+    key_pem,
+    new_key,
+    read_key,
+)
 from riverbus.runtime.provision.layout import Layout, Member
 from riverbus.text_files import read_text
 
@@ -31,6 +39,7 @@ Settings = dict[str, Any]
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")  # in every certificate, for local commands and SSH tunnels
 _CREDENTIALS = ("password", "admin-token", "operator-token", "app-key", "app-secret")
+_EDGE_SECRETS = "edge-secrets"  # in a node's folder
 _HEADER = "# Keep this file private. `riverbus config default` explains all settings.\n\n"
 
 
@@ -55,19 +64,26 @@ def create(directory: Path, layout: Layout, days: int) -> None:
         "authority": {"ca.pem": authority.pem, "ca.key": key_pem(authority.key), "layout.json": _json(layout)},
         "client": {"ca.pem": authority.pem} | {name: f"{text}\n".encode() for name, text in credentials.items()},
     }
+    for edge in layout.edges:
+        folders[edge.folder] = _edge_files(edge, layout, layout.members, settings, authority, days)
+    admitted = _secrets_of(layout.edges, folders)
     for member in layout.members:
-        folders[member.folder] = shared | _node_files(member, layout, settings, authority, days)
+        folder = shared | _node_files(member, layout, settings, authority, days)
+        folders[member.folder] = folder | _admitting(member, folder, admitted)
     if not directory.is_dir():
         directory.mkdir(0o700, parents=True)
         _write(directory / ".gitignore", b"*\n")
     _write_folders(directory, folders)
 
 
-def add(directory: Path, layout: Layout, new: Sequence[Member], days: int) -> None:
-    """The new nodes copy the first node's settings, which the operator may have edited."""
+def add(directory: Path, layout: Layout, new: Sequence[Member], edges: Sequence[Member], days: int) -> list[Member]:
+    """The new nodes copy the first node's settings, which the operator may have edited.
+
+    Returns the old nodes. If there are new edges, their folders have changed.
+    """
     authority = _read_authority(directory)
-    old = [member for member in layout.members if member not in new]
-    model = directory / _present(directory, old)[0].folder
+    old = _present(directory, [member for member in layout.members if member not in new])
+    model = directory / old[0].folder
     try:
         load(model / "riverbus.toml", environ={})
     except ConfigError as error:
@@ -76,22 +92,35 @@ def add(directory: Path, layout: Layout, new: Sequence[Member], days: int) -> No
     node = settings.setdefault("node", {})
     node.pop("id", None)
     node.pop("cluster", None)
-    node["join"] = ",".join(str(member.address("peer")) for member in _present(directory, old))
+    node["join"] = ",".join(str(member.address("peer")) for member in old)
     node["data"] = "data"
-    shared = {name: (model / name).read_bytes() for name in ("ca.pem", "secret")}
-    folders = {member.folder: shared | _node_files(member, layout, settings, authority, days) for member in new}
+    shared = {name: (model / name).read_bytes() for name in ("ca.pem", "secret")} | _read_texts(model, _EDGE_SECRETS)
+    folders = {edge.folder: _edge_files(edge, layout, [*old, *new], settings, authority, days) for edge in edges}
+    admitted = _secrets_of(edges, folders)
+    for member in new:
+        folder = shared | _node_files(member, layout, settings, authority, days)
+        folders[member.folder] = folder | _admitting(member, folder, admitted)
+    changed = {}
+    for member in old if edges else ():
+        place = directory / member.folder
+        folder = {"riverbus.toml": read_text(place / "riverbus.toml").encode()} | _read_texts(place, _EDGE_SECRETS)
+        changed |= {place / name: content for name, content in _admitting(member, folder, admitted).items()}
     _write_folders(directory, folders)
+    for path, content in changed.items():
+        _replace(path, content)
     _replace(directory / "authority/layout.json", _json(layout))
+    return old
 
 
 def renew(directory: Path, layout: Layout, days: int) -> list[Member]:
     """Keys stay the same, so a running node never sees half of a new pair. Old certificates are kept."""
     authority = _read_authority(directory)
     members = _present(directory, layout.members)
+    members += [edge for edge in layout.edges if (directory / edge.folder).is_dir()]
     certificates = {}
     for member in members:
-        key = read_key(directory / member.folder / "node.key")
-        certificates[directory / member.folder / "node.pem"] = _certificate(member, layout, key, authority, days)
+        path = directory / member.folder / f"{member.kind}.pem"
+        certificates[path] = _certificate(member, layout, read_key(path.with_suffix(".key")), authority, days)
     for path, certificate in certificates.items():
         if path.exists():
             backups = (path.with_suffix(f".pem.{number}") for number in itertools.count(1))
@@ -99,6 +128,11 @@ def renew(directory: Path, layout: Layout, days: int) -> list[Member]:
         _replace(path, certificate)
     _replace(directory / "authority/layout.json", _json(layout))
     return members
+
+
+def _read_texts(place: Path, *names: str) -> Folder:
+    """Those of the files that exist, in UTF-8."""
+    return {name: read_text(place / name).encode() for name in names if (place / name).exists()}
 
 
 def _read_authority(directory: Path) -> CertificateAuthority:
@@ -117,7 +151,13 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
     cluster = ",".join(f"{member.id}={member.address('peer')}" for member in layout.members)
     digest = hashlib.sha256(credentials["password"].encode()).hexdigest()  # a random password needs no slow hash
     return {
-        "node": {"cluster": cluster, "relative_to": "config", "data": "data", "secret_file": "secret"},
+        "node": {
+            "cluster": cluster,
+            "relative_to": "config",
+            "data": "data",
+            "secret_file": "secret",
+            "workers": "auto",
+        },
         "resp": {},
         "tls": tls,
         "http": {"tls": tls},
@@ -132,7 +172,8 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
 def _node_files(member: Member, layout: Layout, shared: Settings, authority: CertificateAuthority, days: int) -> Folder:
     settings = shared | {"node": {"id": member.id} | shared["node"]}
     for section, port in member.ports.items():
-        settings[section] = shared.get(section, {}) | {"listen": str(Address(member.listen, port))}
+        if section in shared or section != "gateway":  # else `_admitting` adds it
+            settings[section] = shared.get(section, {}) | {"listen": str(Address(member.listen, port))}
     for section in ("resp", "peer"):
         settings[section]["advertise"] = str(member.address(section))
     key = new_key()
@@ -143,8 +184,56 @@ def _node_files(member: Member, layout: Layout, shared: Settings, authority: Cer
     }
 
 
+def _edge_files(
+    edge: Member,
+    layout: Layout,
+    homes: Sequence[Member],
+    of_nodes: Settings,
+    authority: CertificateAuthority,
+    days: int,
+) -> Folder:
+    """Each edge has a secret of its own, which can be revoked. Of the nodes' secrets it gets the reading token."""
+    tls, key = {"cert": "edge.pem", "key": "edge.key"}, new_key()
+    listen = {section: {"listen": str(Address(edge.listen, port))} for section, port in edge.ports.items()}
+    token = of_nodes.get("admin", {}).get("token") or secrets.token_hex(16)
+    addresses = ",".join(str(home.address("gateway")) for home in homes)
+    settings = {
+        "node": {"relative_to": "config"},
+        "gateway": {"homes": addresses, "secret_file": "secret", "tls": {"ca": "ca.pem"}},
+        "resp": listen["resp"],
+        "tls": tls,
+        "http": listen["http"] | {"tls": tls},
+        "admin": listen["admin"] | {"token": token, "tls": tls},
+    }
+    return {
+        "riverbus.toml": (_HEADER + tomli_w.dumps(settings)).encode(),
+        "secret": f"{secrets.token_hex(32)}\n".encode(),
+        "ca.pem": authority.pem,
+        "edge.key": key_pem(key),
+        "edge.pem": _certificate(edge, layout, key, authority, days),
+    }
+
+
+def _secrets_of(edges: Sequence[Member], folders: Mapping[str, Folder]) -> str:
+    return "".join(f"# {edge.folder}, {edge.host}\n{folders[edge.folder]['secret'].decode()}" for edge in edges)
+
+
+def _admitting(member: Member, folder: Folder, admitted: str) -> Folder:
+    """The files of a node that change so that it takes more edges. Text is only appended, so comments stay."""
+    if not admitted:
+        return {}
+    known, text = (folder.get(name, b"").decode() for name in (_EDGE_SECRETS, "riverbus.toml"))
+    files = {_EDGE_SECRETS: f"{known.rstrip()}\n{admitted}".lstrip().encode()}
+    if "gateway" not in tomllib.loads(text):
+        listen, tls = str(Address(member.listen, member.ports["gateway"])), {"cert": "node.pem", "key": "node.key"}
+        section = tomli_w.dumps({"gateway": {"listen": listen, "secret_file": _EDGE_SECRETS, "tls": tls}})
+        files["riverbus.toml"] = f"{text.rstrip()}\n\n{section}".encode()
+    return files
+
+
 def _certificate(member: Member, layout: Layout, key: Key, authority: CertificateAuthority, days: int) -> bytes:
-    return authority.issue(f"Riverbus node {member.id}", key, [member.host, *layout.names, *_LOOPBACK], days)
+    hosts, usages = [member.host, *layout.names, *_LOOPBACK], PEER_USAGES if member.kind == "node" else EDGE_USAGES
+    return authority.issue(f"Riverbus {member.kind} {member.id}", key, hosts, days, usages)
 
 
 def _json(layout: Layout) -> bytes:

@@ -1,4 +1,4 @@
-"""Checks the nodes' names, and gives each node an id and ports. No name is resolved: the machines need not exist yet.
+"""Checks the names of nodes and edges, and gives each an id and ports. No name is resolved: it need not exist yet.
 
 The text of each ValueError is for the operator.
 """
@@ -14,6 +14,8 @@ from riverbus.limits import NODES_MAX
 from riverbus.runtime.config.units import Address, ip_address
 
 USUAL_PORTS = {"resp": 6380, "http": 6001, "admin": 9601, "peer": 7380}  # by section of the configuration
+GATEWAY_PORT = 7480  # of a node, once the cluster has edges
+_EDGE_SECTIONS = ("resp", "http", "admin")
 _LABEL = re.compile(r"(?!-)[a-z0-9-]{1,63}(?<!-)")
 _NUMBER = re.compile(r"\d+|0x[0-9a-f]*")  # resolvers read a name that ends in one as an IPv4 address
 _NAME_LENGTH_MAX = 253
@@ -29,8 +31,12 @@ class Member(msgspec.Struct, frozen=True):
         return Address(self.host, self.ports[section])
 
     @property
+    def kind(self) -> str:
+        return "node" if "peer" in self.ports else "edge"
+
+    @property
     def folder(self) -> str:
-        return f"node-{self.id}"
+        return f"{self.kind}-{self.id}"
 
     @property
     def is_local(self) -> bool:
@@ -38,12 +44,13 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Layout(msgspec.Struct):
-    """All nodes that were ever written, and the options that later ones inherit."""
+    """All nodes and edges that were ever written, and the options that later ones inherit."""
 
     members: list[Member] = []
     names: list[str] = []  # in every certificate
     listen: str | None = None
     base_port: int | None = None
+    edges: list[Member] = []
 
     def update(self, names: Sequence[str], listen: str | None, base_port: int | None) -> None:
         self.names = list(dict.fromkeys([*self.names, *map(_certificate_name, names)]))
@@ -57,23 +64,39 @@ class Layout(msgspec.Struct):
         if len(hosts) > NODES_MAX:
             raise ValueError(f"a cluster has at most {NODES_MAX} nodes")
         before = len(self.members)
-        for host in map(parse_host, hosts):
-            listen = self.listen or _default_listen(host)
-            self.members.append(Member(len(self.members) + 1, host, listen, self._free_ports(host)))
+        self._place(self.members, hosts, list(USUAL_PORTS))
         by_reach = {member.is_local: member.host for member in self.members}
         if len(by_reach) > 1:
             raise ValueError(f"{by_reach[False]} can't reach a node at {by_reach[True]}: use its name on the network")
         return self.members[before:]
 
-    def _free_ports(self, host: str) -> dict[str, int]:
-        if self.base_port is None:
-            neighbours = sum(_machine(member.host) == _machine(host) for member in self.members)
-            return {section: port + neighbours for section, port in USUAL_PORTS.items()}
-        taken = {port for member in self.members for port in member.ports.values()}
+    def add_edges(self, hosts: Sequence[str]) -> list[Member]:
+        """Call it after `add`, also without hosts: if there are edges, it gives every node a port for them."""
+        before = len(self.edges)
+        self._place(self.edges, hosts, _EDGE_SECTIONS)
+        for edge in self.edges[before:]:
+            if self.members[0].is_local and not edge.is_local:
+                raise ValueError(f"{edge.host} can't reach a node at {self.members[0].host}")
+        for member in self.members if self.edges else ():
+            if "gateway" not in member.ports:
+                usual = GATEWAY_PORT + member.ports["peer"] - USUAL_PORTS["peer"]
+                member.ports.update({"gateway": usual} if self.base_port is None else self._next_ports(["gateway"]))
+        return self.edges[before:]
+
+    def _place(self, group: list[Member], hosts: Sequence[str], sections: Sequence[str]) -> None:
+        for host in map(parse_host, hosts):
+            neighbours = sum(_machine(each.host) == _machine(host) for each in (*self.members, *self.edges))
+            usual = {section: USUAL_PORTS[section] + neighbours for section in sections}
+            ports = usual if self.base_port is None else self._next_ports(sections)
+            group.append(Member(len(group) + 1, host, self.listen or _default_listen(host), ports))
+
+    def _next_ports(self, sections: Sequence[str]) -> dict[str, int]:
+        assert self.base_port is not None
+        taken = {port for each in (*self.members, *self.edges) for port in each.ports.values()}
         free = (port for port in range(self.base_port, 65_536) if port not in taken)
-        ports = dict(zip(USUAL_PORTS, free, strict=False))
-        if len(ports) < len(USUAL_PORTS):
-            raise ValueError(f"--base-port {self.base_port}: is too high, since each node needs four ports")
+        ports = dict(zip(sections, free, strict=False))
+        if len(ports) < len(sections):
+            raise ValueError(f"--base-port {self.base_port}: is too high, since each node needs four ports or five")
         return ports
 
 
