@@ -407,6 +407,29 @@ HTTP_HEAD_BYTES_MAX = 16 * KIB  # a request's URL and headers
 ADMIN_HEAD_BYTES_MAX = HTTP_HEAD_BYTES_MAX + 3 * CHANNEL_BYTES_MAX  # the console has percent-encoded names in URLs
 HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
 
+# --- gateways ---------------------------------------------------------------------------------------------------------
+
+GATEWAYS_MAX = 256  # of one home: each costs it a look at every batch, and a write in most turns
+FEED_RING_BYTES = 64 * MIB  # recent entries that a home keeps for slow gateways, and for those of other homes
+FEED_KEEP_S = 30.0  # ... for so long: an edge that is away longer reads the channels' history, in no common order
+FEED_BACKLOG_BYTES = 8 * MIB  # if so much waits for a gateway, its feed pauses and holds only its position
+FEED_FRAME_BYTES_MAX = 256 * MIB  # with the backlog; beyond that the link ends. A frame may have the largest reply
+FEED_WORK_PER_TURN = 8192  # operations that a feed reads from the ring in one turn: some milliseconds
+FEED_WATCHES_BYTES_MAX = 512 * MIB  # the names that one gateway watches, some 3 million; its own limit is lower
+FEED_REQUESTS_MAX = 262_144  # a gateway's requests that wait at its home; each of its connections has few
+FEED_PROXIES_MAX = 65_536  # of one gateway, which has no more connections than open files
+GATEWAY_NUMBERS_MAX = 65_536  # lives of gateways whose last batch a leader remembers, in all shards together
+GATEWAY_CLIENT_IDS = 2**32  # each gateway numbers its clients from a multiple of this on
+GATEWAY_ANSWER_S = 0.4  # a home waits so long for its gateways' answers: half of the time that its own asker waits
+GATEWAY_SILENT_S = 10.0  # either end gives up a silent link after so long
+WORKER_SILENT_S = 60.0  # ... but a worker's clients end with its link
+HOME_SILENT_S = 1.5  # an edge that has other homes waits only about as long as followers wait for their leader
+GATEWAY_LEASE_S = 3.0  # a channel whose history or members a gateway has read stays watched for so long
+GATEWAY_STREAMS_S = 0.5  # a gateway believes for up to twice as long that a channel is no stream
+GATEWAY_FETCHES_MAX = 128  # pages of history that a gateway asks for at a time; further readers wait in line
+GATEWAY_WINDOW_BYTES = 64 * MIB  # the newest messages of channels in which a gateway's subscribers lag
+GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
+
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
 assert PAGE_SILENT_S + PAGE_LOOK_S < PROXY_PATIENCE_S  # a page may have been looked at just before
 assert EVENTS_PER_REQUEST_MAX * 6 * PAGE_EVENT_BYTES_MAX < EDGE_BODY_BYTES_MAX  # JSON may write a byte as 6

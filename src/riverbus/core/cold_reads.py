@@ -101,6 +101,8 @@ def _tries(volume: Volume, read: Callable[[], Made], pages: list[object], is_pat
 class ColdReads:
     """Runs the fetches of a node's readers, in order of arrival. `run` calls back within a turn, perhaps at once."""
 
+    fetches_max = limits.COLD_FETCHES_MAX
+
     def __init__(self, volume: Volume, run: Callable[[Job, Callable[[], None]], None]) -> None:
         self.volume = volume
         self.warnings: dict[str, str] = {}  # about the last read that failed
@@ -128,7 +130,7 @@ class ColdReads:
         return not fetch.is_over
 
     def _start_next(self) -> None:
-        if self._waiting and len(self._running) < limits.COLD_FETCHES_MAX:
+        if self._waiting and len(self._running) < self.fetches_max:
             fetch = self._waiting.popleft()
             self._running[fetch.job] = fetch
             self._run(fetch.job, partial(self._on_fetched, fetch))

@@ -23,6 +23,7 @@ REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnec
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
 USER_REVOKED = "user_revoked"  # its user was deleted, or lost the right to what it is subscribed to: disconnected
 MONITOR_SLOW = "monitor_slow"  # a MONITOR's socket was full: disconnected
+HOME_LOST = "home_lost"  # a gateway's client had state or a command at a home that was lost: disconnected
 API_UNSIGNED = "api_unsigned"  # a request of a backend whose signature is wrong or old: refused
 API_CROWDED = "api_crowded"  # a backend's connection, the oldest of those that are too many: closed
 EVENTS_UNREAD = "events_unread"  # a keyspace event for a subscriber whose socket was full: it is in no log
@@ -52,6 +53,7 @@ REASONS = (
     CLIENTS_MEMORY,
     USER_REVOKED,
     MONITOR_SLOW,
+    HOME_LOST,
     API_UNSIGNED,
     API_CROWDED,
     EVENTS_UNREAD,

@@ -25,14 +25,16 @@ from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.group_commit import ShardTurns
+from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
 from riverbus.core.edge.edge import Edge
 from riverbus.core.explain.explain import Explain
+from riverbus.core.feeds.feeds import Feeds
+from riverbus.core.feeds.intake import TICKET, Intake
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.interest import CountSender, CountWatcher
@@ -57,7 +59,6 @@ from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.upkeep import Upkeep
 from riverbus.core.writes import Write, split_by_shard
-from riverbus.messages import BusError, NotAccepted
 from riverbus.peer_messages import (
     Answer,
     Ask,
@@ -138,6 +139,9 @@ class Engine:
         self.upkeep = Upkeep(
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
+        self.intake = Intake(self.shards, self.turns, self.disk)
+        self.feeds = Feeds(self, touch)
+        self.upkeep.gateway_origins = self.feeds.lives.origins
         self._cache = self.upkeep.history.cache
         is_seated = not settings.is_joining
         self.regrouping = Regrouping(
@@ -178,6 +182,7 @@ class Engine:
         self.registry.warming = Warmer(self.local, self.registry.reads) if self._cold else None
         self.registry.look()
         self.count_watcher.look()
+        self.feeds.on_tick()
         self._touch()
 
     def on_log(self) -> None:
@@ -215,8 +220,7 @@ class Engine:
             case Proposed():
                 self._shard(message.shard).route.on_proposed(message.seq, message.log_index)
             case Rejected(number, seq, code, reason):
-                self._shard(number).route.on_rejected(seq, code, reason)
-                self.mark(number)
+                self.on_rejected(self._shard(number).number, seq, code, reason)
             case Ask(asked, question):
                 if asked == CLOCK_ASK:
                     self.links.send(peer, Answer(asked, self.clocks.answer(question)))
@@ -261,19 +265,9 @@ class Engine:
         self.replicas.groups.touch(shard.number)
 
     def _on_forward(self, peer: int, forward: Forward) -> None:
-        replica = self._shard(forward.shard).replica
-        if not replica.is_leader or replica.term != forward.term:
-            taken: int | BusError = NotAccepted("the leader changed before the command was proposed")
-        else:
-            taken = writes_in(forward.batch)
-        if isinstance(taken, int) and (refusal := self.disk.refusal(forward.batch)) is not None:
-            taken = refusal
-        if isinstance(taken, int):
-            replica.submit(peer, forward.seq, forward.batch)
-            self.turns.group_commit.on_arrival(taken, len(forward.batch) + taken * limits.WRITE_BYTES)
-            self.mark(forward.shard)
-        else:
-            self.links.send(peer, Rejected(forward.shard, forward.seq, taken.code, str(taken.args[0])))
+        self._shard(forward.shard)
+        if (refusal := self.intake.take(peer, forward)) is not None:
+            self.links.send(peer, Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
 
     def _shard(self, number: int) -> Shard:
         if not 0 <= number < len(self.shards):
@@ -286,6 +280,7 @@ class Engine:
             shard.memory_acks.on_link(peer)
             self.mark(shard.number)
         self.upkeep.on_peer_up(peer)
+        self.feeds.has_news = True
         self.count_watcher.look()
 
     def on_peer_down(self, peer: int) -> None:
@@ -294,6 +289,7 @@ class Engine:
             shard.memory_acks.on_link(peer)
             self.mark(shard.number)
         self.upkeep.on_peer_down(peer)
+        self.feeds.has_news = True
         self.questions.on_peer_down(peer)
         self.count_sender.forget(peer)
         self.count_watcher.forget(peer)
@@ -331,6 +327,8 @@ class Engine:
         if full := self.view.full_shards:
             full.difference_update([n for n in full if not self.shards[n].route.is_full])
         self.registry.end_turn()
+        if self.feeds.is_on:
+            self.feeds.end_turn()
         if self.fanout.changed:
             self.count_sender.flush()  # links are written before clients, so no confirmation leaves earlier
         if self._has_relayed:
@@ -372,6 +370,8 @@ class Engine:
         if self._journal.is_on:
             term = replica.term if is_early else replica.applied_term
             self._journal.add(shard.number, index, term, applied, origin, is_early)
+        if is_fed := self.feeds.is_on:
+            self.feeds.begin_entry(shard.number, applied.results)
         for batch in applied.results:
             if Transaction in map(type, batch.ops):
                 self._reservations.on_batch(batch, applied.time_ms)
@@ -382,6 +382,8 @@ class Engine:
             if shard.number == ROSTER_SHARD and RosterSet in map(type, batch.ops):
                 self._look_who_belongs()
         self.registry.applied.on_entry(applied)
+        if is_fed:
+            self.feeds.end_entry(replica, index, applied)
         self._apply_room -= applied.work + self.fanout.take_pattern_work()
         if replica.machine.keyspace.store.resident_bytes:
             self._cache.on_applied(replica, applied.work)
@@ -415,6 +417,7 @@ class Engine:
         shard.keeper.abort()
         self.upkeep.history.on_replaced(replica.shard, old)
         report_replacement(self.registry, replica.shard, old, replica.machine)
+        self.feeds.on_state_replaced(replica, is_rewound=True)
         shard.install.free(old)
         self.mark(shard.number)
 
@@ -441,7 +444,10 @@ class Engine:
         self.shards[shard].route.on_proposed(seq, index)
 
     def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None:
-        self.shards[shard].route.on_rejected(seq, code, reason)
+        if seq & TICKET:
+            self.feeds.on_rejected(shard, seq, code, reason)
+        else:
+            self.shards[shard].route.on_rejected(seq, code, reason)
         self.mark(shard)
 
     def on_read_ready(self, shard: int, context: bytes, index: int) -> None:
@@ -451,6 +457,7 @@ class Engine:
         if replica.leader:
             self._journal.on_leader(replica.shard, replica.term, replica.leader)
         self.upkeep.on_leader(self.shards[replica.shard])
+        self.feeds.has_news = True
         self.mark(replica.shard)
 
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
@@ -463,6 +470,7 @@ class Engine:
         self._look_who_belongs()
         self._on_memory_rules(shard)
         report_replacement(self.registry, replica.shard, old, replica.machine)
+        self.feeds.on_state_replaced(replica, is_rewound=False)
         shard.install.free(old)
 
     # --- sessions ask (Backend) -------------------------------------------------------------------------------------
@@ -500,6 +508,9 @@ class Engine:
 
     def topology(self) -> Topology:
         return self._places.now()
+
+    def peer_nodes(self) -> Sequence[int]:
+        return self.members.peers
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
         self._ask(self.members.peers, question, done)
@@ -543,6 +554,13 @@ class Engine:
         reasons = unready_reasons(self.settings, self.shards, self.links, rules, is_fitted)
         return [*self.leaving.unready(), *self.regrouping.unready(), *self.disk.unready(), *reasons]
 
+    def is_unfit(self) -> bool:
+        """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
+        is_cut_off = self.edge.reach.is_alone or missing_majority(
+            [s.replica for s in self.shards], self.members, self.links
+        )
+        return bool(is_cut_off or self.leaving.unready() or self.regrouping.unready() or self.disk.unready())
+
     def warnings(self) -> dict[str, str]:
         """What an operator should know, though this node serves. Subjects stay the same while words change."""
         shortage = self.registry.holdings.shortage(self.timers.now)
@@ -568,3 +586,4 @@ class Engine:
             shard.invariants()
         assert self.local.machines == self.machines
         self.local.invariants()
+        self.feeds.invariants()

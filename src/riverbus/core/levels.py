@@ -36,6 +36,7 @@ LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_
 CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber counts
 STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channel of its name apart
 ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
+RESENDS = 9  # from this level on, every leader takes a gateway's batch only once
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

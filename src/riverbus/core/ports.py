@@ -95,6 +95,20 @@ class Links(Protocol):
         ...
 
 
+class FeedLink(Protocol):
+    """An ordered, authenticated connection between a gateway and its home, which keeps frames apart."""
+
+    def send(self, frame: bytes) -> None: ...
+
+    def backlog_bytes(self) -> int:
+        """The bytes that were sent, but that the network has not taken yet."""
+        ...
+
+    def close(self, reason: str) -> None:
+        """The core has given the link up."""
+        ...
+
+
 class SnapshotFile(Protocol):
     """A snapshot being written. Writes are queued to a thread; what is not committed does not exist."""
 

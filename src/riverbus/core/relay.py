@@ -29,6 +29,16 @@ _FRAMING_BYTES = 16  # of a message in a batch, at most
 _KINDS = (Kind.PUBLISH, Kind.SPUBLISH)
 
 
+def ephemeral_replies(write: Write, receivers: list[int]) -> tuple[list[Reply], list[int]]:
+    """The reply to each of its publishes, and their numbers of messages."""
+    replies: list[Reply] = []
+    counts = []
+    for (_, _, payloads, style), reached in zip(write.commands, receivers, strict=True):
+        counts.append(count := len(payloads))
+        replies.append(Several((b"0-0",) * count) if style == "id" else Repeated(reached, count))
+    return replies, counts
+
+
 class Relayer:
     def __init__(self, links: Links, members: Members, registry: Delivery) -> None:
         self._links = links
@@ -41,13 +51,8 @@ class Relayer:
 
     def publish(self, write: Write) -> None:
         """Answers first, then delivers to the subscribers here, and to the other nodes at the end of the turn."""
-        replies: list[Reply] = []
-        counts = []
-        for channel, kind, payloads, style in write.commands:
-            counts.append(count := len(payloads))
-            receivers = self._fanout.receivers(channel, kind)
-            replies.append(Several((b"0-0",) * count) if style == "id" else Repeated(receivers, count))
-        hand_out((write,), replies, counts, self._counters)
+        receivers = [self._fanout.receivers(command[0], command[1]) for command in write.commands]
+        hand_out((write,), *ephemeral_replies(write, receivers), self._counters)
         for command in write.commands:
             self._deliver(command)
 

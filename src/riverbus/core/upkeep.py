@@ -67,6 +67,7 @@ class Upkeep:
         self._next_at = self._unstalled_at = 0.0
         self.history = HistoryUpkeep(shards, settings.storage, timers, disk, mark)
         self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
+        self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
         self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
         self.successors = Successors(settings.members, timers, clocks)
         self._leads_since: dict[int, float] = {}  # by shard
@@ -222,7 +223,8 @@ class Upkeep:
                 continue
             self._leads_since.setdefault(shard.number, now)
             if shard.replica.has_committed_in_term:
-                self._departed.look(shard, {self._settings.origin, *self.successors.origins}, now)
+                living = {self._settings.origin, *self.successors.origins, *self.gateway_origins()}
+                self._departed.look(shard, living, now)
             if shard.replica.has_committed_in_term and not shard.replica.has_submitted:
                 self._maybe_tear(shard)
                 self._maybe_propose_rules(shard)  # the first proposal may have been refused: too much was waiting

@@ -231,6 +231,8 @@ class Driver:
                 engine.end_turn()
             engine.links.flush()
             clients.flush()
+            if engine.feeds.is_on:
+                engine.feeds.flush()
         except BaseException as error:
             self.fail(error)
             raise

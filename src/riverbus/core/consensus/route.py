@@ -12,6 +12,7 @@ is unknown.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -84,15 +85,13 @@ class _Batch(msgspec.Struct, eq=False):
         return [write for write in self.writes if not write.is_final]
 
 
-class Route:
-    """`next_seq` gives numbers for batches, which rise over all routes of the node."""
+class BaseRoute(ABC):
+    """`next_seq` gives rising numbers for batches. Subclasses learn the outcomes: from a replica, or from a feed."""
 
     def __init__(
         self,
         origin: int,
         next_seq: Callable[[], int],
-        replica: Replica,
-        audience: Audience,
         counters: Counters,
         pending_bytes_max: int,
         under_way_bytes_min: int,
@@ -102,8 +101,6 @@ class Route:
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
         self._origin = origin
         self._next_seq = next_seq
-        self._replica = replica
-        self._audience = audience
         self._counters = counters
         self._pending_bytes_max = pending_bytes_max
         self._queue: deque[Write] = deque()
@@ -144,20 +141,13 @@ class Route:
         self.pending_bytes += write.charge_bytes
         return write
 
+    @abstractmethod
     def _extra_work(self, write: Write) -> int:
-        """Stored data adds at most enough for the write to get an entry of its own."""
-        if (estimate := self._estimate) is None:
-            estimate = self._estimate = Estimate(lambda _: self._replica.machine.keyspace, is_cautious=True)
-            estimate.ahead = [each for batch in self._flying.values() for each in batch.commands]
-            estimate.ahead += [each for queued in self._queue for each in queued.commands]
-            self._estimate_until = write
-        estimate.work = estimate.stored_work = 0
-        if not (catalog := self._replica.machine.catalog).has_cold:
-            estimate.add(write.commands)
-        elif not catalog.guess(estimate.add, write.commands):  # it takes cold messages, of any size
-            return max(estimate.work - estimate.stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        excess = max(0, estimate.stored_work - limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        return max(0, estimate.work - excess - len(write.commands))
+        """What a write that is not plain costs beyond its commands."""
+
+    @property
+    @abstractmethod
+    def _level(self) -> int: ...
 
     @property
     def is_full(self) -> bool:
@@ -222,7 +212,7 @@ class Route:
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
-        if (level := self._replica.machine.level) < LEVEL:
+        if (level := self._level) < LEVEL:
             for command in commands:
                 if (refusal := refusal_at(level, command)) is not None:
                     return refusal
@@ -259,27 +249,6 @@ class Route:
         batch.is_hidden = False
         self._at_index.setdefault(index, []).append(seq)
 
-    def on_held(self, term: int, index: int) -> None:
-        """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
-        for seq in [seq for named, seqs in self._at_index.items() if named <= index for seq in seqs]:
-            batch = self._flying.get(seq)
-            if batch is not None and batch.sent.term == term and not batch.is_held:
-                self._answer_early(batch)
-
-    def on_applied_early(self, applied: BatchResult) -> None:
-        """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
-        if (batch := self._flying.get(applied.seq)) is not None:
-            self._answer_early(batch)
-            if self._journal.is_on:
-                _, messages = results_of(applied, batch.commands, self._audience)
-                self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
-
-    def _answer_early(self, batch: _Batch) -> None:
-        batch.is_held, receivers = True, self._audience.receivers
-        for write in batch.writes:
-            if write.ack == MEMORY and not write.is_held:
-                write.hold([Repeated(receivers(name, kind), len(some)) for name, kind, some, _ in write.commands])
-
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
         """The leader did not propose the batch, so it is in no log."""
         batch = self._flying.get(seq)
@@ -297,15 +266,12 @@ class Route:
                 return
         self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
-    def on_applied(self, applied: BatchResult) -> None:
-        """The batch is in the state machine."""
-        if (batch := self._land(applied.seq)) is None:
-            return
+    def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
+        """The batch has landed, and is applied."""
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
         if self._is_leader_full and batch.seq == self._last_seq and not frees_space(batch.commands[0]):
             self._is_leader_full = False
-        results, messages = results_of(applied, batch.commands, self._audience)
         if self._journal.is_on:
             self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
         hand_out(batch.writes, results, messages, self._counters)
@@ -413,10 +379,74 @@ class Route:
         assert seqs == sorted(seqs)
 
 
+class Route(BaseRoute):
+    """That of a node. Its numbers rise over all routes of the node."""
+
+    def __init__(
+        self,
+        origin: int,
+        next_seq: Callable[[], int],
+        replica: Replica,
+        audience: Audience,
+        counters: Counters,
+        pending_bytes_max: int,
+        under_way_bytes_min: int,
+        journal: Journal,
+    ) -> None:
+        super().__init__(origin, next_seq, counters, pending_bytes_max, under_way_bytes_min, journal)
+        self._replica = replica
+        self._audience = audience
+
+    @property
+    def _level(self) -> int:
+        return self._replica.machine.level
+
+    def _extra_work(self, write: Write) -> int:
+        """Stored data adds at most enough for the write to get an entry of its own."""
+        if (estimate := self._estimate) is None:
+            estimate = self._estimate = Estimate(lambda _: self._replica.machine.keyspace, is_cautious=True)
+            estimate.ahead = [each for batch in self._flying.values() for each in batch.commands]
+            estimate.ahead += [each for queued in self._queue for each in queued.commands]
+            self._estimate_until = write
+        estimate.work = estimate.stored_work = 0
+        if not (catalog := self._replica.machine.catalog).has_cold:
+            estimate.add(write.commands)
+        elif not catalog.guess(estimate.add, write.commands):  # it takes cold messages, of any size
+            return max(estimate.work - estimate.stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
+        excess = max(0, estimate.stored_work - limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
+        return max(0, estimate.work - excess - len(write.commands))
+
+    def on_held(self, term: int, index: int) -> None:
+        """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
+        for seq in [seq for named, seqs in self._at_index.items() if named <= index for seq in seqs]:
+            batch = self._flying.get(seq)
+            if batch is not None and batch.sent.term == term and not batch.is_held:
+                self._answer_early(batch)
+
+    def on_applied_early(self, applied: BatchResult) -> None:
+        """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
+        if (batch := self._flying.get(applied.seq)) is not None:
+            self._answer_early(batch)
+            if self._journal.is_on:
+                _, messages = results_of(applied, batch.commands, self._audience)
+                self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
+
+    def _answer_early(self, batch: _Batch) -> None:
+        batch.is_held, receivers = True, self._audience.receivers
+        for write in batch.writes:
+            if write.ack == MEMORY and not write.is_held:
+                write.hold([Repeated(receivers(name, kind), len(some)) for name, kind, some, _ in write.commands])
+
+    def on_applied(self, applied: BatchResult) -> None:
+        """The batch is in the state machine."""
+        if (batch := self._land(applied.seq)) is not None:
+            self._finish(batch, *results_of(applied, batch.commands, self._audience))
+
+
 def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audience) -> tuple[list[Reply], list[int]]:
     """For each command its reply or a BusError, and how many messages it has appended."""
     receivers = audience.receivers if audience.has_receivers else None
-    replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, _refusal)
+    replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, refusal_of)
     if Deferred in map(type, batch.outcomes):
         for at, outcome in enumerate(replies):
             if type(outcome) is not Deferred:
@@ -428,7 +458,7 @@ def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audien
     return replies, messages
 
 
-def _refusal(error: ErrorReply) -> BusError:
+def refusal_of(error: ErrorReply) -> BusError:
     code, _, reason = error.text.partition(" ")
     return _REFUSALS[code](reason)
 

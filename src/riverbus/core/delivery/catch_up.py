@@ -206,6 +206,9 @@ class CatchUp:
         if cursors and journal.is_on:
             journal.note(GaveUp(self._session.party, cursors, journal.moment))
 
+    def cursors(self) -> list[tuple[Key, MessageId]]:
+        return [*self._cursors.items(), *self._sleeping.items()]
+
     def place_in(self, key: Key) -> MessageId | None:
         """The id after which the session still has to read. None: new messages are delivered at once."""
         return self._cursors.get(key)

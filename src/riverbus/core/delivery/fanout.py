@@ -7,7 +7,8 @@ subscriber gets one append a turn and channel. Bytes are made once for each (joi
 A run that nobody here receives costs some dictionary lookups.
 
 XADD's entries are for readers of history: no subscriber receives them. BUS.SUBSCRIBE receives what PUBLISH and SPUBLISH
-appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. The reply also counts those of other nodes.
+appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. Both also count the subscribers at this node's
+gateways, which get the messages by their feeds. The reply counts those of other nodes too.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import chain, repeat
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from riverbus.core.counters import EPHEMERAL_UNREAD
 from riverbus.core.delivery.catch_up import CatchUp
@@ -36,20 +37,29 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.waiting import BlockedReads
     from riverbus.core.ports import ReplyEncoder
 
-_DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # a mask of kinds
+DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # a mask of kinds
 SUBSCRIPTION_COST = 500  # the bytes that a name's only subscription takes, without the name
 ASKED_PER_PUBLISH = 256  # a new channel is tried against so many patterns in the time of a publish, some 10 us
 MATCHED_PER_PUBLISH = 4  # so many deliveries by a pattern take the time of a publish
 
 
+class Tap(Protocol):
+    """Sees all that the node could deliver, in order (core/feeds/feeds.py)."""
+
+    def on_runs(self, runs: Runs) -> None: ...
+
+    def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes], is_event: bool) -> None: ...
+
+
 class Subscribers:
     """The subscribers of one channel, pattern or shard channel, grouped by protocol, in order of subscription."""
 
-    __slots__ = ("count", "glob", "groups", "space")
+    __slots__ = ("count", "fed", "glob", "groups", "space")
 
     def __init__(self, space: str, glob: Glob | None) -> None:
         self.groups: list[tuple[ReplyEncoder, dict[Outbox, None]]] = []
         self.count = 0
+        self.fed = 0  # further ones at gateways
         self.space = space
         self.glob = glob
 
@@ -93,6 +103,8 @@ class Fanout:
         self.traffic = Traffic()
         self.held_bytes = 0  # about how much memory the subscriptions take
         self.remote = RemoteCounts()
+        self.tap: Tap | None = None
+        self._fed = 0  # subscriptions at gateways
         self.changed: dict[tuple[str, bytes], None] | None = None  # counts to tell other nodes; None if none watches
         self.has_receivers = False  # at any node
         self.receivers = lru_cache(RECEIVERS_CACHE_CHANNELS_MAX)(self._count_receivers)  # a hit runs no Python
@@ -115,30 +127,37 @@ class Fanout:
     def subscribe(self, space: str, name: bytes, outbox: Outbox) -> None:
         """Subscribes a session from the next run on. The caller knows that it is not subscribed yet."""
         self.spill()
-        table = self._tables[space]
-        subscribers = table.get(name)
-        if subscribers is None:
-            glob = Glob(name) if space == "pattern" else None
-            subscribers = table[name] = Subscribers(space, glob)
-            if glob is not None:
-                self._globs.add(glob, subscribers)
-        subscribers.add(outbox)
+        self._subscribers(space, name).add(outbox)
         self.held_bytes += _cost(space, name)
         self._note_change(space, name)
 
     def unsubscribe(self, space: str, name: bytes, outbox: Outbox) -> None:
         self.spill()
-        table = self._tables[space]
-        subscribers = table[name]
-        subscribers.remove(outbox)
+        self._tables[space][name].remove(outbox)
         self.held_bytes -= _cost(space, name)
-        if not subscribers.count:
-            del table[name]
-            if subscribers.glob is not None:
-                self._globs.remove(subscribers.glob)
         self._note_change(space, name)
 
+    def count_fed(self, space: str, name: bytes, more: int) -> None:
+        """A gateway has so many more subscribers, or fewer."""
+        self._subscribers(space, name).fed += more
+        self._fed += more
+        self._note_change(space, name)
+
+    def _subscribers(self, space: str, name: bytes) -> Subscribers:
+        table = self._tables[space]
+        if (subscribers := table.get(name)) is None:
+            glob = Glob(name) if space == "pattern" else None
+            subscribers = table[name] = Subscribers(space, glob)
+            if glob is not None:
+                self._globs.add(glob, subscribers)
+        return subscribers
+
     def _note_change(self, space: str, name: bytes) -> None:
+        subscribers = self._tables[space][name]
+        if not subscribers.count and not subscribers.fed:
+            del self._tables[space][name]
+            if subscribers.glob is not None:
+                self._globs.remove(subscribers.glob)
         if self.changed is not None:
             self.changed[space, name] = None
         self.on_counts_changed()
@@ -146,7 +165,7 @@ class Fanout:
     def on_counts_changed(self) -> None:
         """Call it after a change of `remote`."""
         self.receivers.cache_clear()
-        self.has_receivers = bool(self.held_bytes or self.remote.partial or self.remote.held_bytes)
+        self.has_receivers = bool(self.held_bytes or self._fed or self.remote.partial or self.remote.held_bytes)
 
     # --- delivery ---------------------------------------------------------------------------------------------------
 
@@ -177,9 +196,9 @@ class Fanout:
         if kind == XADD:
             return 0
         count, remote = 0, self.remote
-        if self.held_bytes:
+        if self.held_bytes or self._fed:
             for subscribers in self._audience(channel, kind):
-                count += subscribers.count
+                count += subscribers.count + subscribers.fed
         if not remote.tables:
             return count
         space = "channel" if kind == PUBLISH else "shard"
@@ -194,13 +213,18 @@ class Fanout:
     def on_runs(self, runs: Runs) -> None:
         """A batch has appended these messages. Those that nobody here receives or waits for are skipped natively."""
         self.traffic.tally.add_runs(runs)
+        if self.tap is not None:
+            self.tap.on_runs(runs)
         if self._blocked.waiting:
             for channel, count in runs.counts(self._blocked.waiting):
                 self._blocked.on_run(channel, count)
-        if not self.held_bytes:
-            return
+        if self.held_bytes:
+            self.on_selected(runs.select(None if self._patterns else self._by_name, DELIVERED))
+
+    def on_selected(self, runs: list[tuple[bytes, int, MessageId, list[bytes]]]) -> None:
+        """Runs that may have a subscriber here, each with its channel, kind and first id."""
         joined = self.runs
-        for channel, kind, first, payloads in runs.select(None if self._patterns else self._by_name, _DELIVERED):
+        for channel, kind, first, payloads in runs:
             if joined and (last := joined[-1])[0] == channel and last[1] == kind:
                 last[3].append((first, payloads))
             elif audience := self._audience(channel, kind):
@@ -222,6 +246,8 @@ class Fanout:
         BUS.SUBSCRIBE receives what was published, and no events.
         """
         self.spill()
+        if self.tap is not None:
+            self.tap.on_ephemeral(channel, kind, payloads, unread is not EPHEMERAL_UNREAD)
         audience = self._audience(channel, kind)
         spans: list[Span] = [(ID_MIN, payloads)]
         if audience and audience[-1].space == "bus":
@@ -299,12 +325,12 @@ class Fanout:
         return chain.from_iterable([zip(repeat(space), list(table)) for space, table in self._tables.items()])
 
     def count_in(self, space: str, name: bytes) -> int:
-        subscribers = self._tables[space].get(name)
-        return 0 if subscribers is None else subscribers.count
+        subscribers = self._tables[space].get(name) if space in self._tables else None
+        return 0 if subscribers is None else subscribers.count + subscribers.fed
 
     def subscriber_count(self, channel: bytes, shard: bool) -> int:
         tables = (self._shards,) if shard else (self._channels, self._bus)
-        return sum(table[channel].count for table in tables if channel in table)
+        return sum(table[channel].count + table[channel].fed for table in tables if channel in table)
 
     def receiving(self, channels: Iterable[bytes]) -> Iterator[tuple[Key, list[Outbox]]]:
         """All subscriptions to these channels: the key of each, as a cursor has it, and its outboxes."""
@@ -331,9 +357,11 @@ class Fanout:
             each.count * _cost(space, name) for space, held in self._tables.items() for name, each in held.items()
         ]
         assert self.held_bytes == sum(counted)
+        assert self._fed == sum(each.fed for table in self._tables.values() for each in table.values())
         for space, table in self._tables.items():
             for name, subscribers in table.items():
-                assert 0 < subscribers.count == sum(len(members) for _, members in subscribers.groups)
+                assert subscribers.count == sum(len(members) for _, members in subscribers.groups)
+                assert subscribers.count + subscribers.fed > 0 <= subscribers.fed
                 assert (subscribers.glob is not None) == (space == "pattern")
                 for encoder, members in subscribers.groups:
                     assert all(outbox.encoder.key == encoder.key for outbox in members)

@@ -69,7 +69,7 @@ def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
     if not name.startswith(("private-", "presence-")) or name.startswith("private-encrypted-"):
         return "client events are for private and presence channels, and not for encrypted ones"
     channel = session.app.prefix + name.encode()
-    if channel not in session.subscribed["bus"] and (channel not in session.joining or channel in session.member_of):
+    if channel not in session.subscribed["bus"] and (channel not in session.joining or name.startswith("presence-")):
         return f"this client is not subscribed to {name}"
     if len(said.event) > limits.PAGE_EVENT_LENGTH_MAX:
         return f"an event's name has at most {limits.PAGE_EVENT_LENGTH_MAX} characters"

@@ -60,11 +60,10 @@ class SubscriberCounts:
 
         def add_up(answers: Sequence[bytes]) -> None:
             counted = [answer.counts for answer in census.decode_answers(answers, census.Counts)]
-            others = [counts for counts in counted if len(counts) == len(channels)]
-            here = [self._registry.fanout.subscriber_count(channel, shard=False) for channel in channels]
-            done(dict(zip(channels, map(sum, zip(here, *others, strict=True)), strict=True)))
+            if whole := [counts for counts in counted if len(counts) == len(channels)]:
+                done(dict(zip(channels, map(sum, zip(*whole, strict=True)), strict=True)))
 
-        self._backend.ask_peers(census.encode(census.Numsub(list(channels), shard=False)), add_up)
+        self._registry.ask_cluster(census.encode(census.Numsub(list(channels), shard=False)), add_up)
 
     # --- pages --------------------------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from riverbus import limits
 from riverbus.core.cold_reads import fetching
 from riverbus.core.counters import MEMBERS_FULL, PAGE_UNSIGNED
 from riverbus.core.edge.signatures import is_authorized
+from riverbus.core.queries import PresenceMembers
 from riverbus.core.rules import NONE
 from riverbus.core.steps import Task
 from riverbus.edge_messages import CHANNEL_NAME, USER_CHANNEL, App, Join, Quit, Told
@@ -44,7 +45,8 @@ def join(presence: Presence, session: EdgeSession, wanted: Join) -> None:
         return
     session.registry.fanout.spill()
     if name.startswith(_PRESENCE):
-        presence.join(session, wanted, channel)
+        enter = partial(presence.join, session, wanted, channel)
+        enter() if channel in session.member_of else with_history(session, wanted, channel, lambda _: enter())
     elif channel in session.subscribed["bus"]:
         session.tell(SUCCEEDED, {}, name)
     elif name.startswith(USER_CHANNEL):
@@ -117,6 +119,8 @@ def _join_all(session: EdgeSession) -> Task[None]:
 def _recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message]:
     """The events that decide where a subscription starts, newest first."""
     session.backend.history.last_id(channel)  # makes the channel resident
+    if wanted.channel.startswith(_PRESENCE):  # ... and at a gateway its members
+        session.backend.query(session.backend.shard_of(channel), PresenceMembers(channel))
     if wanted.since and isinstance(wanted.since, int):
         return session.backend.history.newest(channel, min(wanted.since, HISTORY_EVENTS_MAX + 1))
     return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []

@@ -9,17 +9,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from riverbus import limits
 from riverbus.commands import Dismiss
+from riverbus.core.cold_reads import fetching
 from riverbus.core.counters import PAGE_UNSIGNED
 from riverbus.core.edge.member_info import member_of
 from riverbus.core.edge.signatures import is_authorized
 from riverbus.core.edge.writing import write
 from riverbus.core.queries import PresenceMembers
+from riverbus.core.steps import Task
 from riverbus.edge_messages import USER_CHANNEL, Failure, SignIn, decode_json
 
 if TYPE_CHECKING:
@@ -95,12 +98,28 @@ class SignedIn:
 
     def tell_all(self, session: EdgeSession) -> None:
         """Tells a page which users of its watchlist are online now, and which are not."""
-        by_event: dict[str, list[str]] = {"online": [], "offline": []}
-        for user in session.watched:
-            channel = channel_of(session.app, user)
-            is_online = bool(self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel)))
-            by_event["online" if is_online else "offline"].append(user)
-        _tell(session, by_event)
+        reads = session.registry.reads
+        looks = [partial(self._is_online, session.app, user) for user in session.watched]
+
+        def tell() -> Task[None]:
+            try:
+                found = yield from fetching(reads.volume, lambda: [look() for look in looks], looks, is_patient=True)
+            except OSError as error:
+                session.on_unreadable(reads.report(error))
+                return
+            by_event: dict[str, list[str]] = {"online": [], "offline": []}
+            for user, is_online in zip(session.watched, found, strict=True):
+                by_event["online" if is_online else "offline"].append(user)
+            _tell(session, by_event)
+
+        reads.drive(tell())
+
+    def _is_online(self, app: App, user: str) -> bool:
+        channel = channel_of(app, user)
+        return bool(self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel)))
+
+    def is_watched(self, channel: bytes) -> bool:
+        return channel in self._watchers
 
     def on_changes(self, changes: Iterable[MemberChange]) -> None:
         told: dict[EdgeSession, dict[str, list[str]]] = {}

@@ -33,6 +33,12 @@ if TYPE_CHECKING:
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
 
 
+class WriteTap(Protocol):
+    """Passes on to gateways what concerns their pages (core/feeds/feeds.py)."""
+
+    def on_write(self, command: Command, outcome: object) -> None: ...
+
+
 class PagesOfNode(Protocol):
     """The node's pages, which the commands of `commands/edge.py` concern (core/edge/edge.py)."""
 
@@ -50,6 +56,7 @@ class Applied:
         self._settings = settings
         self._users = users
         self.pages: PagesOfNode | None = None
+        self.tap: WriteTap | None = None
 
     @property
     def wants_events(self) -> bool:
@@ -89,6 +96,8 @@ class Applied:
             self._settings.follow(dict(command.settings))
         elif type(command) in _FOLLOWED and self.pages is not None:
             self.pages.on_write(command, outcome)
+            if self.tap is not None:
+                self.tap.on_write(command, outcome)
 
     def _notify(self, events: Sequence[Event]) -> None:
         flags = self._settings.event_flags

@@ -53,10 +53,12 @@ class Monitors:
             bare.append(command.command)
             seconds, ms = divmod(client.backend.wall_ms(), 1000)
             words = " ".join(map(quoted, command.arguments))
-            line = Status(f"{seconds}.{ms:03d}000 [{database} {client.address}] {words}")
-            for session in list(self._registry):
-                _deliver(session, line)
+            self.tell(Status(f"{seconds}.{ms:03d}000 [{database} {client.address}] {words}"))
         return bare
+
+    def tell(self, line: Status) -> None:
+        for session in list(self._registry):
+            _deliver(session, line)
 
 
 def _deliver(session: Subscriber, line: Status) -> None:

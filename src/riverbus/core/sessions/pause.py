@@ -22,18 +22,18 @@ class Pause:
         self._backend = backend
         self._on_change = on_change
         self._timer: Cancellable | None = None
-        self._until = 0.0
-        self._writes_only = False
+        self.until = 0.0
+        self.writes_only = False
         self.is_on = False
 
     def begin(self, seconds: float, writes_only: bool) -> None:
         """A longer or stricter pause that is on stays as it is, as in Redis."""
         backend = self._backend
-        self._until = max(self._until if self.is_on else 0.0, backend.time() + seconds)
-        self._writes_only = writes_only and (self._writes_only or not self.is_on)
+        self.until = max(self.until if self.is_on else 0.0, backend.time() + seconds)
+        self.writes_only = writes_only and (self.writes_only or not self.is_on)
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = backend.schedule(self._until, self.end)
+        self._timer = backend.schedule(self.until, self.end)
         self.is_on = True
         self._on_change()
 
@@ -45,4 +45,4 @@ class Pause:
             self._on_change()
 
     def holds(self, order: Order, is_writing_exec: bool) -> bool:
-        return not self._writes_only or order is Order.WRITE or is_writing_exec
+        return not self.writes_only or order is Order.WRITE or is_writing_exec

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 class Registry(Delivery):
     """See the header of this file. `by_id` is in order of arrival."""
 
-    session_type = Session
+    session_type: type[Session] = Session
     is_sentinel = False  # it serves the Sentinel port (core/handlers/sentinel_port.py)
 
     def __init__(
@@ -97,11 +97,14 @@ class Registry(Delivery):
         now: float,
     ) -> Session:
         """A client has connected. Encoders are those of RESP2, which it begins with, and of RESP3."""
-        self._last_id += 1
-        session = self.session_type(self, self._last_id, output, (encoder2, encoder3), address, local_address, now)
+        session = self.session_type(self, self.next_id(), output, (encoder2, encoder3), address, local_address, now)
         self.by_id[session.id] = session
         self.counters.connections_opened += 1
         return session
+
+    def next_id(self) -> int:
+        self._last_id += 1
+        return self._last_id
 
     @property
     def uptime_s(self) -> int:
@@ -213,14 +216,15 @@ class Registry(Delivery):
         """Answer another node's question about this one, in this turn or a later one; by b"" if it can't be read."""
         self.queue.add(self._answer(question, reply))
 
+    def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
+        """The answers of this node, which comes first, and of all others in reach."""
+        self.answer(question, lambda own: self.backend.ask_peers(question, lambda others: done([own, *others])))
+        self.ask_for_turn()
+
     def ask_all(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
-        """Asks this node and all others in reach about a topic (topics.py). This node's answer comes first."""
+        """Like `ask_cluster`, about a topic (topics.py)."""
         question = census.encode(census.About(topic, dict(given)))
-
-        def on_own(own: bytes) -> None:
-            self.backend.ask_peers(question, lambda others: done(census.decode_answers([own, *others], Told)))
-
-        self.answer(question, on_own)
+        self.ask_cluster(question, lambda answers: done(census.decode_answers(answers, Told)))
 
     def ask_this(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
         """Like `ask_all`, but asks only this node."""

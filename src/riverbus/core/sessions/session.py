@@ -51,6 +51,7 @@ class Session(Subscriber):
         "watched_bytes",
         "wishes",
     )
+    is_proxy = False  # it runs commands for a gateway's client (core/feeds/proxies.py)
     registry: Registry
     durable: DurableConnection | None
 
@@ -150,14 +151,14 @@ class Session(Subscriber):
         self.rights = self.registry.users.rights(name)
         self.pipeline.update_plain()
 
-    def renew_rights(self) -> None:
+    def renew_rights(self, is_forced: bool = False) -> None:
         """Users have changed. If the client has lost the right to one of its subscriptions, its connection ends."""
         users = self.registry.users
         if users.get(self.user) is None:
             self._revoke()
             return
         rights = users.rights(self.user)
-        if rights is self.rights:
+        if rights is self.rights and not is_forced:
             return
         self.rights = rights
         self.pipeline.update_plain()
@@ -214,6 +215,11 @@ class Session(Subscriber):
         if self.blocked_read is not None:
             return True
         return self.pipeline.is_idle and not (self.is_writing and self.backend.topology().is_led)
+
+    @property
+    def is_pinned(self) -> bool:
+        """All its commands have to run at a gateway's home, because it has state there."""
+        return False
 
     @property
     def is_waiting(self) -> bool:

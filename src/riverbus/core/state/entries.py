@@ -36,6 +36,7 @@ ENTRY_VERSION = 1
 ENTRY = Struct("<BQI")
 BATCH = Struct("<QQII")
 IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered before their commit
+OF_GATEWAY = 1 << 49  # in a batch's seq: its origin is a gateway. Applying it is no different
 CODEC = BatchCodec(Publish, ENCODERS, DECODERS, explain, STORED_NAME_BYTES_MAX)
 
 _CHECKED_MAX = 32

@@ -121,6 +121,7 @@ class StateMachine:
             store.flushes != flushes,
             store.generation != generation,
             (store.generation, store.level, keyspace.settings) != view,
+            len(data),
         )
 
     @property

@@ -17,7 +17,7 @@ from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Traced
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.inline import inline_args
 from riverbus.wire.redis.row import Parse
-from riverbus.wire.redis.table import command_of, may_be_shown, parse
+from riverbus.wire.redis.table import command_of, may_be_shown, parse, templates_of
 
 UNAUTHENTICATED_ARGS_MAX = 10  # as in Redis
 UNAUTHENTICATED_BULK_BYTES_MAX = 16 * limits.KIB
@@ -94,3 +94,37 @@ class RedisProtocol(RequestReader):
 
     def __new__(cls, *, authenticated: bool = False) -> Self:
         return super().__new__(cls, _MODES, authenticated)
+
+
+def _keeping_arguments(args: list[bytes]) -> Command:
+    command = command_of(args)
+    return command if args[0].lower() in _BATCHED else Traced(args, command)
+
+
+def _keeping_login(args: list[bytes]) -> Command:
+    command = parse(args, is_authenticated=False)
+    return Traced(args, command) if type(command) is not Answered else command
+
+
+_BATCHED = (b"publish", b"spublish")  # their arguments can be made again from the command
+_GATEWAY_MODES = ReadModes(
+    unauthenticated=_Mode(_SMALL_LIMITS, _keeping_login, stop_after=(Traced,)),
+    normal=_Mode(_Limits(), templates_of(_BATCHED, _keeping_arguments)),
+    traced=_Mode(_Limits(), lambda args: Traced(args, command_of(args))),
+)
+
+
+class GatewayProtocol(RequestReader):
+    """Like `RedisProtocol`. A gateway may have to forward any command, so most come as `Traced`."""
+
+    __slots__ = ()
+
+    def __new__(cls, *, authenticated: bool = False) -> Self:
+        return super().__new__(cls, _GATEWAY_MODES, authenticated)
+
+
+def parse_forwarded(args: list[bytes], is_authenticated: bool, is_traced: bool) -> Command:
+    """A command that a gateway has forwarded, as `RedisProtocol` would give it."""
+    if not is_authenticated:
+        return parse(args, is_authenticated=False)
+    return _parse_traced(args) if is_traced else command_of(args)

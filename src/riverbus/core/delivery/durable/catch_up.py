@@ -136,9 +136,6 @@ class DurableCatchUp(CatchUp):
     def is_scanning(self, pattern: bytes, shard: int) -> bool:
         return (pattern, shard) in self._scans
 
-    def cursors(self) -> list[tuple[Key, MessageId]]:
-        return [*self._cursors.items(), *self._sleeping.items()]
-
     def _is_left_to_scan(self, key: Key) -> bool:
         space, channel, pattern = key
         if space != "pattern" or pattern is None:

@@ -1,0 +1,212 @@
+"""A gateway's place in the ring. It turns the entries behind that into records, as far as the link has room.
+
+A shard whose entries the ring has dropped is skipped: the gateway learns which of its channels have changed, and its
+subscribers read them from history. That search takes many turns. It may name too many channels, which does no harm,
+because a subscriber ignores live messages while it reads history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from riverbus import limits
+from riverbus._native import Run, Runs
+from riverbus.commands import PageOpen, PublishOnce, PublishRun
+from riverbus.core.access.rules import bytes_of
+from riverbus.core.cold_reads import fetching
+from riverbus.core.queries import ChangedChannels, PresenceMembers
+from riverbus.core.results import BatchResult
+from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.replies import Deferred
+from riverbus.core.steps import Task, slices
+from riverbus.feed_messages import (
+    Attended,
+    Ephemeral,
+    Fed,
+    Outcome,
+    Passed,
+    Position,
+    Room,
+    Skipped,
+    UserDismissed,
+)
+from riverbus.messages import ID_MIN, ErrorReply, MessageId
+
+if TYPE_CHECKING:
+    from riverbus.core.feeds.frames import Frame
+    from riverbus.core.feeds.ring import Item, Ring, RingEntry
+    from riverbus.core.feeds.watches import Watches
+    from riverbus.core.ports import Backend
+    from riverbus.core.sessions.registry import Registry
+
+
+class FeedCursor:
+    def __init__(
+        self, ring: Ring, registry: Registry, watches: Watches, frame: Frame, origin: int, positions: list[Position]
+    ) -> None:
+        """Without `positions` it begins at the ring's end."""
+        self._ring = ring
+        self._registry = registry
+        self._watches = watches
+        self._frame = frame
+        self._origin = origin
+        self.positions = positions or list(ring.ends)
+        self.number = -1 if positions else ring.next  # of the next entry to read
+        self._began = ring.next  # the last home has sent the ephemeral messages before this entry
+        self._moved = set() if positions else set(range(len(ring.ends)))  # shards whose position is not told yet
+        self.lost: set[int] = set()  # shards that have to be skipped
+        self.ahead = {each.shard for each in positions if each.index > ring.ends[each.shard].index}
+
+    @property
+    def is_live(self) -> bool:
+        """The gateway will have seen exactly this node's state."""
+        return self.number == self._ring.next and not self.lost and not self.ahead
+
+    def read(self, room_bytes: int) -> bool:
+        """Reads until the frame has about so many bytes. True if only the end of its share of the turn stopped it."""
+        ring, work = self._ring, 0
+        if self.number < ring.first:
+            self._fall_off()
+        while self.number < ring.next and not self.lost and len(self._frame.data) < room_bytes:
+            if work > limits.FEED_WORK_PER_TURN:
+                return True
+            entry = ring.entries[self.number]
+            if self._is_new(entry):
+                for item in entry.items:
+                    self._add(entry, item)
+                work += entry.work
+            work += 1
+            self.number += 1
+        return False
+
+    def _fall_off(self) -> None:
+        self.number = self._ring.first
+        for position, start in zip(self.positions, self._ring.starts, strict=True):
+            if position.index <= start.index:
+                self._on_reached(start)
+
+    def _is_new(self, entry: RingEntry) -> bool:
+        if (position := entry.position) is None:
+            return self.number >= self._began
+        index = self.positions[position.shard].index
+        if position.index > index:
+            self.positions[position.shard] = position
+            self._moved.add(position.shard)
+        elif position.index == index:
+            self._on_reached(position)
+        return position.index > index
+
+    def _on_reached(self, position: Position) -> None:
+        """The ring goes on from here. The gateway must be at this very entry, not at one that a new leader replaced."""
+        own = self.positions[position.shard]
+        self.ahead.discard(position.shard)
+        if (own.index, own.time_ms) != (position.index, position.time_ms):
+            self.lost.add(position.shard)
+        elif position.term > own.term:
+            self.positions[position.shard] = position
+            self._moved.add(position.shard)
+
+    def _add(self, entry: RingEntry, item: Item) -> None:
+        watches, add = self._watches, self._frame.add
+        shard = 0 if entry.position is None else entry.position.shard
+        if type(item) is Runs:
+            if runs := watches.select(item):
+                add(Fed(shard, runs))
+        elif isinstance(item, BatchResult):
+            if item.origin == self._origin:
+                add(Outcome(shard, item.seq, _results(item, self._registry.fanout.receivers)))
+        elif isinstance(item, Ephemeral):
+            if watches.has(item.channel):
+                add(item)
+        elif isinstance(item, Attended):
+            origin, come, gone = item.command
+            come = tuple([each for each in come if each.channel in watches.rooms])
+            gone = tuple([each for each in gone if each[0] in watches.rooms])
+            if come or gone or origin == self._origin:
+                add(Attended(shard, item.command._replace(come=come, gone=gone), item.is_full))
+        elif isinstance(item, UserDismissed):
+            if item.command.user in watches.rooms:
+                add(item)
+        elif item.command.origin == self._origin:
+            add(item)
+
+    def tell_positions(self) -> None:
+        """Call it before the frame is sent."""
+        for shard in self._moved:
+            self._frame.add(self.positions[shard])
+        self._moved.clear()
+
+    def tell_passed(self) -> None:
+        """For new watches. A skip goes back to the start of the position's millisecond, but not behind these ids."""
+        for shard in range(len(self.positions)):
+            runs = [run for runs in self._ring.newest_runs(shard) for run in self._watches.select(runs)]
+            if runs:
+                self._frame.add(Passed(shard, [(name, first.plus(len(some) - 1)) for name, _, first, some in runs]))
+
+    def skip(self, shard: int) -> Task[None]:
+        """Moves the shard's position to the ring's present end. Raises OSError."""
+        backend, end, first = self._registry.backend, self._ring.ends[shard], self._ring.first
+        rooms = {name: room_of(backend, name) for name in self._watches.rooms if backend.shard_of(name) == shard}
+        changed, forgotten_until = yield from self._changed(shard, before(self.positions[shard]))
+        if end.index > self._ring.ends[shard].index and first != self._ring.first:
+            return  # the state was rewound meanwhile
+        self.tell_positions()
+        self._frame.add(Skipped(end, changed, forgotten_until, rooms))
+        self.positions[shard] = end
+        self.lost.remove(shard)
+        self.ahead.discard(shard)
+        self.number = -1 if self.number < self._ring.first else self.number
+
+    def _changed(self, shard: int, after: MessageId) -> Task[tuple[list[bytes], MessageId]]:
+        backend, volume, watches = self._registry.backend, self._registry.reads.volume, self._watches
+        changed: dict[bytes, None] = {}
+        for some in slices(list(watches.channels)):
+            for name in some:
+                if backend.shard_of(name) == shard:
+                    end = yield from fetching(volume, partial(backend.history.end, name), is_patient=True)
+                    if end > after:
+                        changed[name] = None
+            yield 3 * len(some)
+        start, forgotten_until = (0, b""), ID_MIN
+        while watches.globs and start[0] < PARTITIONS:
+            query = ChangedChannels(start, after, b"*", limits.SCAN_NAMES_PER_STEP)
+            page = yield from fetching(volume, partial(backend.query, shard, query), is_patient=True)
+            changed |= {name: None for name, last_id in page.last_ids if last_id > after and watches.has(name)}
+            start, forgotten_until = page.end, page.forgotten_until
+            yield page.scanned
+        return list(changed), forgotten_until
+
+
+def before(position: Position) -> MessageId:
+    """All messages of later entries have ids above this one."""
+    return max(ID_MIN, MessageId(position.time_ms, 0).previous())
+
+
+def room_of(backend: Backend, channel: bytes) -> Room:
+    members = backend.query(backend.shard_of(channel), PresenceMembers(channel))
+    return tuple([(member, present.info, present.origins) for member, present in members.items()])
+
+
+def _results(batch: BatchResult, receivers: Callable[[bytes, int], int]) -> list[Any]:
+    """For `Outcome`. Only publishes and `PageOpen` have results that a gateway looks at."""
+    appended = batch.appended
+    if not any(batch.outcomes) and len(appended) == len(batch.ops):  # all are runs, and none is refused
+        return [(first, receivers(channel, kind)) for channel, kind, first, _ in appended.select()]
+    results: list[Any] = []
+    for at, (op, outcome) in enumerate(zip(batch.ops, batch.outcomes, strict=True)):
+        if type(op) is Run and outcome is None:
+            [(channel, kind, first, _)] = appended.between(at, at + 1).select()
+            results.append((first, receivers(channel, kind)))
+        elif type(outcome) is ErrorReply or type(op) in (PublishOnce, PublishRun, PageOpen):
+            results.append(_plain(outcome.render() if type(outcome) is Deferred else outcome))
+        else:
+            results.append(None)
+    return results
+
+
+def _plain(reply: object) -> object:
+    if type(reply) is ErrorReply:
+        return bytes_of(reply.text).decode(errors="replace")
+    return list(map(_plain, reply)) if type(reply) is list else reply

@@ -1,0 +1,345 @@
+"""One gateway's link at its home: it handles the gateway's records, and sends one frame a turn.
+
+Interests take time, so they wait in a line, and the requests behind them too. A request about the state is answered
+only while the feed is live. So each answer fits what the gateway has been fed. While the link is congested nothing is
+added to it but answers, which the gateway has a bounded number of under way.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+import msgspec
+
+from riverbus import limits
+from riverbus._native import BadMessage
+from riverbus.commands import Publish
+from riverbus.core.access.rules import text_of
+from riverbus.core.feeds.cursor import FeedCursor, room_of
+from riverbus.core.feeds.frames import Frame, answer_of
+from riverbus.core.feeds.watches import Watches
+from riverbus.core.rules import NONE
+from riverbus.core.state.entries import DamagedEntry
+from riverbus.core.steps import Task
+from riverbus.core.writes import Write
+from riverbus.feed_messages import (
+    VERSION,
+    Answer,
+    AskCluster,
+    Attach,
+    Commands,
+    Denied,
+    Dismissal,
+    EndProxy,
+    FindStreams,
+    Interest,
+    Monitored,
+    OpenProxy,
+    PublishEphemeral,
+    ReadHistory,
+    ReadIndex,
+    ReadMembers,
+    Receipt,
+    Request,
+    Resume,
+    Submit,
+    Sync,
+    ToHome,
+    View,
+)
+from riverbus.messages import BusError, ErrorReply, Status
+
+if TYPE_CHECKING:
+    from riverbus.core.feeds.proxies import Proxies
+    from riverbus.core.feeds.ring import Ring
+    from riverbus.core.ports import FeedLink
+    from riverbus.core.sessions.registry import Registry
+
+_decode = msgspec.msgpack.Decoder(list[ToHome]).decode
+_AHEAD_TICKS = 20  # a gateway that stays ahead of an up-to-date home for so long has seen entries that were lost
+_REQUEST_US = 20
+
+
+class FeedHost(Protocol):
+    """What a feed needs of `Feeds`."""
+
+    registry: Registry
+    ring: Ring
+
+    def attach(self, feed: Feed) -> None: ...
+
+    def detach(self, feed: Feed) -> None: ...
+
+    def submit(self, feed: Feed, submit: Submit) -> None: ...
+
+    def on_answer(self, feed: Feed, answer: Answer) -> None: ...
+
+
+class Feed:
+    def __init__(
+        self, host: FeedHost, number: int, link: FeedLink, name: str, is_worker: bool, proxies: Proxies
+    ) -> None:
+        self._host = host
+        self._registry = host.registry
+        self._backend = host.registry.backend
+        self.number, self.link, self.name, self.is_worker = number, link, name, is_worker
+        self.origin = 0  # until it has attached
+        self.is_closed = False
+        self.frame = Frame()
+        self.watches = Watches(host.registry.fanout)
+        self.proxies = proxies
+        self.cursor: FeedCursor | None = None  # until it has resumed
+        self.view: View | None = None  # the last one that it got
+        self._line: deque[Interest | Resume | Request] = deque()
+        self._is_working = False  # a task works on `_line`
+        self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live
+        self._has_new_watches = self._is_skipping = False
+        self._silent_ticks = self._ahead_ticks = 0
+
+    @property
+    def is_live(self) -> bool:
+        return self.cursor is not None and self.cursor.is_live
+
+    @property
+    def room_bytes(self) -> int:
+        """How large this turn's frame may be."""
+        return limits.FEED_BACKLOG_BYTES - self.link.backlog_bytes()
+
+    # --- the link ---------------------------------------------------------------------------------------------------
+
+    def on_frame(self, frame: bytes) -> None:
+        self._silent_ticks = 0
+        try:
+            for record in _decode(frame):
+                if self.is_closed:
+                    return
+                self._on_record(record)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage, DamagedEntry) as error:
+            self.close(f"a bad frame: {error}")
+        if len(self._line) + len(self._asked) > limits.FEED_REQUESTS_MAX:
+            self.close(f"more than {limits.FEED_REQUESTS_MAX} of its requests wait")
+        if self._line and not self._is_working:
+            self._is_working = True
+            if not self._registry.queue.advance(task := self._work()):
+                self._registry.spawn(task)
+
+    def close(self, reason: str) -> None:
+        """Tells the gateway why, if the link still takes that."""
+        if not self.is_closed:
+            self.on_closed()
+            self.frame.add(Dismissal(reason))
+            self.link.send(self.frame.take())
+            self.link.close(reason)
+
+    def on_closed(self) -> None:
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self._line.clear()
+        self._asked.clear()
+        self.frame.take()
+        self.proxies.release_all()
+        self._host.detach(self)
+        if not self._registry.queue.advance(task := self.watches.clear()):
+            self._registry.spawn(task)
+
+    def on_tick(self) -> None:
+        self._silent_ticks += 1
+        most_s = limits.WORKER_SILENT_S if self.is_worker else limits.GATEWAY_SILENT_S
+        if self._silent_ticks * limits.TICK_S > most_s:
+            self.close(f"the gateway was silent for {most_s:g} s")
+        elif (cursor := self.cursor) is not None and cursor.ahead:
+            self._ahead_ticks += 1
+            if not self._ahead_ticks % _AHEAD_TICKS:
+                self._backend.await_read_index(cursor.ahead, partial(_give_up_ahead, cursor, self._host.ring))
+
+    # --- records ----------------------------------------------------------------------------------------------------
+
+    def _on_record(self, record: ToHome) -> None:
+        if not self.origin:
+            self._on_attach(record)
+        elif type(record) is Submit:
+            self._host.submit(self, record)
+        elif type(record) is Commands:
+            run = partial(self.proxies.run, self.proxies.of(record.client), record, self.frame)
+            self._asked.append(run) if record.subscriptions else run()
+        else:
+            self._on_rare(record)
+
+    def _on_attach(self, record: ToHome) -> None:
+        if not isinstance(record, Attach):
+            raise BadMessage(f"{type(record).__name__} before Attach")
+        if record.version != VERSION:
+            self.close(f"the gateway speaks version {record.version} of the feed, and this node version {VERSION}")
+        elif not record.origin:
+            raise BadMessage("a gateway needs an origin")
+        else:
+            self.origin = record.origin
+            self._host.attach(self)
+
+    def _on_rare(self, record: ToHome) -> None:
+        registry = self._registry
+        match record:
+            case PublishEphemeral():
+                self._publish_ephemeral(record)
+            case Interest() | Resume() | Request():
+                self._line.append(record)
+            case Receipt():
+                self.proxies.of(record.client).on_receipt(record)
+            case OpenProxy():
+                self.proxies.open(record)
+            case EndProxy():
+                self.proxies.end(record)
+            case Monitored(line):
+                registry.monitors.tell(Status(" ".join(line.splitlines())))
+            case Denied(reason, context, what, user, client_line):
+                now, wall_ms = self._backend.time(), self._backend.wall_ms()
+                registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
+            case Answer():
+                self._host.on_answer(self, record)
+            case _:
+                raise BadMessage(f"{type(record).__name__} is out of place")
+
+    def _publish_ephemeral(self, request: PublishEphemeral) -> None:
+        """The answer precedes the messages. The gateway counts them as published."""
+        receivers = [self._registry.fanout.receivers(channel, kind) for channel, kind, _ in request.publishes]
+        self._answer(request, receivers)
+        self._backend.submit(Write([Publish(*each) for each in request.publishes], lambda _: None, ack=NONE))
+        self._registry.counters.published_messages -= sum(len(payloads) for _, _, payloads in request.publishes)
+
+    def _work(self) -> Task[None]:
+        try:
+            while self._line:
+                record = self._line.popleft()
+                if isinstance(record, Interest):
+                    self._has_new_watches = True
+                    for count in record.counts:
+                        if not self.is_closed:
+                            yield self.watches.set(*count)
+                elif isinstance(record, Resume):
+                    self._resume(record)
+                else:
+                    self._on_request(record)
+                    yield 1
+        except BadMessage as error:
+            self.close(f"a bad frame: {error}")
+        self._is_working = False
+
+    def _resume(self, resume: Resume) -> None:
+        shards = [each.shard for each in resume.positions]
+        if self.cursor is not None or (shards and shards != list(self._backend.view.shards)):
+            raise BadMessage("it resumes twice, or has other shards")
+        self.cursor = FeedCursor(
+            self._host.ring, self._registry, self.watches, self.frame, self.origin, resume.positions
+        )
+
+    # --- requests ---------------------------------------------------------------------------------------------------
+
+    def _on_request(self, request: Request) -> None:
+        backend = self._backend
+        match request:
+            case Sync():
+                self._asked.append(partial(self._answer, request, None))
+            case ReadMembers(_, channel):
+                self._asked.append(lambda: self._answer(request, room_of(backend, channel)))
+            case ReadHistory():
+                self._asked.append(partial(self._read, request, partial(self._history, request)))
+            case FindStreams(_, channels):
+                self._asked.append(
+                    partial(self._read, request, lambda: [backend.history.is_stream(name, True) for name in channels])
+                )
+            case ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
+                backend.await_read_index(shards, partial(self._on_read_index, request))
+            case AskCluster(_, question):
+                self._registry.ask_cluster(question, partial(self._answer, request))
+            case _:
+                raise BadMessage("a read index of no shard")
+
+    def _answer(self, request: Request, value: object, error: object = "") -> None:
+        if not self.is_closed:
+            self.frame.add(answer_of(request.number, value, str(error).encode(errors="replace").decode()))
+
+    def _on_read_index(self, request: Request, error: BusError | None) -> None:
+        if error is not None:
+            self._answer(request, None, error.reason)
+        elif not self.is_closed:
+            self._asked.append(partial(self._answer, request, None))
+
+    def _history(self, request: ReadHistory) -> object:
+        history, channel = self._backend.history, request.channel
+        page = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
+        newest = history.newest(channel, request.newest) if request.newest else []
+        newest[1:] = [message._replace(body=b"") for message in newest[1:]]
+        return history.last_id(channel), history.end(channel), page, newest
+
+    def _read(self, request: Request, read: Callable[[], object]) -> None:
+        """While it waits for the disk, entries are applied. The gateway must get those first."""
+
+        def done(value: object) -> None:
+            if self.is_closed or self.cursor is None:
+                return
+            self.cursor.read(self.room_bytes)
+            if self.is_live:
+                self._answer(request, value)
+            else:
+                self._asked.append(partial(self._read, request, read))
+
+        def failed(error: ErrorReply) -> None:
+            self._answer(request, None, error.text)
+
+        self._registry.reads.call(read, done, failed, is_patient=True)
+
+    # --- the end of a turn ------------------------------------------------------------------------------------------
+
+    def end_turn(self) -> bool:
+        """Feeds what was applied, and answers. True if it needs another turn."""
+        if (cursor := self.cursor) is None:
+            return False
+        room_bytes = self.room_bytes
+        has_more = cursor.read(room_bytes)
+        if cursor.lost and not self._is_skipping and room_bytes > 0:
+            self._is_skipping = True
+            self._registry.spawn(self._skip(cursor))
+        if not self._asked or not cursor.is_live:
+            return has_more
+        if self._has_new_watches:
+            self._has_new_watches = False
+            cursor.tell_passed()
+        for _ in range(limits.QUANTUM_US // _REQUEST_US):
+            if not self._asked or len(self.frame.data) >= room_bytes:
+                break
+            self._asked.popleft()()
+        cursor.tell_positions()
+        return bool(self._asked) and room_bytes > 0
+
+    def _skip(self, cursor: FeedCursor) -> Task[None]:
+        try:
+            while cursor.lost and not self.is_closed:
+                yield from cursor.skip(min(cursor.lost))
+        except OSError as error:
+            self.close(self._registry.reads.report(error).text.removeprefix("ERR "))
+        self._is_skipping = False
+
+    def flush(self) -> bool:
+        """Sends the frame. True if more can be sent in another turn."""
+        proxies = self.proxies
+        if proxies.ready or proxies.hung_up:
+            proxies.send(self.frame, self.room_bytes)
+        if not self.frame.count:
+            return False
+        if self.cursor is not None:
+            self.cursor.tell_positions()
+        if self.link.backlog_bytes() + len(self.frame.data) > limits.FEED_FRAME_BYTES_MAX:
+            self.close(f"more than {limits.FEED_FRAME_BYTES_MAX} bytes wait for the gateway")
+            return False
+        self.link.send(self.frame.take())
+        is_behind = self.cursor is not None and self.cursor.number < self._host.ring.next and not self._is_skipping
+        return (is_behind or bool(proxies.ready)) and self.room_bytes > 0
+
+
+def _give_up_ahead(cursor: FeedCursor, ring: Ring, error: BusError | None) -> None:
+    if error is None:
+        cursor.lost |= {shard for shard in cursor.ahead if cursor.positions[shard].index > ring.ends[shard].index}

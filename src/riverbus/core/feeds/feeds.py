@@ -1,0 +1,270 @@
+"""All gateways of a home. What the node applies and relays goes into the ring, and each feed reads it from there.
+
+The world calls `start` if the node takes gateways, `open` for each link, and `flush` as the last step of a turn.
+Until `start` it records nothing. A node without gateways of its own still takes their batches when it leads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Protocol
+
+import msgspec
+
+from riverbus import limits
+from riverbus._native import BadMessage, Runs
+from riverbus.commands import Attend, Command, Dismiss, PagesLost
+from riverbus.core.consensus.route import writes_in
+from riverbus.core.feeds.feed import Feed
+from riverbus.core.feeds.intake import FEED_NUMBERS, SEQ_MASK, Intake, feed_of, header_of, ticket_of
+from riverbus.core.feeds.lives import Lives
+from riverbus.core.feeds.proxies import Parse, Proxies
+from riverbus.core.feeds.ring import Item, Ring
+from riverbus.core.feeds.views import Views
+from riverbus.core.state.entries import OF_GATEWAY
+from riverbus.feed_messages import (
+    Answer,
+    Ask,
+    Attended,
+    Ephemeral,
+    PlacesLost,
+    Position,
+    Pulse,
+    Submit,
+    Unproposed,
+    UserDismissed,
+    Welcome,
+)
+from riverbus.messages import BusError
+from riverbus.peer_messages import Forward
+
+if TYPE_CHECKING:
+    from riverbus.core.consensus.replica import Replica
+    from riverbus.core.consensus.shard import Shard
+    from riverbus.core.edge.edge import Edge
+    from riverbus.core.ports import FeedLink, Links, ReplyEncoder
+    from riverbus.core.results import AppliedEntry, BatchResult
+    from riverbus.core.sessions.registry import Registry
+
+
+class HomeNode(Protocol):
+    """The engine, as its feeds need it."""
+
+    registry: Registry
+    edge: Edge
+    links: Links
+    shards: list[Shard]
+    intake: Intake
+
+    def is_unfit(self) -> bool: ...
+
+
+class _Question(msgspec.Struct):
+    waiting: set[Feed]
+    done: Callable[[list[tuple[Feed, bytes]]], None]
+    answers: list[tuple[Feed, bytes]] = []
+
+
+class Feeds:
+    ring: Ring
+
+    def __init__(self, node: HomeNode, touch: Callable[[], None]) -> None:
+        self._node = node
+        self._touch = touch
+        self.registry = node.registry
+        self._backend = node.registry.backend
+        self.is_on = False
+        self.linked: dict[int, Feed] = {}  # by origin
+        self._open: dict[int, Feed] = {}  # by number, also those that have not attached yet
+        self._numbers = count(1)
+        self.lives = Lives(node.registry, self.linked.keys())
+        self._views = Views(node.edge)
+        self._items: list[Item] | None = None  # of the entry that is being applied
+        self._shard = 0  # of that entry
+        self._questions: dict[int, _Question] = {}
+        self.has_news = False  # gateways need a `Pulse`
+
+    def start(self, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], cluster_id: str, keeps_s: float) -> None:
+        """The ring keeps entries for `keeps_s`, for gateways that come from another home."""
+        self.is_on = True
+        self._proxies = partial(Proxies, self.registry, parse, encoders)
+        self._cluster_id = cluster_id
+        self.ring = Ring([_position_of(shard.replica) for shard in self._node.shards], keeps_s)
+        self.registry.fanout.tap = self.registry.applied.tap = self
+
+    def open(self, link: FeedLink, name: str, is_worker: bool) -> Feed:
+        number = next(self._numbers) % FEED_NUMBERS
+        feed = self._open[number] = Feed(self, number, link, name, is_worker, self._proxies())
+        return feed
+
+    # --- feeds tell (FeedHost) --------------------------------------------------------------------------------------
+
+    def attach(self, feed: Feed) -> None:
+        if (former := self.linked.get(feed.origin)) is not None:
+            former.close("the gateway has made a new link")
+        if len(self.linked) >= limits.GATEWAYS_MAX:
+            feed.close(f"this node has {limits.GATEWAYS_MAX} gateways already")
+            return
+        self.linked[feed.origin] = feed
+        feed.frame.add(Welcome(self._cluster_id, self._backend.topology().node, len(self._node.shards)))
+
+    def detach(self, feed: Feed) -> None:
+        del self._open[feed.number]
+        if self.linked.get(feed.origin) is feed:
+            del self.linked[feed.origin]
+        for number, question in list(self._questions.items()):
+            question.waiting.discard(feed)
+            if not question.waiting:
+                self._finish(number)
+
+    def submit(self, feed: Feed, submit: Submit) -> None:
+        """A batch that can't be passed on is dropped: the gateway sends it again."""
+        origin, seq = header_of(submit.batch)
+        if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
+            raise BadMessage("a batch of another origin, or for no shard")
+        replica, links = self._node.shards[submit.shard].replica, self._node.links
+        forward = Forward(submit.shard, submit.term, ticket_of(feed.number, seq, submit.is_first), submit.batch)
+        if replica.is_leader:
+            if (refusal := self._node.intake.take(None, forward)) is not None:
+                self.on_rejected(submit.shard, forward.seq, refusal.code, refusal.reason)
+        elif (
+            submit.term == self._led_term(replica)
+            and links.backlog_bytes(replica.leader) < limits.ASK_BACKLOG_BYTES_MAX
+        ):
+            if len(submit.batch) > limits.OPERATION_BYTES_MAX + limits.MIB or isinstance(
+                writes_in(submit.batch), BusError
+            ):
+                raise BadMessage("a batch that no node can take")
+            links.send(replica.leader, forward)
+
+    def on_rejected(self, shard: int, ticket: int, code: str, reason: str) -> None:
+        if (feed := self._open.get(feed_of(ticket))) is not None:
+            feed.frame.add(Unproposed(shard, ticket & SEQ_MASK, code, reason))
+
+    def _led_term(self, replica: Replica) -> int:
+        return replica.term if replica.is_leader or (replica.leader and self._node.links.is_up(replica.leader)) else 0
+
+    # --- questions for gateways -------------------------------------------------------------------------------------
+
+    def ask(
+        self, question: bytes, done: Callable[[list[tuple[Feed, bytes]]], None], only_workers: bool = False
+    ) -> None:
+        """The answers of the gateways (census.py). One that is congested, or does not answer in time, is left out."""
+        feeds = [feed for feed in self.linked.values() if feed.view is not None and feed.room_bytes > 0]
+        if not (feeds := [feed for feed in feeds if feed.is_worker or not only_workers]):
+            done([])
+            return
+        number = next(self._numbers)
+        self._questions[number] = _Question(set(feeds), done)
+        for feed in feeds:
+            feed.frame.add(Ask(number, question))
+        self._backend.schedule(self._backend.time() + limits.GATEWAY_ANSWER_S, partial(self._finish, number))
+
+    def on_answer(self, feed: Feed, answer: Answer) -> None:
+        if (question := self._questions.get(answer.number)) is not None and feed in question.waiting:
+            question.answers.append((feed, msgspec.msgpack.decode(answer.value, type=bytes)))
+            question.waiting.remove(feed)
+            if not question.waiting:
+                self._finish(answer.number)
+
+    def _finish(self, number: int) -> None:
+        if (question := self._questions.pop(number, None)) is not None:
+            question.done(question.answers)
+
+    # --- what the node applies and delivers -------------------------------------------------------------------------
+
+    def begin_entry(self, shard: int, batches: Sequence[BatchResult]) -> None:
+        """Outcomes come first: a publisher that also subscribes gets its message after the reply."""
+        self._shard, self._items = shard, [batch for batch in batches if batch.seq & OF_GATEWAY]
+
+    def on_runs(self, runs: Runs) -> None:
+        if self._items is not None:
+            self._items.append(runs)
+
+    def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes], is_event: bool) -> None:
+        item = Ephemeral(channel, kind, list(payloads), is_event)
+        if is_event and self._items is not None:
+            self._items.append(item)
+        elif self.linked:
+            self.ring.add(None, [item], len(channel) + sum(map(len, payloads)), len(payloads), self._backend.time())
+
+    def on_write(self, command: Command, outcome: object) -> None:
+        assert self._items is not None
+        if isinstance(command, Attend):
+            attendance = self._node.shards[self._shard].replica.machine.keyspace.attendance
+            if attendance.is_full:  # it has left some out
+                come = [each for each in command.come if attendance.is_held(command.origin, each[:2])]
+                command = command._replace(come=tuple(come))
+            self._items.append(Attended(self._shard, command, attendance.is_full))
+        elif isinstance(command, Dismiss):
+            self._items.append(UserDismissed(command))
+        elif isinstance(command, PagesLost):
+            self._items.append(PlacesLost(command))
+
+    def end_entry(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        items, self._items = self._items or [], None
+        position = Position(replica.shard, index, applied.time_ms, replica.applied_term)
+        self.ring.add(position, items, applied.size_bytes, applied.work, self._backend.time())
+
+    def on_state_replaced(self, replica: Replica, is_rewound: bool) -> None:
+        if not self.is_on:
+            return
+        self.ring.restart(_position_of(replica))
+        for feed in self.linked.values():
+            if is_rewound and feed.cursor is not None:
+                feed.cursor.lost.add(replica.shard)
+
+    # --- time -------------------------------------------------------------------------------------------------------
+
+    def on_tick(self) -> None:
+        self.has_news = True
+        self.lives.on_tick()
+        for feed in list(self._open.values()):
+            feed.on_tick()
+
+    def end_turn(self) -> None:
+        """Call it after the registry's, when the node's own subscribers have all that was applied."""
+        unread = self.ring.next
+        if self.linked:
+            view, pulse = self._views.current(), None
+            for feed in list(self.linked.values()):
+                if feed.end_turn():
+                    self._touch()
+                cursor, is_new = feed.cursor, feed.view is None
+                if cursor is not None:
+                    unread = min(unread, cursor.number)
+                    if feed.view is not view and not cursor.ahead and feed.room_bytes > 0:
+                        feed.view = view
+                        cursor.tell_positions()
+                        feed.frame.add(view)
+                if (self.has_news or (is_new and feed.view is not None)) and feed.room_bytes > 0:
+                    feed.frame.add(pulse := pulse or self._pulse())
+        self.has_news = False
+        self.ring.trim(unread, self._backend.time())
+
+    def _pulse(self) -> Pulse:
+        shards, topology = self._node.shards, self._backend.topology()
+        return Pulse(
+            [self._led_term(shard.replica) for shard in shards],
+            [self._backend.time_ms(shard.number) for shard in shards],
+            topology.leaders,
+            list(topology.nodes),
+            topology.is_majority,
+            self._node.is_unfit(),
+        )
+
+    def flush(self) -> None:
+        for feed in list(self.linked.values()):
+            if feed.flush():
+                self._touch()
+
+    def invariants(self) -> None:
+        if self.is_on:
+            self.ring.invariants()
+            assert all(self._open[feed.number] is feed and not feed.is_closed for feed in self.linked.values())
+
+
+def _position_of(replica: Replica) -> Position:
+    return Position(replica.shard, replica.machine.applied_index, replica.machine.time_ms, replica.applied_term)

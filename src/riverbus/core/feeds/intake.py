@@ -1,0 +1,81 @@
+"""Takes batches into the log of a shard that this node leads: those that peers forward, and those of gateways.
+
+A gateway numbers its batches for each shard, and sends them again when it may have lost some, perhaps through another
+home. The leader takes each number once in its term, and none before its predecessor. That needs no replicated state:
+a gateway moves a batch to another term only when the log shows that it was lost (core/consensus/route.py).
+
+Between nodes a gateway's batch travels under a ticket in place of the home's own number.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus.core.consensus.route import writes_in
+from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
+from riverbus.messages import BusError, NotAccepted
+
+if TYPE_CHECKING:
+    from riverbus.core.consensus.disk_watch import DiskWatch
+    from riverbus.core.consensus.group_commit import ShardTurns
+    from riverbus.core.consensus.shard import Shard
+    from riverbus.peer_messages import Forward
+
+TICKET, _IS_FIRST = 1 << 62, 1 << 61
+FEED_NUMBERS, SEQ_MASK = 1 << 28, (1 << 32) - 1
+
+
+def ticket_of(feed: int, seq: int, is_first: bool) -> int:
+    return TICKET | _IS_FIRST * is_first | feed << 32 | seq & SEQ_MASK
+
+
+def feed_of(ticket: int) -> int:
+    return (ticket >> 32) % FEED_NUMBERS
+
+
+def header_of(batch: bytes) -> tuple[int, int]:
+    """Its origin and number. Raises DamagedEntry."""
+    if len(batch) < BATCH.size:
+        raise DamagedEntry(f"a batch of {len(batch)} bytes")
+    return BATCH.unpack_from(batch)[:2]
+
+
+class Intake:
+    def __init__(self, shards: Sequence[Shard], turns: ShardTurns, disk: DiskWatch) -> None:
+        self._shards = shards
+        self._turns = turns
+        self._disk = disk
+        self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
+
+    def take(self, peer: int | None, forward: Forward) -> BusError | None:
+        """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
+        replica = self._shards[forward.shard].replica
+        if not replica.is_leader or replica.term != forward.term:
+            is_only_copy = not forward.seq & TICKET
+            return NotAccepted("the leader changed before the command was proposed") if is_only_copy else None
+        if forward.seq & TICKET and not self._is_next(forward):
+            return None
+        if isinstance(count := writes_in(forward.batch), BusError):
+            return count
+        if (refusal := self._disk.refusal(forward.batch)) is not None:
+            return refusal
+        replica.submit(peer, forward.seq, forward.batch)
+        self._turns.group_commit.on_arrival(count, len(forward.batch) + count * limits.WRITE_BYTES)
+        self._turns.mark(forward.shard)
+        return None
+
+    def _is_next(self, forward: Forward) -> bool:
+        origin, seq = header_of(forward.batch)
+        key, seq = (forward.shard, origin), seq & ~IN_MEMORY
+        term, last = self._taken.get(key, (0, 0))
+        last = last if term == forward.term else 0
+        if seq <= last or not (seq == last + 1 or forward.seq & _IS_FIRST):
+            return False
+        self._taken[key] = forward.term, seq
+        self._taken.move_to_end(key)
+        if len(self._taken) > limits.GATEWAY_NUMBERS_MAX:
+            self._taken.popitem(last=False)
+        return True

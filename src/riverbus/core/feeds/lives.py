@@ -1,0 +1,46 @@
+"""Knows which gateways are alive in the cluster, so that a leader ends only the presence of dead ones.
+
+A home tells the other nodes the origins of its gateways once a second.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from riverbus.core.delivery import census
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.subscriber import Delivery
+    from riverbus.core.delivery.topics import Given
+
+_TOPIC = "gateway origins"
+_TELL_S, _BELIEVED_S = 1.0, 2.5
+
+
+class Lives:
+    def __init__(self, node: Delivery, own: Collection[int]) -> None:
+        """`own` are the origins of this node's gateways, at any time."""
+        self._backend = node.backend
+        self._own = own
+        self._heard: dict[int, float] = {}
+        self._tell_at = 0.0
+        node.topics.add(_TOPIC, self._on_told)
+
+    def origins(self) -> set[int]:
+        self._forget()
+        return {*self._own, *self._heard}
+
+    def on_tick(self) -> None:
+        if self._own and (now := self._backend.time()) >= self._tell_at:
+            self._tell_at = now + _TELL_S
+            told = census.About(_TOPIC, {"origins": " ".join(map(str, self._own))})
+            self._backend.ask_peers(census.encode(told), lambda _: None)
+
+    def _on_told(self, given: Given) -> None:
+        self._forget()
+        self._heard |= dict.fromkeys(map(int, given.get("origins", "").split()), self._backend.time())
+
+    def _forget(self) -> None:
+        now = self._backend.time()
+        self._heard = {origin: at for origin, at in self._heard.items() if now - at < _BELIEVED_S}

@@ -1,0 +1,222 @@
+"""Proxy sessions: they run the commands that one gateway's clients can't run there.
+
+A proxy is an ordinary session with its client's id and state. It gets one batch of commands at a time, and says when it
+has settled. Its output waits here while the link is congested, and counts as memory that the client holds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeAlias
+
+from riverbus import limits
+from riverbus._native import BadMessage
+from riverbus.commands import Answered, Command
+from riverbus.core.access.rules import text_of
+from riverbus.core.sessions.client_state import adopt, state_of
+from riverbus.core.sessions.session import Session
+from riverbus.feed_messages import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, TakenOver, Unparsed
+from riverbus.messages import ErrorReply
+
+if TYPE_CHECKING:
+    from riverbus.core.feeds.frames import Frame
+    from riverbus.core.ports import ReplyEncoder
+    from riverbus.core.sessions.registry import Registry
+
+Parse: TypeAlias = Callable[[list[bytes], bool, bool], Command]  # arguments; is the client logged in; is it monitored
+
+
+class ProxySession(Session):
+    __slots__ = ()
+    is_proxy = True
+    output: Proxy
+
+    def take_output(self) -> bytes:
+        self.output.mark_ready()  # it may have settled without output
+        return super().take_output()
+
+    @property
+    def is_pinned(self) -> bool:
+        """It has state that its gateway can't take over."""
+        return bool(
+            self.transaction is not None
+            or self.watched
+            or self.tracking is not None
+            or self.durable is not None
+            or self.is_subscriber
+            or self.pipeline.reply_mode != "on"
+            or self in self.registry.monitors
+        )
+
+
+class Proxy:
+    """The `Output` of a proxy session."""
+
+    session: ProxySession
+
+    def __init__(self, client: int, ready: dict[Proxy, None]) -> None:
+        self.client = client
+        self._ready = ready
+        self._unsent: list[bytes] = []
+        self._unsent_bytes = 0
+        self._receipt = Receipt(client, 0, False)
+        self._is_aborted: bool | None = None  # None while it is open
+        self.is_released = False
+        self.is_busy = False  # the gateway waits until it has settled
+        self.known: object = None  # the state that the gateway has
+
+    def mark_ready(self) -> None:
+        if not self.is_released:
+            self._ready[self] = None
+
+    def write(self, data: bytes) -> None:
+        if data and self._is_aborted is None and not self.is_released:
+            self._unsent.append(data)
+            self._unsent_bytes += len(data)
+            self._ready[self] = None
+
+    def close(self) -> None:
+        if self._is_aborted is None:
+            self._is_aborted = False
+            self.mark_ready()
+
+    def abort(self) -> None:
+        self._unsent, self._unsent_bytes, self._is_aborted = [], 0, True
+        self.mark_ready()
+
+    def held_bytes(self) -> int:
+        return self._unsent_bytes
+
+    def unsent_bytes(self) -> int:
+        return self._unsent_bytes
+
+    def acknowledged_bytes(self) -> int:
+        return self._receipt.acknowledged_bytes
+
+    def on_receipt(self, receipt: Receipt) -> None:
+        self._receipt = receipt
+        self.pace()
+
+    def pace(self) -> None:
+        """The session is blocked while its client's socket is full, or the link."""
+        session = self.session
+        if session.is_closed:
+            return
+        is_blocked = self._receipt.is_blocked or self._unsent_bytes > limits.OUTBOX_HIGH_BYTES
+        if is_blocked and not session.is_blocked:
+            session.on_blocked()
+        elif session.is_blocked and not is_blocked:
+            session.on_writable()
+        if self._unsent_bytes >= limits.HOLDINGS_SMALL_BYTES:
+            session.registry.holdings.weigh(session)
+
+    def send(self, frame: Frame) -> None:
+        replies, session = Replies(self.client, b"".join(self._unsent)), self.session
+        self._unsent, self._unsent_bytes = [], 0
+        if self.is_busy and not session.is_closed and not session.is_closing and _has_settled(session):
+            self.is_busy, replies.is_settled, replies.is_pinned = False, True, session.is_pinned
+            if (state := state_of(session)) != self.known:
+                self.known = replies.state = state
+        if replies.data or replies.is_settled:
+            frame.add(replies)
+        if self._is_aborted is not None:
+            frame.add(ProxyClosed(self.client, self._is_aborted))
+        self.pace()
+
+
+def _has_settled(session: Session) -> bool:
+    pipeline, outbox = session.pipeline, session.outbox
+    return pipeline.is_idle and outbox.is_settled and not pipeline.inflight.writes and not outbox.unsent
+
+
+class Proxies:
+    """Those of one gateway."""
+
+    def __init__(self, registry: Registry, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder]) -> None:
+        self._registry = registry
+        self._parse = parse
+        self._encoders = encoders
+        self.by_client: dict[int, Proxy] = {}
+        self.ready: dict[Proxy, None] = {}  # these may have something to send
+        self.hung_up: dict[Proxy, None] = {}
+
+    def of(self, client: int) -> Proxy:
+        if (proxy := self.by_client.get(client)) is None:
+            raise BadMessage(f"client {client} has no proxy")
+        return proxy
+
+    def open(self, opening: OpenProxy) -> None:
+        registry, client = self._registry, opening.client
+        if client in self.by_client:
+            raise BadMessage(f"client {client} has a proxy already")
+        if len(self.by_client) >= limits.FEED_PROXIES_MAX:
+            raise BadMessage(f"it has more than {limits.FEED_PROXIES_MAX} proxies")
+        proxy = self.by_client[client] = Proxy(client, self.ready)
+        id_ = registry.next_id() if client in registry.by_id or client < limits.GATEWAY_CLIENT_IDS else client
+        addresses, opened_at = (opening.address, opening.local_address), registry.backend.time() - opening.age_s
+        proxy.session = registry.by_id[id_] = ProxySession(registry, id_, proxy, self._encoders, *addresses, opened_at)
+
+    def run(self, proxy: Proxy, batch: Commands, frame: Frame) -> None:
+        """With subscriptions the feed must be live: the gateway delivers them up to here."""
+        if proxy.is_released or (session := proxy.session).is_closed:
+            return
+        if batch.state is not None:
+            proxy.known = batch.state
+            adopt(session, batch.state)
+        if batch.subscriptions and not session.is_closed:
+            frame.add(TakenOver(proxy.client))
+            for space, name, since in batch.subscriptions:
+                session.subscribe(space, name)
+                if since is not None and space == "bus":
+                    session.need_catch_up().restart((space, name, None), since)
+                    session.want_turn()
+            session.renew_rights(is_forced=True)
+        is_traced = self._registry.monitors.are_on
+        proxy.is_busy = True
+        proxy.mark_ready()
+        session.handle([self._command(each, session, is_traced) for each in batch.commands])
+        self._registry.holdings.weigh(session)
+
+    def _command(self, forwarded: list[bytes] | Unparsed, session: Session, is_traced: bool) -> Command:
+        if isinstance(forwarded, Unparsed):
+            return Answered(ErrorReply(text_of(forwarded.error)), forwarded.command, forwarded.is_over_limit)
+        return self._parse(forwarded, session.is_authenticated, is_traced)
+
+    def end(self, ending: EndProxy) -> None:
+        proxy = self.of(ending.client)
+        if ending.how == "release":
+            self._release(proxy)
+        elif ending.how == "hang_up":
+            self.hung_up[proxy] = None
+        elif not proxy.session.is_closed:
+            if proxy.session.durable is not None:
+                proxy.session.unsubscribe_all()
+            proxy.session.let_go()
+
+    def _release(self, proxy: Proxy) -> None:
+        session, proxy.is_released = proxy.session, True
+        del self.by_client[proxy.client], proxy.session  # a reference cycle, which nobody collects
+        self.ready.pop(proxy, None)
+        self.hung_up.pop(proxy, None)
+        if session.is_closed or session.is_done:
+            session.on_closed()
+        else:
+            self._registry.hung_up.on_lost(session)
+
+    def release_all(self) -> None:
+        for proxy in list(self.by_client.values()):
+            self._release(proxy)
+
+    def send(self, frame: Frame, room_bytes: int) -> None:
+        """Adds their output to the frame, in order of arrival, until it has about so many bytes."""
+        for proxy in list(self.hung_up):
+            if proxy.session.is_closed or not proxy.is_busy:
+                del self.hung_up[proxy]
+            elif proxy.session.is_waiting:  # it must not pop an element for a client that is gone
+                proxy.session.finish()
+        for proxy in list(self.ready):
+            if len(frame.data) < room_bytes:
+                del self.ready[proxy]
+                proxy.send(frame)
+            else:
+                proxy.pace()

@@ -1,0 +1,61 @@
+"""Hands what the feed brings to a gateway's subscribers, and knows how far it has come in each shard's log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from riverbus.core.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
+from riverbus.core.feeds.cursor import before
+from riverbus.feed_messages import Ephemeral, Fed, FedRun, Passed, Position, Skipped
+from riverbus.messages import MessageId
+
+if TYPE_CHECKING:
+    from riverbus.core.gateway.rooms import Rooms
+    from riverbus.core.gateway.window import Window
+    from riverbus.core.sessions.registry import Registry
+
+
+class Follower:
+    def __init__(self, registry: Registry, window: Window, rooms: Rooms) -> None:
+        self._registry = registry
+        self._window = window
+        self._rooms = rooms
+        self.positions: dict[int, Position] = {}  # by shard; empty until the first home has told them
+        # By shard and channel: the last run, at least where it is not older than the position's millisecond.
+        self._last_runs: dict[int, dict[bytes, FedRun]] = {}
+
+    def on_fed(self, fed: Fed) -> None:
+        self._last_runs.setdefault(fed.shard, {}).update({run[0]: run for run in fed.runs})
+        if self._window.known:
+            self._window.on_runs(fed.runs)
+        self._registry.fanout.on_selected(fed.runs)
+
+    def on_passed(self, passed: Passed) -> None:
+        last_runs = self._last_runs.setdefault(passed.shard, {})
+        last_runs.update({name: (name, 0, last_id, [b""]) for name, last_id in passed.last_ids})
+
+    def on_ephemeral(self, record: Ephemeral) -> None:
+        unread = EVENTS_UNREAD if record.is_event else EPHEMERAL_UNREAD
+        self._registry.fanout.deliver_now(record.channel, record.kind, record.payloads, unread)
+
+    def on_skipped(self, skipped: Skipped) -> None:
+        """Subscribers read what the feed has left out from history, as at a node that has installed a snapshot."""
+        shard, registry = skipped.position.shard, self._registry
+        known, last_runs = before(self.positions[shard]), self._last_runs.pop(shard, {})
+        self.positions[shard] = skipped.position
+        self._window.on_skipped(shard)
+        self._rooms.on_skipped(skipped.rooms)
+        if skipped.forgotten_until > known:
+            registry.on_channels_forgotten(shard, known, skipped.forgotten_until)
+        missed = {name: max(known, _last_id(last_runs.get(name), known)) for name in skipped.channels}
+        registry.on_state_replaced(shard, missed)
+
+    def on_tick(self) -> None:
+        for shard, runs in self._last_runs.items():
+            if runs and shard in self.positions:
+                time_ms = self.positions[shard].time_ms
+                self._last_runs[shard] = {name: run for name, run in runs.items() if run[2][0] >= time_ms}
+
+
+def _last_id(run: FedRun | None, default: MessageId) -> MessageId:
+    return default if run is None else run[2].plus(len(run[3]) - 1)

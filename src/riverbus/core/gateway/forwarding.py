@@ -1,0 +1,168 @@
+"""The gateway's end of proxy sessions (core/feeds/proxies.py): it sends them commands, and writes what they answer.
+
+A proxy is made for a connection's first forwarded command, and released when it has been idle for a while. The loss of
+the home ends only the connections whose proxy was busy or pinned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Literal, Protocol
+
+from riverbus import limits
+from riverbus.commands import PUBLISH_NAMES, Answered, Command, Publish, Traced
+from riverbus.core.access.rules import bytes_of
+from riverbus.core.counters import HOME_LOST
+from riverbus.core.sessions.client_state import adopt, state_of
+from riverbus.feed_messages import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
+from riverbus.messages import ErrorReply
+
+if TYPE_CHECKING:
+    from riverbus.core.gateway.home import HomeLink
+    from riverbus.core.sessions.session import Session
+
+_IDLE_S = 2.0
+
+
+class Waiter(Protocol):
+    def on_homeless(self) -> None:
+        """Its command has found no home within the deadline."""
+
+    def want_turn(self) -> None: ...
+
+
+class Forwarder:
+    """One connection's proxy, as the gateway sees it."""
+
+    __slots__ = ("acknowledged", "is_busy", "is_pinned", "known", "received_bytes", "session", "used_at")
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.is_busy = self.is_pinned = False
+        self.known: object = None  # the state that the proxy has
+        self.received_bytes = self.acknowledged = 0
+        self.used_at = 0.0
+
+
+class Forwarding:
+    def __init__(self, home: HomeLink) -> None:
+        self._home = home
+        self.by_client: dict[int, Forwarder] = {}
+        self._unconfirmed: dict[Forwarder, None] = {}  # pinned, with bytes that may not have reached the client
+        self._homeless: dict[Waiter, float] = {}  # with their deadlines
+        self.is_held = False  # the gateway is about to leave its home
+        self._look_at = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        return any(each.is_busy for each in self.by_client.values())
+
+    def may_send(self, waiter: Waiter, now: float) -> bool:
+        """If not, the waiter gets a turn when there is a home."""
+        if self._home.is_attached and not self.is_held:
+            return True
+        self._homeless.setdefault(waiter, now + limits.COMMAND_DEADLINE_S)
+        return False
+
+    def send(self, session: Session, commands: Sequence[Command], subscriptions: list[Any]) -> Forwarder:
+        if (forwarder := self.by_client.get(session.id)) is None:
+            forwarder = self.by_client[session.id] = Forwarder(session)
+            age_s = max(0.0, session.backend.time() - session.opened_at)
+            self._home.send(OpenProxy(session.id, session.address, session.local_address, age_s))
+        if forwarder.is_pinned or session.is_blocked:
+            self.send_receipt(forwarder)
+        state = state_of(session)
+        forwarded = [each for command in commands for each in _as_sent(command)]
+        self._home.send(Commands(session.id, forwarded, None if state == forwarder.known else state, subscriptions))
+        forwarder.known, forwarder.is_busy = state, True
+        return forwarder
+
+    def send_receipt(self, forwarder: Forwarder) -> None:
+        session = forwarder.session
+        forwarder.acknowledged = max(forwarder.acknowledged, forwarder.received_bytes - session.unconfirmed_bytes)
+        self._home.send(Receipt(session.id, forwarder.acknowledged, session.is_blocked))
+
+    def end(self, session: Session, how: Literal["hang_up", "drain", "release"]) -> None:
+        if (forwarder := self.by_client.get(session.id)) is not None:
+            if forwarder.is_pinned:
+                self.send_receipt(forwarder)
+            self._home.send(EndProxy(session.id, how))
+            if how == "release":
+                del self.by_client[session.id]
+                self._unconfirmed.pop(forwarder, None)
+
+    # --- the home tells ---------------------------------------------------------------------------------------------
+
+    def on_replies(self, replies: Replies) -> None:
+        if (forwarder := self.by_client.get(replies.client)) is None:
+            return
+        session = forwarder.session
+        session.registry.fanout.spill()
+        if replies.data and not session.is_closed:
+            forwarder.received_bytes += len(replies.data)
+            session.outbox.add(replies.data)
+        session.mark_dirty()
+        if replies.is_settled:
+            forwarder.is_busy, forwarder.is_pinned, forwarder.used_at = False, replies.is_pinned, session.backend.time()
+            if replies.state is not None and not session.is_closed:
+                forwarder.known = replies.state
+                adopt(session, replies.state)
+            session.go_on()
+        if forwarder.is_pinned and not session.is_closed:
+            self._unconfirmed[forwarder] = None
+
+    def on_taken_over(self, client: int) -> None:
+        if (forwarder := self.by_client.get(client)) is None:
+            return
+        session = forwarder.session
+        session.registry.fanout.spill()
+        if (
+            session.catch_up is not None and session.catch_up.has_work
+        ):  # the proxy can't know where it has fallen behind
+            session.disconnect(HOME_LOST)
+        while not session.is_closed and not session.unsubscribe_all():
+            continue
+
+    def on_proxy_closed(self, closed: ProxyClosed) -> None:
+        if (forwarder := self.by_client.get(closed.client)) is not None:
+            forwarder.is_busy = False
+            forwarder.session.disconnect(None) if closed.is_aborted else forwarder.session.close_when_answered()
+
+    def on_attached(self) -> None:
+        self.is_held = False
+        waiters, self._homeless = self._homeless, {}
+        for waiter in waiters:
+            waiter.want_turn()
+
+    def on_home_lost(self) -> None:
+        forwarders, self.by_client, self._unconfirmed = self.by_client, {}, {}
+        for forwarder in forwarders.values():
+            if forwarder.is_busy or forwarder.is_pinned:
+                forwarder.session.count_drop(HOME_LOST)
+                forwarder.session.close_when_answered()
+
+    def on_tick(self, now: float) -> None:
+        for forwarder in list(self._unconfirmed):
+            self.send_receipt(forwarder)
+            if forwarder.acknowledged >= forwarder.received_bytes or not forwarder.is_pinned:
+                del self._unconfirmed[forwarder]
+        for waiter in [waiter for waiter, deadline in self._homeless.items() if deadline <= now]:
+            del self._homeless[waiter]
+            waiter.on_homeless()
+        if now >= self._look_at:
+            self._look_at = now + _IDLE_S
+            for each in list(self.by_client.values()):
+                if not each.is_busy and not each.is_pinned and now - each.used_at >= _IDLE_S:
+                    self.end(each.session, "release")
+
+
+def _as_sent(command: Command) -> list[list[bytes] | Unparsed]:
+    """The parser keeps the arguments of all commands but these two."""
+    if type(command) is Publish:
+        name = PUBLISH_NAMES[command.kind, command.style].encode()
+        return [[name, command.channel, payload] for payload in command.payloads]
+    if type(command) is Answered:
+        assert isinstance(command.reply, ErrorReply)
+        return [Unparsed(bytes_of(command.reply.text), command.command, command.is_over_limit)]
+    assert type(command) is Traced
+    return [command.arguments]

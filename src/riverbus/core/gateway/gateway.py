@@ -1,0 +1,384 @@
+"""One gateway without its sockets and its clock. It is to a worker or an edge what `Engine` is to a node.
+
+The world calls `begin_turn` before each input. A turn ends with `timers.fire`, `end_turn`, the registry's `flush`, and
+`flush`. The link is written before the clients, so the home has counted a subscription by the time it is confirmed.
+
+The world makes links. The gateway gives one up if its home is silent or unfit, and the world then tries the next home.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from riverbus import feed_messages as feed
+from riverbus import limits
+from riverbus._native import BadMessage
+from riverbus.core import queries
+from riverbus.core.counters import Counters
+from riverbus.core.edge.edge import Edge
+from riverbus.core.feeds.frames import answer_of
+from riverbus.core.gateway.access import HomeAccess
+from riverbus.core.gateway.fetches import HomeReads
+from riverbus.core.gateway.follower import Follower
+from riverbus.core.gateway.home import NO_HOME, HomeLink
+from riverbus.core.gateway.registry import GatewayRegistry
+from riverbus.core.gateway.rooms import Rooms
+from riverbus.core.gateway.route import GatewayRoute
+from riverbus.core.gateway.streams import KnownStreams
+from riverbus.core.gateway.window import Window
+from riverbus.core.ports import Done, FeedLink, NodeAddress, Topology
+from riverbus.core.relay import ephemeral_replies
+from riverbus.core.rules import NONE, rules_from_bytes
+from riverbus.core.slots import ShardMap
+from riverbus.core.status import Status
+from riverbus.core.timers import Timer, Timers
+from riverbus.core.view import ClusterView
+from riverbus.core.writes import Write, hand_out, split_by_shard
+from riverbus.messages import NotAccepted, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from riverbus.edge_messages import App
+
+_decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
+_NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False)
+_BEAT_TICKS = 10  # the home hears from the gateway at least so often
+_LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
+_LEAVE_TICKS = 5  # a gateway that leaves its home waits so long for forwarded commands
+_STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
+
+
+class Gateway:
+    def __init__(
+        self,
+        origin: int,
+        categories: Mapping[str, frozenset[str]],
+        random_bytes: Callable[[int], bytes],
+        touch: Callable[[], None],
+        journal_bytes: int = 0,
+    ) -> None:
+        """`origin` is a random number of 64 bits, not 0: it names this life of the gateway in the log."""
+        self.origin, self._touch = origin, touch
+        self.timers = Timers()
+        self._access = HomeAccess(categories, random_bytes)
+        self._set_shards(1)
+        self._reads = HomeReads()
+        self._home = HomeLink(origin, touch)
+        self._streams = KnownStreams(self._home)
+        self.history = self._window = Window(self, self._home, self._reads, self._streams)
+        self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
+        self._forwarding, registry.warming = registry.forwarding, self._streams
+        self.edge = Edge(registry, origin)
+        self.rooms = Rooms(self.edge, self._home, self._reads, origin)
+        self.follower = Follower(registry, self._window, self.rooms)
+        registry.journal.open(journal_bytes, {})
+        self.routes: list[GatewayRoute] = []
+        self._dirty: set[GatewayRoute] = set()  # these may have writes to send
+        self._uncounted = Counters()  # the home counts what it relays
+        self.on_apps: Callable[[Sequence[App]], None] = self.edge.configure
+        self.has_other_homes = self.is_worker = self.is_started = False
+        self.home = 0  # its peer number
+        self._cluster_id: str | None = None
+        self._apps: list[App] | None = None
+        self._pulse, self._pulse_at = _NO_PULSE, 0.0
+        self._ticks = self._linked_ticks = self._silent_ticks = self._leaderless_ticks = self._leaving_ticks = 0
+        self._handlers = self._record_handlers()
+
+    def _set_shards(self, shards: int) -> None:
+        self.shard_of = ShardMap(shards).shard_of
+        self.view = ClusterView(shards, self.shard_of)
+
+    # --- inputs -----------------------------------------------------------------------------------------------------
+
+    def begin_turn(self, now: float, wall_ms: int) -> None:
+        self.timers.now, self.timers.wall_ms = now, wall_ms
+        self.registry.journal.time = now
+
+    def on_tick(self) -> None:
+        """Call it every TICK_S; and only once after a stall, however long that was."""
+        now = self.timers.now
+        for route in self.routes:
+            reason = "the shard has no leader in reach" if self._home.is_attached else NO_HOME
+            route.on_tick(now, None if route.term else NotAccepted(f"{reason}; retry is safe"))
+            route.look()
+        self._dirty.update(self.routes)
+        self._home.on_tick(now)
+        self._streams.on_tick(now)
+        self._window.leases.on_tick()
+        self.rooms.leases.on_tick()
+        self.follower.on_tick()
+        self.registry.look()
+        self._ticks += 1
+        if self._home.link is not None:
+            self._judge_home()
+        self._home.flush(even_empty=not self._ticks % _BEAT_TICKS)
+        self._touch()
+
+    def _judge_home(self) -> None:
+        """It counts ticks, not seconds: a gateway that was stopped has heard nothing, and its home is not to blame."""
+        self._linked_ticks += 1
+        self._silent_ticks += 1
+        is_led = self._home.is_attached and all(route.term for route in self.routes)
+        self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
+        most_s = limits.HOME_SILENT_S if self.has_other_homes else limits.GATEWAY_SILENT_S
+        if self._silent_ticks * limits.TICK_S > most_s and not self.is_worker:
+            self._leave(f"the home was silent for {most_s:g} s")
+        elif self.has_other_homes and self._leaderless_ticks > _LEADERLESS_TICKS:
+            self._leave("the home is behind, or reaches no leader")
+        elif self._leaving_ticks or (
+            self.has_other_homes and self._pulse.is_unfit and self._linked_ticks > _STAY_TICKS
+        ):
+            self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1
+            if self._leaving_ticks > _LEAVE_TICKS or not self._forwarding.is_busy:
+                self._leave("the home stops, or is cut off from its cluster")
+
+    def on_link_up(self, link: FeedLink) -> None:
+        self.on_link_down()
+        self._linked_ticks = self._silent_ticks = self._leaderless_ticks = self._leaving_ticks = 0
+        positions = self.follower.positions
+        self._home.on_up(link, [positions[shard] for shard in sorted(positions)] if self.is_started else [])
+
+    def on_link_down(self) -> None:
+        if self._home.link is not None:
+            self.home, self._pulse = 0, msgspec.structs.replace(self._pulse, leaders=[0], is_unfit=False)
+            for route in self.routes:
+                route.on_term(0)
+            self._home.on_down()
+            self._forwarding.on_home_lost()
+
+    def _leave(self, reason: str) -> None:
+        if (link := self._home.link) is not None:
+            self.on_link_down()
+            link.close(reason)
+
+    def on_frame(self, frame: bytes) -> None:
+        self._silent_ticks, link = 0, self._home.link
+        try:
+            for record in _decode(frame):
+                if link is None or self._home.link is not link:
+                    return
+                if not self.home and type(record) not in (feed.Welcome, feed.Dismissal):
+                    raise BadMessage(f"{type(record).__name__} before Welcome")
+                if getattr(record, "shard", 0) >= len(self.routes) > 0:
+                    raise BadMessage(f"{type(record).__name__} of a shard that there is not")
+                self._handlers[type(record)](record)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage) as error:
+            self._leave(f"a bad frame: {error}")
+
+    # --- records ----------------------------------------------------------------------------------------------------
+
+    def _record_handlers(self) -> dict[type, Callable[[Any], object]]:
+        return {
+            feed.Welcome: self._on_welcome,
+            feed.Dismissal: lambda it: self._leave(f"the home has ended the link: {it.reason}"),
+            feed.View: self._on_view,
+            feed.Pulse: self._on_pulse,
+            feed.Position: self._on_position,
+            feed.Fed: self.follower.on_fed,
+            feed.Passed: self.follower.on_passed,
+            feed.Ephemeral: self.follower.on_ephemeral,
+            feed.Attended: self.rooms.on_attended,
+            feed.UserDismissed: lambda it: self.edge.on_write(it.command, None),
+            feed.PlacesLost: lambda it: self.edge.on_write(it.command, None),
+            feed.Outcome: self._on_outcome,
+            feed.Unproposed: self._on_unproposed,
+            feed.Skipped: self._on_skipped,
+            feed.Replies: self._forwarding.on_replies,
+            feed.TakenOver: lambda it: self._forwarding.on_taken_over(it.client),
+            feed.ProxyClosed: self._forwarding.on_proxy_closed,
+            feed.Ask: lambda it: self.registry.answer(it.question, partial(self._answer, self._home.link, it.number)),
+            feed.Answer: self._home.on_answer,
+        }
+
+    def _on_welcome(self, welcome: feed.Welcome) -> None:
+        if self._cluster_id is None:
+            self._cluster_id, shards = welcome.cluster_id, welcome.shards
+            self._set_shards(shards)
+            self.routes = [GatewayRoute(n, shards, self.origin, self._home, self.registry) for n in range(shards)]
+        if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
+            self.home = welcome.node
+        else:
+            self._leave(f"this home is of cluster {welcome.cluster_id}, and the earlier ones of {self._cluster_id}")
+
+    def _on_view(self, told: feed.View) -> None:
+        view, registry = self.view, self.registry
+        try:
+            for shard, rules in zip(view.shards, map(rules_from_bytes, told.rules), strict=True):
+                if rules != view.rules[shard]:
+                    view.set_rules(shard, rules)
+            view.levels, view.level = told.levels, min(told.levels)
+            registry.users.is_stale |= self._access.follow(told)
+        except ValueError as error:
+            raise BadMessage(f"a view that can't be read: {error}") from error
+        registry.monitors.are_on = told.is_monitored
+        registry.pause.end()
+        if told.paused_s:
+            registry.pause.begin(told.paused_s, told.pauses_only_writes)
+        if told.apps != self._apps:
+            self._apps = told.apps
+            self.on_apps(told.apps)
+        if not self._home.is_attached:
+            self._home.is_attached = self.is_started = True
+            self._forwarding.on_attached()
+
+    def _on_pulse(self, pulse: feed.Pulse) -> None:
+        if not len(pulse.terms) == len(pulse.times_ms) == len(self.routes) or not pulse.nodes:
+            raise BadMessage("a pulse of other shards")
+        self._pulse, self._pulse_at = pulse, self.timers.now
+        for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():
+            route.on_term(term)
+            self._dirty.add(route)
+
+    def _on_position(self, position: feed.Position) -> None:
+        self.follower.positions[position.shard] = position
+        if (route := self.routes[position.shard]).on_entry(position.index, position.term):
+            self._dirty.add(route)
+
+    def _on_outcome(self, outcome: feed.Outcome) -> None:
+        self.routes[outcome.shard].on_outcome(outcome)
+
+    def _on_unproposed(self, refusal: feed.Unproposed) -> None:
+        self.routes[refusal.shard].on_unproposed(refusal)
+        self._dirty.add(self.routes[refusal.shard])
+
+    def _on_skipped(self, skipped: feed.Skipped) -> None:
+        if skipped.position.shard not in self.follower.positions:
+            self.follower.positions[skipped.position.shard] = skipped.position  # it has had no clients yet
+        self.routes[skipped.position.shard].on_snapshot(skipped.position.index)
+        self.follower.on_skipped(skipped)
+        self._on_position(skipped.position)
+
+    def _answer(self, link: FeedLink | None, number: int, answer: bytes) -> None:
+        if link is self._home.link:
+            self._home.send(answer_of(number, answer))
+
+    # --- the turn's end ---------------------------------------------------------------------------------------------
+
+    def end_turn(self) -> None:
+        self._home.is_ending_turn = True
+        self.registry.end_turn()
+        while self._dirty:
+            for route in [route for route in self.routes if route in self._dirty]:
+                self._dirty.remove(route)
+                route.flush()
+        if (full := self.view.full_shards) and (freed := [shard for shard in full if not self.routes[shard].is_full]):
+            full.difference_update(freed)
+            self._touch()
+        self._home.flush()
+
+    def flush(self) -> None:
+        self._home.flush()
+        self._home.is_ending_turn = False
+        if self._dirty:
+            self._touch()
+
+    # --- sessions ask (Backend) -------------------------------------------------------------------------------------
+
+    def submit(self, write: Write) -> None:
+        if write.ack == NONE:
+            self._publish_ephemeral(write)
+            return
+        for shard, part in split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),):
+            route = self.routes[shard]
+            if route.submit(part, self.timers.now + limits.COMMAND_DEADLINE_S):
+                if route.pending_bytes >= route.room_bytes:
+                    self.view.full_shards.add(shard)
+                if route not in self._dirty:
+                    self._dirty.add(route)
+                    if not self._home.is_ending_turn:
+                        self._touch()
+
+    def _publish_ephemeral(self, write: Write) -> None:
+        link = self._home.link
+        if link is None or link.backlog_bytes() > limits.RELAY_BACKLOG_BYTES_MAX:
+            write.fail(NotAccepted(f"{NO_HOME}; retry is safe"))
+            return
+        self._home.request(
+            feed.PublishEphemeral(0, [command[:3] for command in write.commands]),
+            list[int],
+            lambda receivers: hand_out((write,), *ephemeral_replies(write, receivers), self._uncounted),
+            lambda reason: write.fail(OutcomeUnknown(reason)),
+            self.timers.now + limits.COMMAND_DEADLINE_S,
+        )
+
+    def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
+        deadline = self.timers.now + limits.COMMAND_DEADLINE_S
+        request = feed.ReadIndex(0, sorted(set(numbers)))
+        self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), deadline)
+
+    def query(self, shard: int, query: Any) -> Any:
+        """Only the queries of the commands that a gateway runs, and those of pages."""
+        match query:
+            case queries.PresenceMembers(channel):
+                return self.rooms.members(channel)
+            case queries.IsPresenceFull():
+                return shard in self.rooms.full_shards
+            case queries.AppliedTime():
+                return self.follower.positions[shard].time_ms
+            case queries.AppliedIndex():
+                return self.follower.positions[shard].index
+            case queries.ResumePosition(name):
+                return self.routes[shard].places.get(name)
+            case queries.SubscriberLag(_, after):
+                return max(0, self.time_ms(shard) - after.ms) / 1000, None
+            case queries.QueuedHooks():
+                return [], 0
+        assert isinstance(query, queries.LookUp), f"a gateway can't answer {query}"
+        return None
+
+    def leads(self, shard: int) -> bool:
+        return False
+
+    def topology(self) -> Topology:
+        pulse = self._pulse
+        return Topology(self.home or -1, [NodeAddress(*each) for each in pulse.nodes], pulse.leaders, pulse.is_majority)
+
+    def peer_nodes(self) -> Sequence[int]:
+        return [node for node, _, _ in self._pulse.nodes if node not in (0, self.home)]
+
+    def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
+        self.registry.ask_cluster(question, done)
+
+    def time(self) -> float:
+        return self.timers.now
+
+    def wall_ms(self) -> int:
+        return self.timers.wall_ms
+
+    def time_ms(self, shard: int) -> int:
+        if not self._pulse.times_ms:
+            return self.timers.wall_ms
+        return self._pulse.times_ms[shard] + int((self.timers.now - self._pulse_at) * 1000)
+
+    def schedule(self, at: float, callback: Callable[[], None]) -> Timer:
+        timer = self.timers.schedule(at, callback)
+        self._touch()
+        return timer
+
+    def access(self) -> HomeAccess:
+        return self._access
+
+    def status(self) -> Status:
+        reasons = self.unready()
+        return Status(node=self.home, ready=not reasons, reasons=reasons)
+
+    # --- the world asks ---------------------------------------------------------------------------------------------
+
+    def unready(self) -> list[str]:
+        if not self._home.is_attached:
+            return [NO_HOME if self._home.link is None else "this gateway waits for its home to catch up"]
+        leaderless = [shard for shard, route in enumerate(self.routes) if not route.term]
+        return [f"no leader in contact for shards {leaderless}"] if leaderless else []
+
+    def is_unfit(self) -> bool:
+        """For load balancers. It ignores elections and a change of home, which are over in a moment."""
+        return not self.is_started or self.edge.reach.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
+
+    def invariants(self) -> None:
+        self.registry.invariants()
+        self._window.invariants()
+        for route in self.routes:
+            route.invariants()

@@ -1,0 +1,148 @@
+"""A gateway's link to its present home: the frame of the turn, the names that it watches, and its open requests.
+
+All three outlast the link. A new home gets the interests, the positions, and then each open request again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from functools import cache
+from itertools import chain, count
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from riverbus.core.feeds.frames import Frame
+from riverbus.core.steps import slices
+from riverbus.feed_messages import (
+    VERSION,
+    Answer,
+    Attach,
+    Interest,
+    Position,
+    PublishEphemeral,
+    Record,
+    Request,
+    Resume,
+)
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.fanout import Fanout
+    from riverbus.core.ports import FeedLink
+
+Name = tuple[str, bytes]  # with its space
+NO_HOME = "this gateway has no home in reach"
+
+
+class _Open(msgspec.Struct):
+    request: Request
+    kind: Any
+    done: Callable[[Any], None]
+    failed: Callable[[str], None]
+    deadline: float
+
+
+class HomeLink:
+    _fanout: Fanout
+
+    def __init__(self, origin: int, touch: Callable[[], None]) -> None:
+        self._origin = origin
+        self._touch = touch
+        self.link: FeedLink | None = None
+        self.is_attached = False  # the home has reached this gateway's positions
+        self.is_ending_turn = False  # a flush follows anyway
+        self._frame = Frame()
+        self._held = Counter[Name]()  # watched beside the subscriptions
+        self._changed: dict[Name, None] = {}
+        self._open: dict[int, _Open] = {}
+        self._numbers = count(1)
+
+    def watch_for(self, fanout: Fanout) -> None:
+        """The home is to feed all that these subscribers want."""
+        self._fanout, fanout.changed = fanout, self._changed
+
+    def on_up(self, link: FeedLink, positions: list[Position]) -> None:
+        self.link, self._frame = link, Frame()
+        self._frame.add(Attach(VERSION, self._origin))
+        self._changed.clear()
+        self._changed.update(dict.fromkeys(chain(self._fanout.subscribed(), self._held)))
+        self.send(Resume(positions))
+        for each in self._open.values():
+            self.send(each.request)
+
+    def on_down(self) -> None:
+        self.link, self.is_attached, self._frame = None, False, Frame()
+        self._fail([each for each in self._open.values() if type(each.request) is PublishEphemeral])
+
+    def send(self, record: Record) -> None:
+        """It is dropped if there is no link."""
+        if self.link is not None:
+            if self._changed:
+                self._tell_interests()
+            self._frame.add(record)
+            if not self.is_ending_turn:
+                self._touch()
+
+    def flush(self, even_empty: bool = False) -> None:
+        if self._changed:
+            self._tell_interests()
+        if self.link is not None and (self._frame.count or even_empty):
+            self.link.send(self._frame.take())
+
+    # --- interests --------------------------------------------------------------------------------------------------
+
+    def hold(self, names: Iterable[Name]) -> None:
+        """Each counts as one more subscriber, until `release`."""
+        for name in names:
+            self._held[name] += 1
+            self._changed[name] = None
+
+    def release(self, names: Iterable[Name]) -> None:
+        for name in names:
+            self._held[name] -= 1
+            if not self._held[name]:
+                del self._held[name]
+            self._changed[name] = None
+
+    def _tell_interests(self) -> None:
+        for some in slices(self._changed) if self.link is not None else ():
+            counts: list[Any] = [(*name, self._fanout.count_in(*name) + self._held[name]) for name in some]
+            self._frame.add(Interest(counts))
+        self._changed.clear()
+
+    # --- requests ---------------------------------------------------------------------------------------------------
+
+    def request(
+        self,
+        request: Request,
+        kind: Any,
+        done: Callable[[Any], None],
+        failed: Callable[[str], None] = lambda _: None,
+        deadline: float = inf,
+    ) -> None:
+        """`done` gets the answer, decoded as `kind`. This sets the request's number."""
+        request.number = next(self._numbers)
+        self._open[request.number] = _Open(request, kind, done, failed, deadline)
+        self.send(request)
+
+    def on_answer(self, answer: Answer) -> None:
+        if (asked := self._open.get(answer.number)) is None:
+            return
+        value = None if answer.error else _decoder(asked.kind).decode(answer.value)
+        del self._open[answer.number]
+        asked.failed(answer.error) if answer.error else asked.done(value)
+
+    def on_tick(self, now: float) -> None:
+        self._fail([each for each in self._open.values() if each.deadline <= now])
+
+    def _fail(self, requests: list[_Open]) -> None:
+        for each in requests:
+            del self._open[each.request.number]
+            each.failed("this gateway's home did not answer" if self.is_attached else NO_HOME)
+
+
+@cache
+def _decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
+    return msgspec.msgpack.Decoder(kind)

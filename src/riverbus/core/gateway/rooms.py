@@ -1,0 +1,82 @@
+"""A gateway's copy of the members of the channels that its pages are in, or watch. The feed keeps it current.
+
+A reader that can wait gets `NotYet` for a channel that is not here. Any other sees no members, and the copy is fetched
+meanwhile. `Presence` compares again when it comes, as it does whenever the log differs from what it has believed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+
+from riverbus.commands import Attend, Attendee
+from riverbus.core.gateway.fetches import HomeReads, Leases, Remote
+from riverbus.core.presence import MemberChange, Present
+from riverbus.core.state.attendance import Attendance, FrozenRoom
+from riverbus.feed_messages import Attended, ReadMembers, Room
+
+if TYPE_CHECKING:
+    from riverbus.core.edge.edge import Edge
+    from riverbus.core.gateway.home import HomeLink
+
+
+class Rooms:
+    def __init__(self, edge: Edge, home: HomeLink, reads: HomeReads, origin: int) -> None:
+        self._edge = edge
+        self._reads = reads
+        self._origin = origin
+        self.known: dict[bytes, Attendance] = {}  # each has one channel
+        self._remotes: dict[bytes, Remote] = {}
+        self.leases = Leases("members", home, edge.registry.backend, self._forget, self._is_needed)
+        self.full_shards: set[int] = set()
+
+    def members(self, channel: bytes) -> Mapping[bytes, Present]:
+        self.leases.renew(channel)
+        if (known := self.known.get(channel)) is not None:
+            return known.members(channel)
+        if (remote := self._remotes.get(channel)) is None or remote.is_over:
+            take = partial(self._on_room, channel)
+            remote = self._remotes[channel] = Remote(self.leases, channel, ReadMembers(0, channel), Room, take)
+            remote.start()
+        if not self._reads.volume.may_block:
+            raise self._reads.miss(remote)
+        return {}
+
+    def _on_room(self, channel: bytes, room: Room) -> None:
+        self._remotes.pop(channel, None)
+        self._put(channel, room)
+        self._compare_own(channel)
+
+    def _put(self, channel: bytes, room: Room) -> None:
+        known = self.known[channel] = Attendance()
+        known.restore([FrozenRoom(channel, room)] if room else [])
+
+    def _compare_own(self, channel: bytes) -> None:
+        if held := self.known[channel].origins.get(self._origin):
+            self._edge.on_write(Attend(self._origin, tuple([Attendee(*pair) for pair in held])), [])
+
+    def on_attended(self, attended: Attended) -> None:
+        (self.full_shards.add if attended.is_full else self.full_shards.discard)(attended.shard)
+        origin, come, gone = attended.command
+        steps = [(pair[0], Attend(origin, gone=(pair,))) for pair in gone]
+        steps += [(attendee.channel, Attend(origin, (attendee,))) for attendee in come]
+        changes: list[MemberChange] = []
+        for channel, step in steps:
+            if (known := self.known.get(channel)) is not None:
+                changes += known.change(step, 0)
+        self._edge.on_write(attended.command, changes)
+
+    def on_skipped(self, rooms: Mapping[bytes, Room]) -> None:
+        for channel in rooms:
+            if channel in self.known:
+                self._put(channel, rooms[channel])
+                self._compare_own(channel)
+
+    def _is_needed(self, channel: bytes) -> bool:
+        known = self.known.get(channel)
+        return (known is not None and self._origin in known.origins) or self._edge.users.is_watched(channel)
+
+    def _forget(self, channel: bytes) -> None:
+        self.known.pop(channel, None)
+        self._remotes.pop(channel, None)

@@ -1,0 +1,257 @@
+"""A Redis client at a gateway. Each command runs in its own pipeline, or in its proxy's at the home.
+
+Only one of the two works at a time, so replies keep their order. Commands wait in a line meanwhile. A subscription
+also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any
+
+from riverbus import limits
+from riverbus.commands import FACTS, Answered, BusSubscribe, Command, Hello, Malformed, Publish, Subscribe, name_of
+from riverbus.core.access.rules import bytes_of
+from riverbus.core.gateway.home import NO_HOME, Name
+from riverbus.core.gateway.placement import STAYING, SUBSCRIBING, bare, leaves_subscriptions, runs_at_gateway
+from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.session import Session, client_line
+from riverbus.feed_messages import Denied, Sync
+from riverbus.messages import ErrorReply, NotAccepted
+
+if TYPE_CHECKING:
+    from riverbus.core.gateway.forwarding import Forwarder, Forwarding
+    from riverbus.core.gateway.home import HomeLink
+
+_PUBLISHES = frozenset((Publish,))
+_NAMES_AT_ONCE = 4096  # of pipelined subscriptions
+
+
+class GatewaySession(Session):
+    __slots__ = ("_held", "_is_hung_up", "_is_syncing", "_line", "_line_bytes", "forwarding", "home")
+    home: HomeLink  # its registry sets these two
+    forwarding: Forwarding
+
+    def __init__(self, *known: Any, **more: Any) -> None:
+        super().__init__(*known, **more)
+        self._line: list[Command] = []
+        self._line_bytes = 0
+        self._held: list[Name] = []  # watched for the subscriptions that are about to begin
+        self._is_syncing = self._is_hung_up = False
+
+    @property
+    def _forwarder(self) -> Forwarder | None:
+        return self.forwarding.by_client.get(self.id)
+
+    @property
+    def is_pinned(self) -> bool:
+        return (forwarder := self._forwarder) is not None and forwarder.is_pinned
+
+    @property
+    def _is_away(self) -> bool:
+        """Some of its commands wait in the line, or for the proxy."""
+        return bool(self._line) or ((forwarder := self._forwarder) is not None and forwarder.is_busy)
+
+    # --- commands ---------------------------------------------------------------------------------------------------
+
+    def handle(self, commands: Sequence[Command]) -> None:
+        forwarder = self.forwarding.by_client.get(self.id)
+        is_free = not self._line and (forwarder is None or not (forwarder.is_busy or forwarder.is_pinned))
+        if is_free and _PUBLISHES.issuperset(map(type, commands)):
+            Session.handle(self, commands)
+        elif commands and not self.is_closed and not self.is_closing:
+            self.active_at = self.backend.time()
+            self._line += commands
+            self._line_bytes += sum(map(command_bytes, commands))
+            self._route()
+
+    def _route(self) -> None:
+        while self._line and not (self._is_syncing or self.is_closing or self.is_closed):
+            forwarder, command = self._forwarder, bare(self._line[0])
+            if forwarder is not None and forwarder.is_busy:
+                return
+            is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
+            if not is_pinned and _starts_at_once(command):
+                self._run_here(len(list(takewhile(_starts_at_once, map(bare, self._line)))))
+            elif not (self.pipeline.is_idle and self.outbox.is_settled):
+                return
+            elif not is_pinned and type(command) in SUBSCRIBING:
+                self._watch()
+            elif not is_pinned and self._refuses(command):
+                self._run_here(1)
+            elif not self._forward(is_pinned):
+                return
+
+    def _take(self, count: int) -> list[Command]:
+        taken = self._line[:count]
+        del self._line[:count]
+        self._line_bytes = self._line_bytes - sum(map(command_bytes, taken)) if self._line else 0
+        return taken
+
+    def _run_here(self, count: int) -> None:
+        is_shown = self.registry.monitors.are_on
+        Session.handle(self, [each if is_shown and _may_be_shown(each) else bare(each) for each in self._take(count)])
+
+    def _refuses(self, command: Command) -> bool:
+        """The pipeline refuses it in the client's present state."""
+        if not self.is_authenticated:
+            return not FACTS[type(command)].needs_no_auth
+        return self.protocol == 2 and self.is_subscriber
+
+    def _watch(self) -> None:
+        """Runs the subscriptions at the head of the line, once the home has confirmed their new names."""
+        self._release_held()
+        count, names = 0, dict[Name, None]()
+        for command in takewhile(lambda each: type(each) in SUBSCRIBING, map(bare, self._line)):
+            count += 1
+            names |= dict.fromkeys(self._new_names(command))
+            if len(names) >= _NAMES_AT_ONCE:
+                break
+        if not names:
+            self._run_here(count)
+            return
+
+        def on_fed(_: None) -> None:
+            self._is_syncing = False
+            if not self.is_closed and not self.is_closing:
+                self._run_here(count)
+                self.go_on()
+
+        self._held, self._is_syncing = list(names), True
+        self.home.hold(names)
+        self.home.request(Sync(0), None, on_fed)
+
+    def _new_names(self, command: Command) -> list[Name]:
+        assert isinstance(command, Subscribe | BusSubscribe)
+        space, names = command if isinstance(command, Subscribe) else ("bus", (command.channel,))
+        is_denied = not self.is_authenticated or (self.rights is not None and self.rights.denial(command) is not None)
+        if is_denied or len(names) > limits.SUBSCRIPTIONS_PER_SESSION_MAX:
+            return []
+        return [(space, name) for name in names if name not in self.subscribed[space]]
+
+    def _release_held(self) -> None:
+        held, self._held = self._held, []
+        self.home.release(held)
+
+    def _forward(self, is_pinned: bool) -> bool:
+        """False if it has to wait. A subscriber hands its subscriptions over, unless it only reads."""
+        commands = map(bare, self._line)
+        moves = self.is_subscriber and (is_pinned or not leaves_subscriptions(bare(self._line[0])))
+        if moves and self.catch_up is not None and self.catch_up.has_work:
+            return False
+        if not self.forwarding.may_send(self, self.backend.time()):
+            return False
+        count = size = 0
+        for command in commands:
+            if type(command) is Malformed or size > limits.ENTRY_BYTES_TARGET:
+                break
+            if not (is_pinned or moves) and (
+                type(command) in STAYING or (self.is_subscriber and not leaves_subscriptions(command))
+            ):
+                break
+            count, size, self.last_command = count + 1, size + command_bytes(command), name_of(command)
+        self.forwarding.send(self, self._take(count), self._subscriptions() if moves else [])
+        if self._is_hung_up:
+            self.forwarding.end(self, "hang_up")
+        return True
+
+    def _subscriptions(self) -> list[Any]:
+        places = {} if self.catch_up is None else dict(self.catch_up.cursors())
+        held = self.subscribed.items()
+        return [(space, name, places.get((space, name, None))) for space, names in held for name in names]
+
+    def on_homeless(self) -> None:
+        """The connection ends, because later commands may depend on the one that is refused."""
+        if self._line and not self.is_closed:
+            self._take(len(self._line))
+            Session.handle(self, [Malformed(ErrorReply(str(NotAccepted(NO_HOME))))])
+
+    # --- as a session -----------------------------------------------------------------------------------------------
+
+    def go_on(self) -> None:
+        if not self.is_closed:
+            self.pipeline.resume()
+        if self._held and not self._is_syncing and not self.is_closed and self.pipeline.is_idle:
+            self._release_held()
+        self._route()
+
+    def take_output(self) -> bytes:
+        if self._line and not self._is_syncing and self.outbox.is_settled and self.outbox.unsent:
+            forwarder = self._forwarder
+            if forwarder is None or not forwarder.is_busy:
+                self.want_turn()  # what the line has waited for may be answered
+        return Session.take_output(self)
+
+    @property
+    def wants_read(self) -> bool:
+        if not self._line and self.is_authenticated:
+            return not self.is_held_back and self.pipeline.has_room()
+        is_full = self._line_bytes >= limits.GATEWAY_LINE_BYTES if self.is_authenticated else self._is_away
+        return not is_full and super().wants_read
+
+    def on_blocked(self) -> None:
+        super().on_blocked()
+        self._send_receipt()
+
+    def on_writable(self) -> None:
+        super().on_writable()
+        self._send_receipt()
+
+    def _send_receipt(self) -> None:
+        if (forwarder := self._forwarder) is not None:
+            self.forwarding.send_receipt(forwarder)
+
+    def hang_up(self) -> None:
+        """The client sends nothing more, so a command that blocks has to end."""
+        self._is_hung_up = True
+        self.forwarding.end(self, "hang_up")
+
+    def let_go(self) -> None:
+        if self._line:
+            return
+        if self._is_away or self.is_pinned:
+            self.forwarding.end(self, "drain")
+        else:
+            super().let_go()
+
+    def close_when_answered(self) -> None:
+        self._take(len(self._line))
+        if not self.is_closed:
+            super().close_when_answered()
+
+    def on_end(self) -> None:
+        self.forwarding.end(self, "release")
+        self._take(len(self._line))
+        self._release_held()
+        super().on_end()
+
+    def note_refusal(self, reason: str, context: str, what: bytes, user: str) -> None:
+        self.home.send(Denied(reason, context, what, bytes_of(user), bytes_of(client_line(self, self.last_command))))
+
+    @property
+    def is_done(self) -> bool:
+        return not self._is_away and super().is_done
+
+    @property
+    def is_awaiting(self) -> bool:
+        return self._is_away or self.is_pinned or super().is_awaiting
+
+    @property
+    def is_writing(self) -> bool:
+        return ((forwarder := self._forwarder) is not None and forwarder.is_busy) or super().is_writing
+
+    @property
+    def held_bytes(self) -> int:
+        return self._line_bytes + super().held_bytes
+
+
+def _starts_at_once(command: Command) -> bool:
+    return runs_at_gateway(command) and type(command) not in SUBSCRIBING
+
+
+def _may_be_shown(traced: Command) -> bool:
+    command = bare(traced)
+    return (
+        runs_at_gateway(command) and type(command) is not Hello and (type(command) is not Answered or command[1] != "")
+    )

@@ -1,0 +1,36 @@
+"""Copies a connection's state between a gateway's session and its proxy at the home."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from riverbus.core.access.rules import bytes_of, text_of
+from riverbus.feed_messages import ClientState
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+
+def state_of(session: Session) -> ClientState:
+    return ClientState(
+        bytes_of(session.user),
+        session.is_authenticated,
+        3 if session.protocol == 3 else 2,
+        session.database,
+        session.name,
+        dict(session.library),
+        sorted(session.wishes),
+        session.moving_endpoint,
+    )
+
+
+def adopt(session: Session, state: ClientState) -> None:
+    """The connection ends if its user has been deleted meanwhile."""
+    session.use_protocol(state.protocol)
+    session.user, session.is_authenticated = text_of(state.user), state.is_authenticated
+    session.database, session.name, session.library = state.database, state.name, dict(state.library)
+    session.wishes, session.moving_endpoint = set(state.wishes), state.moving_endpoint
+    if session.is_authenticated:
+        session.renew_rights(is_forced=True)
+    else:
+        session.pipeline.update_plain()

@@ -1,0 +1,164 @@
+"""Subscribers at a gateway get what subscribers at its home get, whatever happens to the link."""
+
+import random
+
+import pytest
+
+from riverbus import limits
+from riverbus.core.rules import NONE, ChannelRule, Rules
+from tests.core.gateway.rig import Home
+
+
+def test_a_publish_reaches_and_counts_the_subscribers_of_all_gateways(home, linked):
+    other = home.add_gateway()
+    subscribers = [each.connect() for each in (home, linked, linked, other)]
+    for each in subscribers:
+        assert each.do("SUBSCRIBE a") == [b"subscribe", b"a", 1]
+    by_pattern = other.connect()
+    by_pattern.do("PSUBSCRIBE a*")
+    assert linked.connect().do("PUBLISH a 1", "PUBLISH a 2", "PUBLISH ab 3", "SPUBLISH a 4") == [5, 5, 1, 0]
+    assert [each.messages() for each in subscribers] == [[b"1", b"2"]] * 4
+    assert by_pattern.messages() == [b"1", b"2", b"3"]
+    assert other.connect().do("PUBSUB NUMSUB a", "PUBSUB NUMPAT", "PUBSUB CHANNELS") == [[b"a", 4], 1, [b"a"]]
+    subscribers[1].disconnect()
+    linked.cut()
+    assert home.connect().do("PUBLISH a 5") == 3
+
+
+def test_a_gateway_gets_only_the_channels_that_its_clients_want(home, linked):
+    subscriber, publisher = linked.connect(), home.connect()
+    subscriber.do("SUBSCRIBE wanted left", "UNSUBSCRIBE left")
+    linked.down.is_stalled = True
+    publisher.do("PUBLISH wanted yes!", "PUBLISH left no!", "PUBLISH other no!")
+    sent = b"".join(linked.down.frames)
+    assert (b"yes!" in sent, b"no!" in sent) == (True, False)
+
+
+def test_a_subscription_is_confirmed_only_when_the_home_feeds_it(home, linked):
+    subscriber = linked.connect()
+    linked.up.is_stalled = True
+    assert subscriber.do("SUBSCRIBE a", "PING") == []
+    linked.up.is_stalled = False
+    assert subscriber.do() == [[b"subscribe", b"a", 1], [b"pong", b""]]
+
+
+def test_a_client_gets_its_own_message_after_the_reply_and_none_from_before_it_subscribed(linked):
+    linked.connect().do("SUBSCRIBE a")
+    client = linked.connect(3)
+    replies = client.do("PUBLISH a 1", "SUBSCRIBE a", "PUBLISH a 2")
+    assert replies == [1, [b"subscribe", b"a", 1], 2, [b"message", b"a", b"2"]]
+
+
+def test_ids_and_keys_of_publishes(home, linked):
+    client = linked.connect()
+    first, second, keyed, again = client.do("BUS.PUBLISH a 1", "BUS.PUBLISH a 2", *["BUS.PUBLISH a 3 KEY k"] * 2)
+    numbered = client.do("BUS.PUBLISHRUN a me 0 4 5")
+    assert keyed == again
+    assert [entry[0] for entry in home.connect().do("XRANGE a - +")] == [first, second, keyed, *numbered]
+    client.do("SET text x")
+    assert str(client.do("PUBLISH text y")) == str(home.connect().do("PUBLISH text y"))
+
+
+def test_messages_of_durability_none_and_keyspace_events():
+    home = Home(Rules((ChannelRule(match="fast*", durability=NONE),)))
+    linked = home.add_gateway()
+    subscriber, client = linked.connect(), linked.connect()
+    subscriber.do("SUBSCRIBE fast __keyspace@0__:k")
+    assert client.do("PUBLISH fast 1", "CONFIG SET notify-keyspace-events KA") == [1, b"OK"]
+    client.do("SET k v")
+    assert subscriber.messages() == [b"1", b"set"]
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize("ring_bytes", [limits.FEED_RING_BYTES, 6000])
+@pytest.mark.parametrize("seed", range(4))
+def test_lost_links_and_full_sockets_lose_and_double_nothing(monkeypatch, seed, ring_bytes, shards):
+    monkeypatch.setattr(limits, "FEED_RING_BYTES", ring_bytes)
+    monkeypatch.setattr(limits, "FEED_BACKLOG_BYTES", 600)
+    rng, home = random.Random(seed), Home(shards=shards)
+    linked = home.add_gateway()
+    reference, plain, by_pattern, slow = home.connect(), linked.connect(), linked.connect(), linked.connect()
+    for each in (reference, plain, slow):
+        each.do("SUBSCRIBE a b c")
+    by_pattern.do("PSUBSCRIBE *")
+    direct, through = home.connect(), linked.connect()
+    is_whole = ring_bytes > 6000
+    for step in range(60):
+        for client in (direct, through) if is_whole else (direct,):
+            client.send(*[f"PUBLISH {rng.choice('abc')} {id(client)}-{step}-{at}" for at in range(rng.randrange(4))])
+        if linked.feed is None:
+            if rng.random() < 0.3:
+                linked.link()
+        elif rng.random() < 0.15:
+            linked.cut()
+        else:
+            linked.up.is_stalled, linked.down.is_stalled = rng.random() < 0.2, rng.random() < 0.5
+        if rng.random() < 0.2:
+            slow.session.on_writable() if slow.session.is_blocked else slow.session.on_blocked()
+        home.now += rng.choice((0, 0.002))
+        home.settle()
+    linked.link() if linked.feed is None else None
+    linked.up.is_stalled = linked.down.is_stalled = False
+    slow.session.on_writable()
+    home.advance(0.5)
+
+    expected = [push[-2:] for push in reference.read()]
+    replies = [*direct.read(), *through.read()]
+    assert all(isinstance(each, int) for each in replies)
+    assert len(replies) == len(expected) == len({payload for _, payload in expected})
+    for client, keeps_order in ((plain, is_whole), (by_pattern, is_whole), (slow, False)):
+        got = [push[-2:] for push in client.read()]
+        assert sorted(got, key=lambda each: each[0]) == sorted(expected, key=lambda each: each[0])
+        assert got == expected or not keeps_order
+
+
+def test_a_skip_does_not_go_back_behind_the_start_of_a_subscription(monkeypatch, home, linked):
+    publisher, subscriber = home.connect(), linked.connect()
+    publisher.do("PUBLISH a old")
+    subscriber.do("SUBSCRIBE a")
+    linked.cut()
+    monkeypatch.setattr(limits, "FEED_RING_BYTES", 0)
+    publisher.do("PUBLISH a new")
+    linked.link()
+    home.settle()
+    assert subscriber.messages() == [b"new"]
+
+
+def test_a_stalled_gateway_costs_its_home_bounded_memory_and_is_told_of_a_gap(monkeypatch):
+    monkeypatch.setattr(limits, "FEED_RING_BYTES", 50_000)
+    monkeypatch.setattr(limits, "FEED_BACKLOG_BYTES", 20_000)
+    home = Home(Rules(default=ChannelRule(count=5)))
+    linked = home.add_gateway()
+    subscriber, publisher = linked.connect(), home.connect()
+    subscriber.do("SUBSCRIBE a")
+    linked.down.is_stalled = True
+    for number in range(50):
+        publisher.do([b"PUBLISH", b"a", b"%05d" % number * 1000])
+    assert linked.down.backlog_bytes() < 30_000
+    assert home.engine.feeds.ring.held_bytes <= 50_000
+    linked.down.is_stalled = False
+    pushes = subscriber.do()
+    assert [push[1] for push in pushes].count(b"__riverbus__:gap") == 1
+    assert [int(push[2][:5]) for push in pushes[-5:]] == [45, 46, 47, 48, 49]
+
+
+def test_a_subscriber_with_an_id_reads_history_and_then_goes_on_live(home, linked):
+    publisher, subscriber = home.connect(), linked.connect()
+    first, _ = publisher.do("BUS.PUBLISH a 1", "BUS.PUBLISH a 2")
+    subscriber.send([b"BUS.SUBSCRIBE", b"a", b"SINCE", first])
+    publisher.do("PUBLISH a 3")
+    publisher.do("PUBLISH a 4")
+    assert subscriber.messages()[1:] == [b"2", b"3", b"4"]
+    subscriber.disconnect()
+    home.advance(limits.GATEWAY_LEASE_S + 0.2)
+    assert not len(linked.feed.watches)
+
+
+def test_a_publish_without_a_home_fails_in_time_and_has_no_effect(home, linked):
+    client = linked.connect()
+    linked.cut()
+    client.send("PUBLISH a 1")
+    home.advance(0.9)
+    assert str(client.read()[0]).startswith("CLUSTERDOWN this gateway has no home")
+    linked.link()
+    assert client.do("BUS.LEN a") == 0
