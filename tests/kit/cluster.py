@@ -2,12 +2,16 @@
 
 `running(tmp_path)` gives a `Cluster` that can commit. Everything waits by asking the node itself, with a deadline. When
 a test fails, the end of each node's log is printed with it.
+
+TEST_WORKERS=2 gives every node two workers, unless its test chooses. TEST_EDGE=1 puts an edge in front of each node.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
+import re
 import shutil
 import signal
 import sys
@@ -56,12 +60,13 @@ class Node:
     python: str = sys.executable  # another release has an environment of its own
     process: asyncio.subprocess.Process | None = None
     is_paused: bool = False
+    command: str = "serve"
 
     async def start(self) -> None:
         assert self.process is None, "a node is started once until it is killed"
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                *(self.python, "-m", *self.program, "serve"),
+                *(self.python, "-m", *self.program, self.command),
                 *self.arguments,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
@@ -151,6 +156,11 @@ class Node:
     def log_tail(self) -> str:
         return f"--- log of node {self.id} ---\n{self.log_text()[-LOG_TAIL_BYTES:]}"
 
+    def workers(self) -> dict[int, int]:
+        """The id of each worker's latest process, by its number."""
+        lines = [json.loads(line) for line in re.findall(r".*a worker starts.*\n", self.log_text())]
+        return {line["worker"]: line["process"] for line in lines}
+
     def rss_bytes(self) -> int:
         assert self.process is not None
         need_linux()
@@ -236,10 +246,17 @@ def _new_node(path: Path, node_id: int) -> Node:
     data = path / f"node{node_id}"
     ports = dict(zip(("resp", "http", "admin", "peer"), free_ports(4), strict=True))
     arguments = [*processes.serve_arguments(data, ports), "--node-id", str(node_id)]
-    return Node(node_id, data, data.with_suffix(".log"), *ports.values(), arguments)
+    node = Node(node_id, data, data.with_suffix(".log"), *ports.values(), arguments)
+    if os.environ.get("TEST_EDGE") == "1":  # every node's clients connect to an edge in front of it
+        from tests.kit.edges import fronted  # that module builds on this one
+
+        return fronted(node)
+    return node
 
 
-def make_cluster(path: Path, count: int = 3, shards: int = 1, config: str = KEEP_EVERYTHING) -> Cluster:
+def make_cluster(
+    path: Path, count: int = 3, shards: int = 1, config: str = KEEP_EVERYTHING, workers: int | None = None
+) -> Cluster:
     """Directories, ports and arguments of a cluster whose processes are not started yet."""
     secret = path / "secret"
     secret.write_text("a secret of this test only\n")
@@ -251,6 +268,7 @@ def make_cluster(path: Path, count: int = 3, shards: int = 1, config: str = KEEP
     for node in nodes:
         node.arguments += ["--cluster", members, "--secret-file", str(secret)]
         node.arguments += ["--shards", str(shards), "--config", str(config_file)]
+        node.arguments += [] if workers is None else ["--workers", str(workers)]
     return Cluster(nodes)
 
 
@@ -270,8 +288,10 @@ async def supervised(cluster: Cluster) -> AsyncIterator[Cluster]:
 
 
 @asynccontextmanager
-async def running(path: Path, count: int = 3, shards: int = 1, config: str = KEEP_EVERYTHING) -> AsyncIterator[Cluster]:
-    async with supervised(make_cluster(path, count, shards, config)) as cluster:
+async def running(
+    path: Path, count: int = 3, shards: int = 1, config: str = KEEP_EVERYTHING, workers: int | None = None
+) -> AsyncIterator[Cluster]:
+    async with supervised(make_cluster(path, count, shards, config, workers)) as cluster:
         yield cluster
 
 

@@ -27,8 +27,9 @@ PROGRAM = [sys.executable, "-m", "riverbus.cli"]
 
 
 def environment() -> dict[str, str]:
-    """Ours, without settings of the developer who runs the tests."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("RIVERBUS_")}
+    """Ours, without settings of the developer who runs the tests. TEST_WORKERS becomes node.workers."""
+    ours = {name: value for name, value in os.environ.items() if not name.startswith("RIVERBUS_")}
+    return ours | ({"RIVERBUS_NODE_WORKERS": ours["TEST_WORKERS"]} if "TEST_WORKERS" in ours else {})
 
 
 def riverbus(*arguments: str, stdin: bytes = b"", code: int = 0) -> subprocess.CompletedProcess[bytes]:

@@ -67,6 +67,10 @@ def serve(
         int | None,
         typer.Option(help="Number of Raft groups. It can't be changed later.", show_default=str(SHARDS_DEFAULT)),
     ] = None,
+    workers: Annotated[
+        str | None,
+        typer.Option(metavar="N|auto", help="Processes that serve the clients, on more cores.", show_default="0"),
+    ] = None,
     config: Annotated[
         Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
     ] = None,
@@ -77,7 +81,7 @@ def serve(
 
     node = {"id": node_id, "data": data, "cluster": cluster, "join": join, "secret_file": secret_file, "shards": shards}
     flags: dict[str, dict[str, Any]] = {
-        "node": node,
+        "node": {**node, "workers": workers},
         "resp": {"listen": resp},
         "http": {"listen": http},
         "admin": {"listen": admin},

@@ -20,13 +20,13 @@ _COUNT_S = 0.02  # the time between two counts while there is no room: older ker
 _COUNT_AGAIN_S = 1.0
 
 
-def descriptor_budget(sessions_wanted: int) -> int:
-    """Raise this process' limit of open files, and return how many sessions it allows.
+def descriptor_budget(sessions_wanted: int, processes: int = 1) -> int:
+    """Raise this process' limit of open files, and return how many sessions so many processes like it allow.
 
     As many pages may come, and connections that are no session yet or no more.
     """
     system.allow_open_files(2 * sessions_wanted + _STRANGERS + _OWN + for_history() + RESERVED)
-    return min(sessions_wanted, max(0, _for_connections() - _OWN))
+    return min(sessions_wanted, processes * max(0, _for_connections() - _OWN))
 
 
 def for_history() -> int:
@@ -35,16 +35,17 @@ def for_history() -> int:
     return _reserved(soft) // 4
 
 
-def shortage(sessions_wanted: int, is_stated: bool) -> dict[str, str]:
+def shortage(sessions_wanted: int, is_stated: bool, workers: int = 0) -> dict[str, str]:
     """A warning by its subject, if fewer clients can connect than the configuration says.
 
     `is_stated`: somebody has chosen that number. Otherwise it is the default, which is more than most machines allow.
     """
-    sessions, (soft, _) = descriptor_budget(sessions_wanted), resource.getrlimit(resource.RLIMIT_NOFILE)
+    sessions, (soft, _) = descriptor_budget(sessions_wanted, workers or 1), resource.getrlimit(resource.RLIMIT_NOFILE)
     if sessions >= (sessions_wanted if is_stated else min(sessions_wanted, SESSIONS_USUAL)):
         return {}
     text = f"only {sessions} clients can connect, and not {sessions_wanted} (limits.sessions)"
-    return {"open files": f"{text}: this process may open {soft} files (ulimit -n, or LimitNOFILE in systemd)"}
+    who = f"each of the {workers} workers" if workers > 1 else "the worker" if workers else "this process"
+    return {"open files": f"{text}: {who} may open {soft} files (ulimit -n, or LimitNOFILE in systemd)"}
 
 
 class _Room:

@@ -1,6 +1,6 @@
 """Runs an engine in an event loop. `Node` and `EmbeddedNode` inherit this, and add their data, peers and clients.
 
-Every input of the engine belongs to a turn (turn.py): what the log has written, messages of other nodes, clients'
+Every input of the engine belongs to a turn (turning.py): what the log has written, messages of other nodes, clients'
 commands, a tick, and the engine's own timers. The end of the turn acts on all of them at once.
 
 An exception in the engine stops the node, because its state may be wrong from then on.
@@ -39,13 +39,14 @@ from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import DiskStorage
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
-from riverbus.runtime.turn import Histogram, Turn
+from riverbus.runtime.turn import Histogram
+from riverbus.runtime.turning import Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 _LOOK_S = 1.0
 
 
-class Driver:
+class Driver(Turning):
     """`engine` is None before the start, after the end, and after an exception in it.
 
     Each opened part adds its closing function to `_opened`. `close` calls them in the opposite order.
@@ -53,27 +54,21 @@ class Driver:
 
     def __init__(self, config: Config, data: Path | None) -> None:
         """`data` is the node's directory. Without one the node keeps everything in memory."""
+        super().__init__()
         self.config = config
         self.data = data
         self._shards = config.node.shards or limits.SHARDS_DEFAULT
         self.engine: Engine | None = None
         self.clients: ClientServer | None = None
-        self.loop = asyncio.get_running_loop()
-        self.turn = Turn(self.loop, self._begin_turn, self._end_turn)
         self.accounts = Accounts(config, self.turn.enter)
         self.flushes, self.applies = Histogram(), Histogram()  # in seconds, for /metrics
         self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
         self._opened = AsyncExitStack()
         self._sleep = Sleep()
-        self._tick: asyncio.TimerHandle | None = None
-        self._tick_at = 0.0
         self._look_at = 0.0
         self._applied_entries = 0  # at the last look
         self.storage = Storage()
         self._snapshot_store: SnapshotStore | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at: float | None = None
-        self._woken_at = 0.0  # what the last timer was set for
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
@@ -144,8 +139,7 @@ class Driver:
         for peer in filter(links.is_up, engine.members.peers):
             engine.on_peer_up(peer)
         self._look_around(engine)
-        self._tick_at = self.loop.time() + limits.TICK_S
-        self._tick = self.loop.call_at(self._tick_at, self._on_tick)
+        self._set_tick()
         self.turn.touch()
 
     def _new_connection(self, clients: ClientServer) -> ClientConnection:
@@ -194,9 +188,7 @@ class Driver:
             with suppress(LogError):  # a disk that has failed takes nothing more
                 log.flush()  # entries of durability `memory` may wait for that
         self.engine = None
-        for handle in (self._tick, self._timer):
-            if handle is not None:
-                handle.cancel()
+        self._cancel_timers()
         if self.data is not None:
             self.loop.remove_reader(log.fileno())
 
@@ -214,7 +206,7 @@ class Driver:
 
     def _begin_turn(self) -> None:
         if self.engine is not None:
-            self.engine.begin_turn(max(self.loop.time(), self._woken_at), time.time_ns() // 1_000_000)
+            self.engine.begin_turn(*self._now())
 
     def _end_turn(self) -> None:
         engine, clients = self.engine, self.clients
@@ -236,21 +228,7 @@ class Driver:
         except BaseException as error:
             self.fail(error)
             raise
-        next_at = engine.timers.next_at()
-        if next_at != self._timer_at:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer_at = next_at
-            self._timer = None if next_at is None else self.loop.call_at(next_at, self._on_timer, next_at)
-
-    def take(self, act: Callable[..., None], *arguments: object) -> None:
-        """Give the engine an input, within a turn."""
-        self.turn.enter()
-        try:
-            act(*arguments)
-        except BaseException as error:
-            self.fail(error)
-            raise
+        self._set_timer(engine.timers.next_at())
 
     def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
         """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
@@ -263,15 +241,6 @@ class Driver:
     def _take_from_script(self, act: Callable[..., None], *arguments: object) -> None:
         if self.engine is not None:
             self.take(act, *arguments)
-
-    def _on_timer(self, at: float) -> None:
-        """uvloop's clock moves in milliseconds, and may show a little less than `at`.
-
-        For the engine it is `at` now. Otherwise nothing would be due, and the node would spin until the clock moves.
-        """
-        self._timer = self._timer_at = None
-        self._woken_at = max(self._woken_at, at)
-        self.turn.enter()
 
     def _on_log(self) -> None:
         if (engine := self.engine) is None:
@@ -293,9 +262,7 @@ class Driver:
         if self.engine is None:
             return
         self.take(self._act_on_tick, self.engine)
-        # After a stall comes one tick, not all those that were missed: a stall must not become an election.
-        self._tick_at = max(self._tick_at + limits.TICK_S, self.loop.time() + limits.TICK_S / 2)
-        self._tick = self.loop.call_at(self._tick_at, self._on_tick)
+        self._set_tick()
 
     def _act_on_tick(self, engine: Engine) -> None:
         if (slept_s := self._sleep.look()) and not system.counts_suspension(self.loop):

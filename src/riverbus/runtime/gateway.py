@@ -45,19 +45,22 @@ class _Connection(ClientConnection):
 class GatewayDriver(Turning):
     """`open()`, `attach(link)`, `await started`, `await listen()`, `await stopped`, then `await close()`."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, processes: int = 1) -> None:
+        """So many `processes` share the configuration's limits."""
         super().__init__()
+        self.processes = processes
         self.config = config
         self.started: asyncio.Future[None] = self.loop.create_future()  # a home has answered
         self.stopped: asyncio.Future[None] = self.loop.create_future()  # by `stop`, or with a GatewayFailure
         self.link: Link | None = None
         self.certificates = NodeCertificates(config)
-        self.gateway = Gateway(
-            secrets.randbits(64), categories_of(ROWS), secrets.token_bytes, self.turn.touch, config.journal.size
-        )
+        origin, journal_bytes = secrets.randbits(64), config.journal.size // processes
+        self.gateway = Gateway(origin, categories_of(ROWS), secrets.token_bytes, self.turn.touch, journal_bytes)
         self._is_running = True
         encoders = Resp2Encoder(), Resp3Encoder()
-        self.clients = ClientServer(self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection)
+        self.clients = ClientServer(
+            self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.edge.tally
+        )
         self.edge = EdgeServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
         self.gateway.on_apps = self.edge.configure
 
@@ -73,7 +76,7 @@ class GatewayDriver(Turning):
         """Use these limits from now on. Users, rules and apps come from the home."""
         self.config = config
         self.turn.enter()
-        self.edge.pages_max = sessions_max = descriptor_budget(config.limits.sessions)
+        self.edge.pages_max = sessions_max = descriptor_budget(config.limits.sessions, self.processes)
         self.clients.configure(sessions_max, config.limits.connections_per_address, rates_of(config))
         self.gateway.registry.holdings.budget_bytes = client_memory_of(config)
 
@@ -164,6 +167,7 @@ class GatewayDriver(Turning):
         try:
             gateway.timers.fire()
             gateway.end_turn()
+            self._before_writing()
             self.clients.flush()
             gateway.flush()
         except BaseException as error:
@@ -172,6 +176,9 @@ class GatewayDriver(Turning):
         self._set_timer(gateway.timers.next_at())
         if not self.started.done() and gateway.is_started:
             self.started.set_result(None)
+
+    def _before_writing(self) -> None:
+        """The turn's work is done, and no client has heard of it yet."""
 
     def _on_tick(self) -> None:
         if self._is_running:

@@ -18,8 +18,9 @@ import msgspec
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
-from riverbus.runtime.config.units import Address, cannot_listen
+from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import newcomers_max
+from riverbus.runtime.listening import listen_at_first
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.tls import Gate
 
@@ -76,32 +77,19 @@ class HttpServer:
     ) -> Address:
         """Returns the address. If the port was 0, the system has chosen one. A gate turns HTTPS on. Raises OSError.
 
-        `is_shared`: other processes of this user may listen there, too, and the system gives each some connections.
         `accepts`: so many connections are accepted in a turn. uvloop takes one from a socket, and gets it that often.
         """
-        family, _, _, _, name = (
-            await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-        )[0]
-        # asyncio's own loop sets TCP_NODELAY only if the socket names its protocol.
-        listening = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-        try:
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if is_shared:
-                listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            listening.bind(name)
-            listening.listen()  # two processes that start together can both bind, but only one listens
-        except OSError as error:
-            listening.close()
-            raise cannot_listen(address, error) from error
+        listening = await listen_at_first(address, is_shared)
         for each in [listening, *[listening.dup() for _ in range(accepts - 1)]]:
             await self.serve(each, gate)
         return Address(*listening.getsockname()[:2])
 
-    async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
-        def accept() -> asyncio.Protocol:
-            return self.connect(self) if gate is None else gate.behind(self.connect(self))
+    def arrival(self, gate: Gate | None) -> Callable[[], asyncio.Protocol]:
+        """Makes the protocol for each accepted socket."""
+        return lambda: self.connect(self) if gate is None else gate.behind(self.connect(self))
 
-        loop = asyncio.get_running_loop()
+    async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
+        loop, accept = asyncio.get_running_loop(), self.arrival(gate)
         self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.EDGE_BACKLOG))
 
     def drain(self) -> None:

@@ -23,6 +23,7 @@ import structlog
 from pydantic import SecretStr
 
 import riverbus
+from riverbus import limits
 from riverbus.console.groups import claim_of
 from riverbus.console.pulse import Pulse
 from riverbus.console.signs import REPLICAS
@@ -55,7 +56,7 @@ from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, ConfigError
-from riverbus.runtime.config.machine import capacity_of, memory_warnings
+from riverbus.runtime.config.machine import capacity_of, memory_warnings, workers_of
 from riverbus.runtime.config.restored import completed, guards_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget, shortage
@@ -65,6 +66,7 @@ from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.edge.server import EdgeServer
+from riverbus.runtime.feeds.port import FeedPort
 from riverbus.runtime.notify import ServiceManager
 from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.peers.knocking import Removed
@@ -76,7 +78,10 @@ from riverbus.runtime.security.tls import NodeCertificates
 from riverbus.runtime.stalls import StallWatch
 from riverbus.runtime.tracing.recorder import Recorder
 from riverbus.runtime.tracing.tracing import Tracing
+from riverbus.runtime.workers.workers import Workers
 from riverbus.wire.peers.frame_nouns import Hello, Knock, Known, Refusal, Waits
+from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
+from riverbus.wire.redis.protocol import parse_forwarded
 
 log = structlog.get_logger("riverbus.node")
 
@@ -102,6 +107,9 @@ class Node(Driver):
         self.links: PeerLinks | None = None
         self.place: Place | None = None
         self.edge: EdgeServer | None = None
+        self.workers: Workers | None = None
+        self._worker_count = workers_of(config)
+        self._edges = FeedPort(self)
         self._sentinel: SentinelPort | None = None
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients
         self._snapshots: SnapshotStore | None = None
@@ -139,6 +147,7 @@ class Node(Driver):
         config, data = self.config, self.config.node.data
         peers = {number: address for number, address in config.members.items() if number != config.node.id}
         self._secret = read_secret(config.node.secret_file) if config.node.secret_file or peers else b""
+        self._edges.configure(FeedPort.read_secrets(config, self._secret))
         self.certificates.open()
         identity, durable_log, snapshots = self._open_directory(data, tuple(config.members))
         self._snapshots = snapshots
@@ -182,23 +191,43 @@ class Node(Driver):
         self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, place.facts)
         self._add_topics()
         self._note_guards()
+        self._start_feeds(identity.cluster_id)
         if not members.peers:
             self.campaign()
         self._opening = self.loop.create_future()
         await asyncio.wait([self._opening, self._stopped], timeout=OPEN_S, return_when=asyncio.FIRST_COMPLETED)
         self._opening = None
-        if self._stopped.done():
-            return
+        if self.workers is not None:
+            await asyncio.wait([self.workers.ready, self._stopped], return_when=asyncio.FIRST_COMPLETED)
+        if not self._stopped.done():
+            await self._open_ports(config, identity.cluster_id)
+
+    def _start_feeds(self, cluster_id: str) -> None:
+        engine, takes_edges = self._ready_engine(), self.config.gateway.listen is not None
+        if self._worker_count or takes_edges:
+            keeps_s = limits.FEED_KEEP_S if takes_edges else 0
+            engine.feeds.start(parse_forwarded, (Resp2Encoder(), Resp3Encoder()), cluster_id, keeps_s)
+        if self._worker_count:
+            self.workers = Workers(self, engine, self.config, self._worker_count, self._give_up)
+            self._opened.push_async_callback(self.workers.close)
+            self.workers.start()
+
+    async def _open_ports(self, config: Config, cluster_id: str) -> None:
         assert self.clients is not None
-        await self.clients.listen(config.resp.listen, self.certificates.get("tls"))
+        if self.workers is None:
+            await self.clients.listen(config.resp.listen, self.certificates.get("tls"))
+        else:
+            await self.workers.listen(config.resp.listen)
         if self.engine is not None:
             await self._open_sentinel(self.engine)
             await self._open_edge(self.engine)
+        self._opened.callback(self._edges.close)
+        await self._edges.start(cluster_id, self.certificates.get("gateway.tls"))
         self._takes_clients = True
         self._manager.start()
         if not config.resp.listen.is_loopback and not config.tls.is_on:
             log.warning("clients' passwords and messages cross the network in the clear: see tls.cert and tls.key")
-        log.info("node started", node=config.node.id, resp=str(config.resp.listen), data=str(data))
+        log.info("node started", node=config.node.id, resp=str(config.resp.listen), data=str(config.node.data))
 
     async def _open_sentinel(self, engine: Engine) -> None:
         if (address := self.config.sentinel.listen) is not None:
@@ -209,22 +238,24 @@ class Node(Driver):
     async def _open_edge(self, engine: Engine) -> None:
         """Opens the browsers' port. Failing is fatal only if the configuration both names the port and uses it."""
         config, http = self.config, self.config.http
-        edge = EdgeServer(engine, self.turn, self._sessions_max(), http.proxies)
+        edge = self.edge = EdgeServer(engine, self.turn, self._sessions_max(), http.proxies)
+        self._opened.push_async_callback(edge.close)
         edge.configure(apps_of(config.app, http.listen.is_loopback))
         try:
-            await edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
+            if self.workers is None:
+                await edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
+            else:
+                await self.workers.listen_for_http(http.listen, http.shared)
         except OSError as error:
             if "listen" in http.model_fields_set and (config.app or http.shared):
                 raise
             log.warning("browsers can't connect to this node: see http.listen", reason=str(error))
-            return
-        self.edge = edge
-        self._opened.push_async_callback(edge.close)
 
     def _configure_clients(self, engine: Engine, clients: ClientServer) -> None:
         super()._configure_clients(engine, clients)
         settings = self.config.limits
-        engine.registry.front_warnings = shortage(settings.sessions, "sessions" in settings.model_fields_set)
+        is_stated = "sessions" in settings.model_fields_set
+        engine.registry.front_warnings = shortage(settings.sessions, is_stated, self._worker_count)
         engine.registry.front_warnings |= memory_warnings(self.config)
 
     def _sessions_max(self) -> int:
@@ -271,7 +302,9 @@ class Node(Driver):
         assert self.clients is not None
         leaving = [send_away(self.clients, lambda: self._places(engine))]
         if self.edge is not None and self._places(engine):
-            leaving.append(self.edge.send_away(self.config.http.drain / 1000))
+            leaving += [self.edge.send_away(self.config.http.drain / 1000), self._edges.send_away()]
+        if self.workers is not None:
+            leaving.append(self.workers.drain(lambda: self._places(engine)))
         await asyncio.gather(*leaving)
 
     def _places(self, engine: Engine) -> list[Address]:
@@ -307,8 +340,13 @@ class Node(Driver):
         )
         self.fail(error if isinstance(error, BaseException) else NodeFailure(message))
 
+    def _give_up(self, reason: str) -> None:
+        self.fail(NodeFailure(reason))
+
     def fail(self, error: BaseException) -> None:
         super().fail(error)
+        if self.workers is not None:
+            self.workers.abort()
         if not self._stopped.done():
             is_worded = isinstance(error, NodeFailure | Removed)
             self._stopped.set_exception(error if is_worded else NodeFailure(f"{type(error).__name__}: {error}"))
@@ -323,12 +361,16 @@ class Node(Driver):
         try:
             new = completed(self._reread(), self.config.node.data)
             config = merged(self.config, new, self._shards)
+            edge_secrets = FeedPort.read_secrets(config, self._secret)
             self.accounts.configure(config)
         except ConfigError as error:
             log.error("the changed configuration is not taken: the old settings go on", problems=error.problems)
+            if self.workers is not None:
+                self.workers.read_certificates()
             raise
         reloaded = Reloaded(changed(self.config, config), changed(config, new))
         self.config = config
+        self._edges.configure(edge_secrets)
         self.turn.enter()
         self.storage.stored_setting, self.storage.stored_bytes = config.limits.stored, fitting_bytes(config.node.data)
         self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret), capacity_of(config))
@@ -336,6 +378,8 @@ class Node(Driver):
         self._configure_clients(self.engine, self.clients)
         if self._sentinel is not None:
             self._sentinel.configure(config)
+        if self.workers is not None:
+            self.workers.configure(config)
         if self.edge is not None:
             self.edge.configure(apps_of(config.app, config.http.listen.is_loopback))
         if any(name.startswith("log.") for name in reloaded.taken):
@@ -347,6 +391,8 @@ class Node(Driver):
         super()._act_on_tick(engine)
         if self._sentinel is not None:
             self._sentinel.registry.look()
+        if self.workers is not None:
+            self.workers.on_tick()
         if self._opening is not None:
             self.campaign(BOOTSTRAP_TERM)  # a new cluster waits for no time-out, and its first leaders stay
 
@@ -451,7 +497,7 @@ class Node(Driver):
             if self.place is not None and self.place.trouble is not None:
                 awaited = [f"this node is not let into the cluster: {self.place.trouble}"]
             return awaited or ["this node is starting"]
-        reasons = self.engine.unready()
+        reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
         return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
 
     def members(self) -> dict[str, object]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
@@ -31,6 +31,8 @@ class Core(Backend, Protocol):
     def edge(self) -> Edge: ...
 
     def is_unfit(self) -> bool: ...
+
+    def peer_nodes(self) -> Sequence[int]: ...
 
 
 class Turning(ABC):

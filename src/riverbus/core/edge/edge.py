@@ -26,6 +26,7 @@ from riverbus.core.edge.reach import Reach
 from riverbus.core.edge.returns import NamedSession, Returns
 from riverbus.core.edge.session import EdgeSession
 from riverbus.core.edge.sightings import Sightings
+from riverbus.core.edge.tally import APP_PAGES, ARRIVALS, PAGES, Tally
 from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.edge.users import SignedIn
 from riverbus.core.edge.wanted import hooks_wanted
@@ -68,7 +69,8 @@ class Edge:
         }
         self._origin = origin
         self._opened = 0
-        self._arrivals = Rates()  # by key and address
+        self.tally = Tally()
+        self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
         self._line: deque[EdgeSession] = deque()  # the pages in the order in which they are looked at
         self._is_looking = False
 
@@ -117,9 +119,10 @@ class Edge:
 
     def crowd(self, app: App, address: str, pages_max: int) -> Failure | None:
         """Why there is no place for one more page now, or None. pusher-js comes back, perhaps to another node."""
-        if len(self.sessions) >= pages_max:
+        others = self.tally.of_others
+        if len(self.sessions) + others(PAGES) >= pages_max:
             return self._no_place(PAGES_FULL, address, "this node is at its connection limit")
-        if app.pages_max and self.traffic[app.id].connected >= app.pages_max:
+        if app.pages_max and self.traffic[app.id].connected + others(APP_PAGES, app.id) >= app.pages_max:
             return self._no_place(PAGES_FULL, address, "this app is at its connection limit on this node")
         who = f"{app.key} {host_of(address)}"
         if self._arrivals.is_over(who, app.pages_per_second, self.registry.backend.time()):
@@ -146,7 +149,7 @@ class Edge:
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
         session = NamedSession(self.returns, app.prefix + page.encode(), *known) if page else EdgeSession(*known)
         self.sessions[socket_id] = session
-        session.traffic.connected += 1
+        self._count(session, 1)
         session.traffic.opened += 1
         self._line.append(session)
         if not self._is_looking:
@@ -156,9 +159,14 @@ class Edge:
     def forget(self, session: EdgeSession) -> None:
         """EdgeSession.on_end calls this."""
         del self.sessions[session.socket_id]
-        session.traffic.connected -= 1
+        self._count(session, -1)
         self.presence.on_end(session)
         self.users.on_end(session)
+
+    def _count(self, session: EdgeSession, more: int) -> None:
+        session.traffic.connected += more
+        self.tally.note(PAGES, "", more)
+        self.tally.note(APP_PAGES, session.app.id, more)
 
     def on_writable(self, session: EdgeSession) -> None:
         """EdgeSession.on_writable calls this."""

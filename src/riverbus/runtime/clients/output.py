@@ -17,6 +17,7 @@ from typing import cast
 
 from riverbus import limits, system
 from riverbus._native import send_each
+from riverbus.core.ports import Output
 from riverbus.runtime.clients.send_queue import QueueReceipts, TlsReceipts, acknowledged_bytes
 from riverbus.runtime.clients.sockets import tune
 from riverbus.runtime.security.tls import sealed_transport
@@ -101,8 +102,8 @@ class ClientSocket(asyncio.Protocol):
         return acknowledged_bytes(self.transport.get_extra_info("socket"))
 
 
-def write_each(outputs: Sequence[ClientSocket], pieces: Sequence[bytes]) -> None:
-    """Does the same as calling `write` of each output with its piece."""
+def write_each(outputs: Sequence[Output], pieces: Sequence[bytes]) -> None:
+    """Does the same as calling `write` of each output with its piece. Those of proxy sessions are no sockets."""
     if len(outputs) < _MANY:
         for output, piece in zip(outputs, pieces, strict=True):
             output.write(piece)
@@ -111,7 +112,12 @@ def write_each(outputs: Sequence[ClientSocket], pieces: Sequence[bytes]) -> None
     descriptors: list[int] = []
     data: list[bytes] = []
     for output, piece in zip(outputs, pieces, strict=True):
-        if output._is_direct and not output.is_ending and not output.transport.is_closing():
+        if (
+            isinstance(output, ClientSocket)
+            and output._is_direct
+            and not output.is_ending
+            and not output.transport.is_closing()
+        ):
             direct.append(output)
             descriptors.append(output._descriptor)
             data.append(piece)

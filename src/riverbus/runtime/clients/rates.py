@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.core.edge.tally import USER_BYTES, USER_COMMANDS, Tally
 from riverbus.runtime.config.config import Config
 
 
@@ -56,6 +57,13 @@ class Rates:
         self.user = user
         self._users: dict[str, tuple[Budget, float]] = {}  # with the time of the last use
         self._users_kept = _USERS_KEPT
+        self._tally = Tally()
+
+    def share(self, tally: Tally) -> None:
+        """The users' budgets are those of all workers."""
+        self._tally = tally
+        tally.spenders[USER_COMMANDS] = lambda user, commands, now: self._charge(user, commands, 0, now)
+        tally.spenders[USER_BYTES] = lambda user, size, now: self._charge(user, 0, size, now)
 
     @property
     def are_limited(self) -> bool:
@@ -65,12 +73,17 @@ class Rates:
         """Returns for how many seconds the node must not read this connection."""
         wait = budget.spend(commands, size, now)
         if self.user.is_limited:
-            shared, _ = self._users.get(user) or (Budget(self.user, now), now)
-            self._users[user] = (shared, now)
-            wait = max(wait, shared.spend(commands, size, now))
-            if len(self._users) > self._users_kept:
-                self._forget(now)
+            wait = max(wait, self._charge(user, commands, size, now))
+            self._tally.note(USER_COMMANDS, user, commands)
+            self._tally.note(USER_BYTES, user, size)
         return wait
+
+    def _charge(self, user: str, commands: int, size: int, now: float) -> float:
+        shared, _ = self._users.get(user) or (Budget(self.user, now), now)
+        self._users[user] = (shared, now)
+        if len(self._users) > self._users_kept:
+            self._forget(now)
+        return shared.spend(commands, size, now)
 
     def _forget(self, now: float) -> None:
         """Forget budgets that were not used for a while. They are full again, like new ones."""

@@ -17,6 +17,7 @@ from time import thread_time
 from riverbus import limits
 from riverbus.commands import Command, count_of
 from riverbus.core.access.logins import host_of
+from riverbus.core.edge.tally import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.ports import ReplyEncoder
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
@@ -295,8 +296,10 @@ class ClientServer:
         per_host_max: int = 0,
         rates: Rates | None = None,
         new_connection: Callable[[ClientServer], ClientConnection] = ClientConnection,
+        tally: Tally | None = None,
     ) -> None:
-        """`per_host_max` limits the connections from one address. 0 means no limit."""
+        """`per_host_max` limits the connections from one address. 0 means no limit. `tally` is a worker's."""
+        self._tally = tally or Tally()
         self.new_connection: Callable[[], ClientConnection] = partial(new_connection, self)
         self.turn = turn
         self.loop = asyncio.get_running_loop()
@@ -322,29 +325,31 @@ class ClientServer:
         self._sessions_max = sessions_max
         self._per_host_max = per_host_max
         self.rates = rates if rates is not None and rates.are_limited else None
+        if rates is not None:
+            rates.share(self._tally)
         for connection in self.connections:
             connection.take_budget()
+
+    def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
+        """Makes the protocol for each accepted socket. Certificates turn TLS on."""
+        if certificates is None:
+            return self.new_connection
+        failures = FailureLog(certificates.name)
+
+        def on_failure(address: str, reason: str) -> None:
+            self.drop(TLS_FAILED)
+            failures.say(address, reason)
+
+        gate = Gate(certificates, on_failure)
+        self._gates.append(gate)
+        return lambda: gate.behind(self.new_connection())
 
     async def listen(self, address: Address, certificates: Certificates | None = None) -> Address:
         """Returns the address, with the port that the system chose if it was 0. Certificates turn TLS on.
 
         Raises OSError.
         """
-        arrival: Callable[[], asyncio.Protocol] = self.new_connection
-
-        if certificates is not None:
-            failures = FailureLog(certificates.name)
-
-            def on_failure(address: str, reason: str) -> None:
-                self.drop(TLS_FAILED)
-                failures.say(address, reason)
-
-            gate = Gate(certificates, on_failure)
-            self._gates.append(gate)
-
-            def arrival() -> asyncio.Protocol:
-                return gate.behind(self.new_connection())
-
+        arrival = self.arrival(certificates)
         try:
             server = await self.loop.create_server(arrival, address.host, address.port, backlog=ACCEPT_BACKLOG)
         except OSError as error:
@@ -429,11 +434,13 @@ class ClientServer:
 
         `is_short`: there is no file left for it, unless another connection is closed.
         """
-        is_full = len(self.connections) >= self._sessions_max or (is_short and not self.lingering.make_room())
+        count = len(self.connections) + self._tally.of_others(CLIENTS)
+        of_host = self._per_host.get(host, 0) + self._tally.of_others(HOST_CLIENTS, host)
+        is_full = count >= self._sessions_max or (is_short and not self.lingering.make_room())
         if is_full and not self._give_up_stranger():
             self.drop(SESSIONS_FULL)
             refusal = _FULL_REPLY
-        elif self._per_host_max and self._per_host.get(host, 0) >= self._per_host_max:
+        elif self._per_host_max and of_host >= self._per_host_max:
             self.drop(ADDRESS_FULL)
             refusal = _ADDRESS_FULL_REPLY
         else:
@@ -456,19 +463,21 @@ class ClientServer:
 
     def open(self, connection: ClientConnection, address: str, local_address: str) -> Session:
         self.connections[connection] = None
-        self._per_host[connection.host] = self._per_host.get(connection.host, 0) + 1
+        self._count(connection.host, 1)
         return self._registry.open(connection, *self._encoders, address, local_address, self.loop.time())
+
+    def _count(self, host: str, more: int) -> None:
+        if count := self._per_host.pop(host, 0) + more:
+            self._per_host[host] = count
+        self._tally.note(CLIENTS, "", more)
+        self._tally.note(HOST_CLIENTS, host, more)
 
     def on_read_paused(self, connection: ClientConnection) -> None:
         self._read_paused[connection] = None
 
     def on_lost(self, connection: ClientConnection, session: Session) -> None:
         del self.connections[connection]
-        left = self._per_host[connection.host] - 1
-        if left:
-            self._per_host[connection.host] = left
-        else:
-            del self._per_host[connection.host]
+        self._count(connection.host, -1)
         self._read_paused.pop(connection, None)
         if not session.is_closed:
             self._registry.hung_up.on_lost(session)

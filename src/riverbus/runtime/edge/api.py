@@ -24,6 +24,7 @@ from riverbus.core.edge import publishing, users
 from riverbus.core.edge.publishing import BadRequest, NewEvent
 from riverbus.core.edge.rates import Rates
 from riverbus.core.edge.signatures import is_signed_body, request_refusal
+from riverbus.core.edge.tally import EVENTS
 from riverbus.edge_messages import CHANNEL_NAME, App, decode_json
 from riverbus.messages import BusError, MessageId
 from riverbus.runtime.edge.channel_info import PRESENCE, Attributes, ChannelInfo
@@ -53,7 +54,7 @@ class Api:
         self._core = core
         self._turn = turn
         self._info = ChannelInfo(core, turn)
-        self._rates = Rates()  # the rates of messages, by the app's id
+        self._rates = Rates(core.edge.tally, EVENTS)  # the rates of messages, by the app's id
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
             (POST, "/apps/{app}/events", self._event),
             (POST, "/apps/{app}/batch_events", self._batch),

@@ -50,7 +50,7 @@ class ChannelInfo:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
                 counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
         found: Attributes = {"connections": sum(counts.values())}
-        if uncounted := [name_of(peer) for peer in core.members.peers if peer not in counts]:
+        if uncounted := [name_of(peer) for peer in core.peer_nodes() if peer not in counts]:
             found["uncounted_nodes"] = uncounted
         return found
 
@@ -120,15 +120,8 @@ class ChannelInfo:
 
     async def _ask(self, question: census.Question, kind: type[census.AnswerT]) -> list[census.AnswerT]:
         """This node, and all others in reach."""
-        own: object
-        others: list[bytes]
-        own, others = await asyncio.gather(
-            _in_turns(census.answer(self._core.registry, question)),
-            self._turn.told(self._core.ask_peers, census.encode(question)),
-        )
-        assert isinstance(own, kind)
-        answers: list[census.AnswerT] = [own]
-        return answers + census.decode_answers(others, kind)
+        answers = await self._turn.told(self._core.registry.ask_cluster, census.encode(question))
+        return census.decode_answers(answers, kind)
 
 
 async def _in_turns(steps: Task[Made]) -> Made:

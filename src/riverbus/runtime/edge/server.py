@@ -107,6 +107,10 @@ class EdgeServer:
             return await self.http.start(address, None, is_shared, limits.EDGE_ACCEPTS)
         return await self.http.start(address, Gate(certificates), is_shared, limits.EDGE_ACCEPTS_SEALED)
 
+    def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
+        """Makes the protocols for sockets that another process has accepted."""
+        return self.http.arrival(None if certificates is None else Gate(certificates))
+
     async def send_away(self, drain_s: float) -> None:
         """Let nobody in any more, and send the pages to other nodes, over so long a time. They come back at once."""
         self.http.drain()

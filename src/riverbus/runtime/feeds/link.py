@@ -10,7 +10,7 @@ The owner is told of the end exactly once, never from within its own call of `se
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import cast
 
@@ -24,6 +24,43 @@ def _nothing(*_: object) -> None:
     pass
 
 
+def framed(frame: bytes) -> bytes:
+    return _LENGTH.pack(len(frame)) + frame
+
+
+class FrameTooLarge(Exception):
+    pass
+
+
+class Frames:
+    """Finds the frames in what arrives."""
+
+    def __init__(self) -> None:
+        self._held = bytearray()  # the beginning of a frame
+        self._wanted = 0  # `_held` has no whole frame below this size
+
+    def split(self, data: bytes) -> Iterator[bytes]:
+        """Raises FrameTooLarge as soon as it has the length."""
+        held = self._held
+        if held:
+            held += data
+            if len(held) < self._wanted:
+                return
+            data = bytes(held)
+            held.clear()
+        at, end = 0, len(data)
+        while at < end:
+            size = _LENGTH.unpack_from(data, at)[0] if end - at >= _LENGTH.size else 0
+            if size > limits.FEED_FRAME_BYTES_MAX:
+                raise FrameTooLarge(f"a frame has {size} bytes, and at most {limits.FEED_FRAME_BYTES_MAX} are allowed")
+            if (after := at + _LENGTH.size + size) > end:
+                held += memoryview(data)[at:]
+                self._wanted = _LENGTH.size + size
+                return
+            yield data[at + _LENGTH.size : after]
+            at = after
+
+
 class Link(asyncio.Protocol):
     """Set the three callbacks before the event loop goes on, or before `take_over`."""
 
@@ -32,9 +69,9 @@ class Link(asyncio.Protocol):
         self.on_lost: Callable[[str], None] = _nothing  # with the reason
         self.on_writable: Callable[[], None] = _nothing  # a backlog has drained
         self.reason = ""  # why it has ended
+        self.is_lost_by_peer = False  # it has ended without `close`
         self._transport: asyncio.Transport | None = None
-        self._held = bytearray()  # the beginning of a frame
-        self._wanted = 0  # `_held` has no whole frame below this size
+        self._frames = Frames()
 
     def take_over(self, transport: asyncio.Transport, received: bytes = b"") -> None:
         """Go on with another protocol's connection. `received` is what that has read beyond its own end."""
@@ -50,7 +87,7 @@ class Link(asyncio.Protocol):
         if transport is None or transport.is_closing():
             return
         if len(frame) <= _JOIN_BYTES_MAX:
-            transport.write(_LENGTH.pack(len(frame)) + frame)
+            transport.write(framed(frame))
         else:
             transport.writelines((_LENGTH.pack(len(frame)), frame))
 
@@ -77,33 +114,22 @@ class Link(asyncio.Protocol):
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        held = self._held
-        if held:
-            held += data
-            if len(held) < self._wanted:
-                return
-            data = bytes(held)
-            held.clear()
-        at, end = 0, len(data)
-        while at < end and not self.reason:
-            size = _LENGTH.unpack_from(data, at)[0] if end - at >= _LENGTH.size else 0
-            if size > limits.FEED_FRAME_BYTES_MAX:
-                self.close(f"a frame has {size} bytes, and at most {limits.FEED_FRAME_BYTES_MAX} are allowed")
-            elif (after := at + _LENGTH.size + size) > end:
-                held += memoryview(data)[at:]
-                self._wanted = _LENGTH.size + size
-                return
-            else:
-                self.on_frame(data[at + _LENGTH.size : after])
-                at = after
+        try:
+            for frame in () if self.reason else self._frames.split(data):
+                self.on_frame(frame)
+                if self.reason:
+                    return
+        except FrameTooLarge as error:
+            self.close(str(error))
 
     def resume_writing(self) -> None:
         self.on_writable()
 
     def connection_lost(self, error: Exception | None) -> None:
+        self.is_lost_by_peer = not self.reason
         self.reason = self.reason or ("the other end has closed the link" if error is None else str(error))
         on_lost = self.on_lost
         self.on_frame = self.on_lost = self.on_writable = _nothing  # nobody collects cycles (runtime/collector.py)
         self._transport = None
-        self._held.clear()
+        self._frames = Frames()
         on_lost(self.reason)

@@ -1,0 +1,130 @@
+"""One worker's process, as its node sees it: its two sockets, how busy it is, and why it has ended.
+
+It is started by exec, because a fork would copy the node's memory and lose its threads. Silence is counted in the
+node's ticks, so a stall of the node itself, or of the machine, is not held against a worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack
+
+from riverbus import limits
+from riverbus.core.edge.tally import Pool
+from riverbus.runtime.workers.control import Control, Deal, Message, News, Report
+
+DEALT_MAX = 64  # sockets on their way to a worker: a few turns' worth. Others wait in the listener's backlog
+LATE_TICKS = 2  # a worker that takes no socket for so long gets one only if no other can
+STALLED_TICKS = 15  # a worker that is silent for so long gets none
+HUNG_S = 30.0  # then it is killed
+START_S = 120.0  # for a worker to get ready, while many others load their modules
+_EXIT_S = 2.0
+_READS_MAX = 16
+_PROGRAM = "riverbus.runtime.workers"
+_UNHEEDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+class Child:
+    def __init__(self, number: int, pool: Pool, on_report: Callable[[], None]) -> None:
+        """Starts the process. The caller connects `feed_socket` to a feed. Raises OSError."""
+        self.number = number
+        self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()  # with the reason for a kill
+        self.report = Report(False, False, 0, 0, [])
+        self._on_report = on_report
+        self._dealt = 0
+        self._silent_ticks = self._waited_ticks = 0
+        with ExitStack() as theirs, ExitStack() as ours:
+            pairs = []
+            for _ in range(2):
+                own, other = socket.socketpair()
+                pairs.append((ours.enter_context(own), theirs.enter_context(other).fileno()))
+            self.process = _start(number, [descriptor for _, descriptor in pairs])
+            ours.pop_all()
+        self.control = Control(pairs[0][0], self._on_message, self.end, _READS_MAX)
+        self.feed_socket = pairs[1][0]
+        self._pool = pool
+        self._share = pool.join()
+
+    def end(self, reason: str = "") -> None:
+        """Idempotent. With a reason it kills the process; without one, that ends by itself."""
+        if not self.ended.done():
+            self.ended.set_result(reason)
+            self.control.close()
+            if reason:
+                self.process.kill()
+            self._pool.leave(self._share)
+
+    async def wait(self) -> str:
+        """Waits until the process is gone, and returns why."""
+        reason = await asyncio.shield(self.ended)
+        try:
+            code = await asyncio.to_thread(self.process.wait, _EXIT_S)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            code = await asyncio.to_thread(self.process.wait)
+        return reason or (
+            f"it got {signal.Signals(-code).name}" if -code in list(signal.Signals) else f"exit code {code}"
+        )
+
+    # --- sockets ------------------------------------------------------------------------------------------------------
+
+    @property
+    def is_serving(self) -> bool:
+        return self.report.is_ready and not self.ended.done() and self._silent_ticks < STALLED_TICKS
+
+    @property
+    def has_room(self) -> bool:
+        return self.is_serving and not self.report.is_drained and self._dealt - self.report.taken < DEALT_MAX
+
+    def load(self) -> tuple[bool, int]:
+        """The worker with the least gets the next socket."""
+        return self._waited_ticks >= LATE_TICKS, self.report.connections + self._dealt - self.report.taken
+
+    def deal(self, client: socket.socket, is_http: bool) -> bool:
+        """False: it can't take one now."""
+        self.relay()
+        is_dealt = self.control.deal(Deal(is_http), client)
+        self._dealt += is_dealt
+        return is_dealt
+
+    # --- reports ------------------------------------------------------------------------------------------------------
+
+    def _on_message(self, report: Message) -> None:
+        assert isinstance(report, Report)
+        self.report = report
+        self._silent_ticks = self._waited_ticks = 0
+        self._pool.tell(self._share, report.rows)
+        self._on_report()
+
+    @property
+    def has_news(self) -> bool:
+        return bool(self._share.news) and self.is_serving and not self.control.has_backlog
+
+    def relay(self) -> None:
+        """Tell it what the other workers have counted."""
+        if self.has_news:
+            self.control.send(News(self._share.news.take()))
+
+    def on_tick(self) -> None:
+        self._silent_ticks += 1
+        self._waited_ticks += self._dealt > self.report.taken
+        if not self.is_serving:
+            self._share.forget_spent()
+        patience_s = HUNG_S if self.report.is_ready else START_S
+        if self._silent_ticks * limits.TICK_S >= patience_s:
+            self.end(f"it was silent for {patience_s:.0f} s")
+
+
+def _start(number: int, descriptors: list[int]) -> subprocess.Popen[bytes]:
+    """The process inherits the blocked signals, so none can end it while it loads its modules."""
+    program = [sys.executable, "-P", "-m", _PROGRAM, *map(str, (number, *descriptors))]
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, _UNHEEDED)
+    try:
+        return subprocess.Popen(program, stdin=subprocess.DEVNULL, pass_fds=descriptors)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)

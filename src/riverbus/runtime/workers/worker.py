@@ -1,0 +1,208 @@
+"""A worker: a gateway that gets its configuration, its feed and its clients' sockets from the node that started it.
+
+It heeds no signal but SIGKILL, so that one for the whole process group drains the node in order. It exits at once if
+the node is gone, or its feed ends: the node starts another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pickle
+import socket
+from collections.abc import Callable, Coroutine
+from functools import partial
+
+import structlog
+
+import riverbus
+from riverbus import limits
+from riverbus.runtime import collector
+from riverbus.runtime.admin import logs
+from riverbus.runtime.config.config import Config, ConfigError
+from riverbus.runtime.config.machine import client_memory_of
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.gateway import GatewayDriver, GatewayFailure
+from riverbus.runtime.workers.control import (
+    Configure,
+    Control,
+    Deal,
+    Drain,
+    Message,
+    News,
+    Report,
+    Stop,
+    write_whole_lines,
+)
+
+log = structlog.get_logger("riverbus.worker")
+
+BEAT_TICKS = 5  # between two reports of a worker that has nothing to say
+_CERTIFICATES_AGAIN_S = 1.0
+
+
+class Worker(GatewayDriver):
+    def __init__(self, number: int, control: Control, first: Configure) -> None:
+        super().__init__(_config_of(first), first.workers)
+        self._number = number
+        self._control = control
+        self._tally = self.gateway.edge.tally
+        self._tally.is_shared = self.gateway.is_worker = True
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._arrivals: dict[bool, Callable[[], asyncio.Protocol]] = {}  # by `Deal.is_http`, once it is ready
+        self._places: list[Address] | None = None  # while the node leaves
+        self._is_drained = False
+        self._taken = 0
+        self._reported = Report(False, False, 0, 0, [])
+        self._quiet_ticks = 0
+        _configure_log(number, self.config)
+
+    async def run(self, feed: socket.socket) -> None:
+        """Raises GatewayFailure."""
+        self._spawn(self._start(feed))
+        await self.stopped
+        for task in self._tasks:
+            task.cancel()
+        await self.close()
+
+    async def _start(self, feed: socket.socket) -> None:
+        problems: list[str] = []
+        while True:
+            try:
+                self.open()
+                break
+            except ConfigError as error:  # the node and the other workers go on with the certificate that they have
+                if error.problems != problems:
+                    log.error("this worker waits for a certificate that it can use", problems=error.problems)
+                problems = error.problems
+            await asyncio.sleep(_CERTIFICATES_AGAIN_S)
+        transport, _ = await self.loop.connect_accepted_socket(asyncio.Protocol, feed)
+        self.attach(Link(), transport)
+        await self.started
+        sealed, http_sealed = self.certificates.get("tls"), self.certificates.get("http.tls")
+        self._control.reads_max = limits.EDGE_ACCEPTS_SEALED if sealed or http_sealed else limits.EDGE_ACCEPTS
+        collector.settle()
+        self._arrivals = {False: self.clients.arrival(sealed), True: self.edge.arrival(http_sealed)}
+        log.info("a worker is ready")
+        self.turn.enter()
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.result()  # the loop's handler gets an exception
+
+    def on_home_lost(self, reason: str) -> None:
+        self.fail(GatewayFailure(f"its feed has ended: {reason}"))
+
+    # --- the node tells -----------------------------------------------------------------------------------------------
+
+    def on_message(self, message: Message) -> None:
+        match message:
+            case Deal(is_http):
+                self._spawn(self._serve(self._control.take_socket(), is_http))
+            case News(rows):
+                self._tally.learn(rows, self.loop.time())
+            case Configure():
+                self.certificates.look(True)
+                self.configure(_config_of(message))
+                _configure_log(self._number, self.config)
+            case Drain(places):
+                if self._places is None:
+                    self._spawn(self._drain())
+                self._places = [Address(*place) for place in places]
+            case Stop():
+                self.stop()
+
+    async def _serve(self, client: socket.socket | None, is_http: bool) -> None:
+        if client is not None:
+            try:
+                client.setblocking(False)
+                await self.loop.connect_accepted_socket(self._arrivals[is_http], client)
+            except OSError:  # the client has gone
+                client.close()
+        self._taken += 1
+        self.turn.enter()
+
+    async def _drain(self) -> None:
+        await self.drain(lambda: self._places or ())
+        self._is_drained = True
+        self.turn.enter()
+
+    # --- the node is told ---------------------------------------------------------------------------------------------
+
+    def _on_tick(self) -> None:
+        holdings = self.gateway.registry.holdings
+        holdings.budget_bytes = self._tally.share_memory(holdings.bytes, self._memory_bytes, self.processes + 1)
+        self._quiet_ticks += 1
+        super()._on_tick()
+
+    def configure(self, config: Config) -> None:
+        super().configure(config)
+        self._memory_bytes = client_memory_of(config)
+
+    def _before_writing(self) -> None:
+        """A client that is answered may connect again at once, to another worker, which must know of it by then."""
+        last, is_ready = self._reported, bool(self._arrivals)
+        connections = len(self.clients.connections) + len(self.gateway.edge.sessions) + len(self.edge.http.connections)
+        is_due = (
+            self._tally.news
+            or self._taken != last.taken
+            or connections > last.connections
+            or self._quiet_ticks >= (1 if connections < last.connections else BEAT_TICKS)
+            or is_ready != last.is_ready
+            or self._is_drained != last.is_drained
+        )
+        if is_due and not self._control.has_backlog:
+            self._reported = Report(is_ready, self._is_drained, self._taken, connections, self._tally.news.take())
+            self._quiet_ticks = 0
+            self._control.send(self._reported)
+
+
+def _config_of(message: Configure) -> Config:
+    config: Config = pickle.loads(message.config)  # only the node has the other end of the socket
+    return config
+
+
+def _configure_log(number: int, config: Config | None) -> None:
+    if config is None:
+        logs.configure()
+    else:
+        logs.configure(config.log.level, config.log.format)
+    structlog.configure(
+        processors=[lambda _, __, line: {**line, "worker": number}, *structlog.get_config()["processors"]]
+    )
+
+
+async def work(number: int, control_descriptor: int, feed_descriptor: int) -> int:
+    """Returns the exit code."""
+    write_whole_lines()
+    _configure_log(number, None)
+    loop = asyncio.get_running_loop()
+    made: asyncio.Future[Worker] = loop.create_future()
+
+    def on_first(message: Message) -> None:
+        if made.done():
+            return
+        assert isinstance(message, Configure)
+        if message.version != riverbus.__version__:
+            text = f"version {riverbus.__version__} is installed, and the node has {message.version}: restart the node"
+            made.set_exception(GatewayFailure(text))
+            return
+        worker = Worker(number, control, message)
+        control.on_message = worker.on_message
+        loop.set_exception_handler(worker.on_loop_exception)
+        made.set_result(worker)
+
+    control = Control(socket.socket(fileno=control_descriptor), on_first, partial(os._exit, 1), 1)
+    try:
+        await (await made).run(socket.socket(fileno=feed_descriptor))
+    except GatewayFailure as error:
+        log.critical("the worker stops", reason=str(error))
+        return 1
+    return 0

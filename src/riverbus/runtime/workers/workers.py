@@ -1,0 +1,227 @@
+"""All workers of a node: it starts them, feeds them, deals them its clients, and drains them before it stops.
+
+A worker that ends is started again under its number, a little later each time. If many end, something is wrong that
+starting them won't mend, and the node stops.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import structlog
+
+import riverbus
+from riverbus.core.edge.tally import Pool, Tally
+from riverbus.core.engine import Engine
+from riverbus.runtime.clients.farewell import NOTICE_S
+from riverbus.runtime.clients.server import ACCEPT_BACKLOG
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.machine import client_memory_of
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.listening import listen_at_all, listen_at_first
+from riverbus.runtime.peers.connection import report_failure
+from riverbus.runtime.turning import Turning
+from riverbus.runtime.workers.child import Child
+from riverbus.runtime.workers.control import Configure, Drain, Stop, write_whole_lines
+from riverbus.runtime.workers.dealer import Dealer
+
+log = structlog.get_logger("riverbus.workers")
+
+DEATHS_MAX, DEATHS_S = 5, 60.0  # so many deaths of any workers within this time stop the node
+AGAIN_S = 0.1  # before a worker is started again; twice as long for each recent death
+RELAY_S = 0.01  # the workers' counts are gathered for so long, unless a socket is dealt
+STOP_S = 5.0  # for workers to say goodbye to their clients, and to save durable names
+_STOPS = "the node stops"
+_SECTIONS = ("node", "resp", "http", "limits", "tls", "journal", "log")  # the others have secrets, or come by the feed
+
+
+class Workers:
+    """`start()`, `await ready`, `await listen(...)`, `await drain(...)`, then `await close()`."""
+
+    def __init__(
+        self, node: Turning, engine: Engine, config: Config, count: int, give_up: Callable[[str], None]
+    ) -> None:
+        """`give_up` stops the node, and gets the reason."""
+        write_whole_lines()
+        self.count = count
+        self.ready: asyncio.Future[None] = node.loop.create_future()  # all have been ready at once
+        self._node = node
+        self._give_up = give_up
+        self._engine = engine
+        self._children: dict[int, Child] = {}
+        self._keepers: list[asyncio.Task[None]] = []
+        self._dealers: list[Dealer] = []
+        self._deaths: deque[float] = deque()
+        self._pool = Pool()
+        self._tally, self._share = Tally(), self._pool.join()  # the node's own, for the memory of forwarded commands
+        self._tally.is_shared = True
+        self._relaying: asyncio.TimerHandle | None = None
+        self._changed = asyncio.Event()
+        self._is_ending = False  # no worker is started any more
+        self._is_aborted = False
+        self.configure(config)
+
+    def configure(self, config: Config) -> None:
+        """The workers take these limits, and read their certificates again."""
+        unused = {name: field.default for name, field in Config.model_fields.items() if name not in _SECTIONS}
+        self._configure = Configure(riverbus.__version__, self.count, pickle.dumps(config.model_copy(update=unused)))
+        self._memory_bytes = client_memory_of(config)
+        self.read_certificates()
+
+    def read_certificates(self) -> None:
+        """Without this, each worker notices new files within CERTIFICATES_LOOK_S."""
+        for child in self._children.values():
+            child.control.send(self._configure)
+
+    def start(self) -> None:
+        for number in range(1, self.count + 1):
+            keeper = self._node.loop.create_task(self._keep(number), name=f"keeping worker {number}")
+            keeper.add_done_callback(partial(report_failure, self._node.loop))
+            self._keepers.append(keeper)
+
+    async def listen(self, address: Address) -> None:
+        """Opens the port for Redis clients. Raises OSError."""
+        for listening in await listen_at_all(address, ACCEPT_BACKLOG):
+            self._dealers.append(Dealer(listening, False, self._children.values()))
+
+    async def listen_for_http(self, address: Address, is_shared: bool) -> None:
+        """Raises OSError."""
+        self._dealers.append(Dealer(await listen_at_first(address, is_shared), True, self._children.values()))
+
+    def unready(self) -> list[str]:
+        return [] if any(child.is_serving for child in self._children.values()) else ["no worker takes clients"]
+
+    # --- the life of a worker -----------------------------------------------------------------------------------------
+
+    async def _keep(self, number: int) -> None:
+        while not self._is_ending:
+            reason = await self._run(number)
+            if self._is_ending:
+                return
+            now, deaths = self._node.loop.time(), self._deaths
+            deaths.append(now)
+            while deaths[0] < now - DEATHS_S:
+                deaths.popleft()
+            if len(deaths) >= DEATHS_MAX:
+                text = f"{len(deaths)} workers have ended within a minute; the last was worker {number}: {reason}"
+                self._give_up(text)
+                return
+            log.error("a worker has ended, and its clients are gone: it is started again", worker=number, reason=reason)
+            await asyncio.sleep(AGAIN_S * 2 ** (len(deaths) - 1))
+
+    async def _run(self, number: int) -> str:
+        """Returns why it has ended."""
+        try:
+            child = self._children[number] = Child(number, self._pool, self._on_report)
+        except OSError as error:
+            return f"it can't be started: {error.strerror}"
+        log.info("a worker starts", worker=number, process=child.process.pid)
+        link = Link()
+        try:
+            child.control.send(self._configure)
+            await self._node.loop.connect_accepted_socket(lambda: link, child.feed_socket)
+            self._take(self._open_feed, child, link)
+            await asyncio.shield(child.ended)
+        finally:
+            child.end(_STOPS)
+            link.close("the worker has ended")
+            del self._children[number]
+            self._on_report()
+        return await child.wait()
+
+    def _open_feed(self, child: Child, link: Link) -> None:
+        feed = self._engine.feeds.open(link, f"worker-{child.number}", True)
+
+        def on_lost(reason: str) -> None:
+            if not link.is_lost_by_peer:
+                child.end(reason)
+            self._take(feed.on_closed)
+
+        link.on_frame, link.on_lost, link.on_writable = (
+            partial(self._take, feed.on_frame),
+            on_lost,
+            self._node.turn.enter,
+        )
+
+    def _take(self, act: Callable[..., None], *arguments: object) -> None:
+        if not self._is_aborted:
+            self._node.take(act, *arguments)
+
+    # --- their reports ------------------------------------------------------------------------------------------------
+
+    def _on_report(self) -> None:
+        self._changed.set()
+        for dealer in self._dealers:
+            dealer.resume()
+        children = self._children.values()
+        if self._relaying is None and any(child.has_news for child in children):
+            self._relaying = self._node.loop.call_later(RELAY_S, self._relay)
+        if not self.ready.done() and sum(child.is_serving for child in children) == self.count:
+            self.ready.set_result(None)
+
+    def _relay(self) -> None:
+        self._relaying = None
+        for child in self._children.values():
+            child.relay()
+
+    def on_tick(self) -> None:
+        holdings, tally = self._engine.registry.holdings, self._tally
+        tally.learn(self._share.news.take(), self._node.loop.time())
+        holdings.budget_bytes = tally.share_memory(holdings.bytes, self._memory_bytes, self.count + 1)
+        self._pool.tell(self._share, tally.news.take())
+        for child in self._children.values():
+            child.on_tick()
+        self._on_report()
+
+    # --- the end ------------------------------------------------------------------------------------------------------
+
+    async def drain(self, others: Callable[[], Sequence[Address]]) -> None:
+        """Does what a node does with its own clients (clients/farewell.py), and returns when they are gone."""
+        self._is_ending = True
+        until = self._node.loop.time() + NOTICE_S
+        told: list[tuple[str, int]] | None = None
+        while not all(child.report.is_drained for child in self._children.values()):
+            if (places := [(place.host, place.port) for place in others()]) != told:
+                told = places
+                for child in self._children.values():
+                    child.control.send(Drain(places))
+            for dealer in self._dealers:
+                if dealer.is_http or self._node.loop.time() >= until:
+                    dealer.close()
+            self._changed.clear()
+            await self._changed.wait()  # at the latest by the next tick
+        self._refuse_all()
+
+    def _refuse_all(self) -> None:
+        self._is_ending = True
+        for dealer in self._dealers:
+            dealer.close()
+
+    def abort(self) -> None:
+        """The engine takes no more input: kill them."""
+        self._is_aborted = True
+        self._refuse_all()
+        for child in self._children.values():
+            child.end(_STOPS)
+
+    async def close(self) -> None:
+        """The engine works on meanwhile, because the workers save their durable subscribers."""
+        self._refuse_all()
+        for child in self._children.values():
+            if child.report.is_ready:
+                child.control.send(Stop())
+            else:
+                child.end(_STOPS)
+        try:
+            if self._keepers:
+                await asyncio.wait(self._keepers, timeout=STOP_S)
+        finally:
+            self.abort()
+        await asyncio.gather(*self._keepers, return_exceptions=True)
+        if self._relaying is not None:
+            self._relaying.cancel()
