@@ -309,10 +309,10 @@ class Unproposed(Record, tag=51):
 
 
 class Skipped(Record, tag=52):
-    """The home no longer has the entries up to `position`. These watched channels may have messages in them."""
+    """The home no longer has the entries up to `position`. The channels of `last_ids` may have messages in them."""
 
     position: Position
-    channels: list[bytes]
+    last_ids: list[tuple[bytes, MessageId]]
     forgotten_until: MessageId
     rooms: dict[bytes, Room]
 

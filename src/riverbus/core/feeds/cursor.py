@@ -153,30 +153,29 @@ class FeedCursor:
         if end.index > self._ring.ends[shard].index and first != self._ring.first:
             return  # the state was rewound meanwhile
         self.tell_positions()
-        self._frame.add(Skipped(end, changed, forgotten_until, rooms))
+        self._frame.add(Skipped(end, list(changed.items()), forgotten_until, rooms))
         self.positions[shard] = end
         self.lost.remove(shard)
         self.ahead.discard(shard)
-        self.number = -1 if self.number < self._ring.first else self.number
 
-    def _changed(self, shard: int, after: MessageId) -> Task[tuple[list[bytes], MessageId]]:
+    def _changed(self, shard: int, after: MessageId) -> Task[tuple[dict[bytes, MessageId], MessageId]]:
         backend, volume, watches = self._registry.backend, self._registry.reads.volume, self._watches
-        changed: dict[bytes, None] = {}
+        changed: dict[bytes, MessageId] = {}
         for some in slices(list(watches.channels)):
             for name in some:
                 if backend.shard_of(name) == shard:
                     end = yield from fetching(volume, partial(backend.history.end, name), is_patient=True)
                     if end > after:
-                        changed[name] = None
+                        changed[name] = end
             yield 3 * len(some)
         start, forgotten_until = (0, b""), ID_MIN
         while watches.globs and start[0] < PARTITIONS:
             query = ChangedChannels(start, after, b"*", limits.SCAN_NAMES_PER_STEP)
             page = yield from fetching(volume, partial(backend.query, shard, query), is_patient=True)
-            changed |= {name: None for name, last_id in page.last_ids if last_id > after and watches.has(name)}
+            changed |= {name: last_id for name, last_id in page.last_ids if last_id > after and watches.has(name)}
             start, forgotten_until = page.end, page.forgotten_until
             yield page.scanned
-        return list(changed), forgotten_until
+        return changed, forgotten_until
 
 
 def before(position: Position) -> MessageId:

@@ -47,7 +47,8 @@ class Follower:
         self._rooms.on_skipped(skipped.rooms)
         if skipped.forgotten_until > known:
             registry.on_channels_forgotten(shard, known, skipped.forgotten_until)
-        missed = {name: max(known, _last_id(last_runs.get(name), known)) for name in skipped.channels}
+        missed = {name: max(known, _last_id(last_runs.get(name), known)) for name, _ in skipped.last_ids}
+        self.on_passed(Passed(shard, skipped.last_ids))  # another skip must not go back behind these
         registry.on_state_replaced(shard, missed)
 
     def on_tick(self) -> None:
