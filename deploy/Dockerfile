@@ -1,4 +1,4 @@
-# The image of a node. `make wheel` first, then, at the top of the repository:
+# The image of a node or an edge. `make wheel` first, then, at the top of the repository:
 #   docker build --file deploy/Dockerfile --tag riverbus .
 # Its root may be read-only. Only /data is written.
 FROM python:3.13-slim-bookworm
@@ -14,7 +14,7 @@ RUN --mount=type=bind,source=dist,target=/dist \
 ENV RIVERBUS_NODE_DATA=/data
 VOLUME /data
 USER 10001:10001
-EXPOSE 6001 6380 7380 9601
+EXPOSE 6001 6380 7380 7480 9601
 ENTRYPOINT ["riverbus"]
 CMD ["serve"]
 

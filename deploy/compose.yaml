@@ -1,7 +1,8 @@
-# Three nodes on this machine. docs/start/install.md shows how to start them.
+# Three nodes and two edges on this machine. docs/start/install.md shows how to start them.
 #
 # Programs on this machine connect to redis://:PASSWORD@127.0.0.1:6380,127.0.0.1:6381,127.0.0.1:6382, and other
 # containers of this project to redis://:PASSWORD@node-1:6380,node-2:6380,node-3:6380. Browsers use ports 6001 to 6003.
+# Clients of the edges stay connected when a node dies. Their ports are 6420 and 6421, and 6011 and 6012 for browsers.
 #
 # Sentinel and Cluster clients are told the addresses on this machine. If yours run in containers of this project,
 # remove RIVERBUS_RESP_ADVERTISE.
@@ -20,6 +21,8 @@ x-node: &node
   depends_on:
     settings:
       condition: service_completed_successfully
+    edge-secret:
+      condition: service_completed_successfully
   restart: unless-stopped
   stop_grace_period: 90s
 
@@ -30,6 +33,21 @@ x-environment: &environment
   RIVERBUS_PEER_LISTEN: 0.0.0.0:7380
   RIVERBUS_RESP_LISTEN: 0.0.0.0:6380
   RIVERBUS_HTTP_LISTEN: 0.0.0.0:6001
+  RIVERBUS_NODE_WORKERS: auto
+  RIVERBUS_GATEWAY_LISTEN: 0.0.0.0:7480
+  RIVERBUS_GATEWAY_SECRET_FILE: /edges/secret
+  RIVERBUS_GATEWAY_PLAINTEXT: "true" # the project's network never leaves this machine
+
+x-edge: &edge
+  <<: *node
+  command: [edge]
+  environment:
+    RIVERBUS_GATEWAY_HOMES: node-1:7480,node-2:7480,node-3:7480
+    RIVERBUS_GATEWAY_SECRET_FILE: /edges/secret
+    RIVERBUS_GATEWAY_PLAINTEXT: "true"
+    RIVERBUS_RESP_LISTEN: 0.0.0.0:6380
+    RIVERBUS_HTTP_LISTEN: 0.0.0.0:6001
+  volumes: ["edges:/edges:ro"]
 
 services:
   # Writes what the nodes have in common: the secrets of the cluster and of the app, made once, and the clients'
@@ -53,26 +71,47 @@ services:
     healthcheck: {disable: true}
     volumes: ["settings:/data"]
 
+  # The edges' secret has a volume of its own, so that they can't read the cluster's.
+  edge-secret:
+    <<: *container
+    network_mode: none
+    entrypoint: [sh, -euc]
+    command:
+      - |
+        umask 077
+        test -s /data/secret || od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > /data/secret
+    healthcheck: {disable: true}
+    volumes: ["edges:/data"]
+
   node-1:
     <<: *node
     environment: {<<: *environment, RIVERBUS_NODE_ID: 1, RIVERBUS_RESP_ADVERTISE: "127.0.0.1:6380"}
     ports: ["127.0.0.1:6380:6380", "127.0.0.1:6001:6001"]
-    volumes: ["data-1:/data", "settings:/settings:ro"]
+    volumes: ["data-1:/data", "settings:/settings:ro", "edges:/edges:ro"]
 
   node-2:
     <<: *node
     environment: {<<: *environment, RIVERBUS_NODE_ID: 2, RIVERBUS_RESP_ADVERTISE: "127.0.0.1:6381"}
     ports: ["127.0.0.1:6381:6380", "127.0.0.1:6002:6001"]
-    volumes: ["data-2:/data", "settings:/settings:ro"]
+    volumes: ["data-2:/data", "settings:/settings:ro", "edges:/edges:ro"]
 
   node-3:
     <<: *node
     environment: {<<: *environment, RIVERBUS_NODE_ID: 3, RIVERBUS_RESP_ADVERTISE: "127.0.0.1:6382"}
     ports: ["127.0.0.1:6382:6380", "127.0.0.1:6003:6001"]
-    volumes: ["data-3:/data", "settings:/settings:ro"]
+    volumes: ["data-3:/data", "settings:/settings:ro", "edges:/edges:ro"]
+
+  edge-1:
+    <<: *edge
+    ports: ["127.0.0.1:6420:6380", "127.0.0.1:6011:6001"]
+
+  edge-2:
+    <<: *edge
+    ports: ["127.0.0.1:6421:6380", "127.0.0.1:6012:6001"]
 
 volumes:
   settings:
+  edges:
   data-1:
   data-2:
   data-3:

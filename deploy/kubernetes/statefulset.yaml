@@ -65,6 +65,7 @@ spec:
             - {name: RIVERBUS_ADMIN_LISTEN, value: "0.0.0.0:9601"}
             - name: RIVERBUS_ADMIN_TOKEN
               valueFrom: {secretKeyRef: {name: riverbus, key: admin-token}}
+            - {name: RIVERBUS_NODE_WORKERS, value: auto} # by the machine's cores, unless you set a limit for cpu
             - {name: RIVERBUS_NODE_LEAVE, value: 280s} # of the 300 above
             - {name: RIVERBUS_LIMITS_RETAINED, value: 1GiB} # with the memory below
           ports:

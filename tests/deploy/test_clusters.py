@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
+from riverbus.runtime.provision.authority import CertificateAuthority, key_pem, new_key
 from tests.deploy import image
 from tests.deploy.containers import Container, Network, network
 
@@ -65,6 +66,40 @@ def check_what_the_page_shows(lan: Network, tool: str) -> None:
         assert re.sub(r"\d", "0", found) == re.sub(r"\d", "0", answer) + "\n"
 
 
+def check_edge(lan: Network, name: str) -> None:
+    lan.run(name, ["python", "-c", KUBELET, "127.0.0.1", "9601/readyz"])
+    assert lan.run(name, ["riverbus", "log", "chat", "--url", f"{LOGIN}127.0.0.1:6380"]) == "hello\n"
+    lan.run(name, ["python", "-c", BROWSER, "127.0.0.1:6001"])
+
+
+def nodes_with_edges() -> dict[str, Any]:
+    """The StatefulSet, as kustomize patches it: the patch only adds items to lists."""
+    names = ("kubernetes/statefulset.yaml", "kubernetes-edges/homes.yaml")
+    nodes, patch = (yaml.safe_load((DEPLOY / name).read_text()) for name in names)
+    pod, more = (each["spec"]["template"]["spec"] for each in (nodes, patch))
+    (container,), (added,) = pod["containers"], more.pop("containers")
+    assert (patch["metadata"]["name"], added.pop("name")) == (nodes["metadata"]["name"], container["name"])
+    for whole, part in ((pod, more), (container, added)):
+        for key, items in part.items():
+            whole[key] += items
+    return nodes
+
+
+def write_secrets(path: Path, volumes: list[dict[str, Any]], settings: dict[str, str]) -> None:
+    authority, key = CertificateAuthority.create("ca"), new_key()
+    certificate = authority.issue("nodes", key, [f"riverbus-{number}.riverbus-nodes" for number in (1, 2, 3)], 1)
+    secrets = {
+        "riverbus": {name: text.encode() for name, text in settings.items()},
+        "riverbus-edge": {"secret": b"a secret of the edges", "ca.pem": authority.pem},
+        "riverbus-gateway-tls": {"tls.crt": certificate, "tls.key": key_pem(key)},
+    }
+    for volume in volumes:
+        (path / volume["name"]).mkdir()
+        for name, content in secrets[volume["secret"]["secretName"]].items():
+            (path / volume["name"] / name).write_bytes(content)
+            (path / volume["name"] / name).chmod(volume["secret"]["defaultMode"])
+
+
 def interpolated(text: object) -> str:
     """As Docker reads the two forms that the file has."""
     return re.sub(r"(?<!\$)\$\{RIVERBUS_PASSWORD:\?[^}]+\}", lambda _: PASSWORD, str(text)).replace("$$", "$")
@@ -80,10 +115,11 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
                 source, place, *_ = volume.split(":")
                 volumes[place] = tmp_path / source
                 volumes[place].mkdir(exist_ok=True)
-            command = [*service.get("entrypoint", []), *map(interpolated, service.get("command", []))]
-            variables = {key: interpolated(value) for key, value in service["environment"].items()}
-            container = lan.start(name, command or image.command(), {**image.environment(), **variables}, volumes)
-            if name == "settings":
+            program, *default = image.command()
+            command = [*service.get("entrypoint", [program]), *map(interpolated, service.get("command", default))]
+            variables = {key: interpolated(value) for key, value in service.get("environment", {}).items()}
+            container = lan.start(name, command, {**image.environment(), **variables}, volumes)
+            if "entrypoint" in service:
                 assert container.ended() == 0
         check_what_the_page_shows(lan, "docker compose")
         lan.run("node-2", image.health_check(), image.environment())
@@ -91,24 +127,25 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
             (published, resp), (_, http) = (port.rsplit(":", 1) for port in services[name]["ports"])
             assert lan.run("settings", ["python", "-c", ADVERTISED, f"{LOGIN}{name}:{resp}"]) == published
             lan.run("settings", ["python", "-c", BROWSER, f"{name}:{http}"])
-        nodes = lan.containers[1:4]
+        check_edge(lan, "edge-2")
+        lan.run("edge-2", image.health_check(), image.environment())
+        nodes = lan.containers[2:7]
         for node in nodes:  # at once, as `docker compose down` does it
             node.stop()
-        assert [node.ended() for node in nodes] == [0, 0, 0]
+        assert [node.ended() for node in nodes] == [0] * 5
 
 
 @pytest.mark.full
 def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
     tmp_path: Path,
 ) -> None:
-    spec = yaml.safe_load((DEPLOY / "kubernetes" / "statefulset.yaml").read_text())["spec"]
+    spec = nodes_with_edges()["spec"]
+    deployment, *_ = yaml.safe_load_all((DEPLOY / "kubernetes-edges" / "edges.yaml").read_text())
+    (edge,) = deployment["spec"]["template"]["spec"]["containers"]
     pod = spec["template"]["spec"]
     (node,) = pod["containers"]
     settings = {"secret": "a secret of the tests", "admin-token": "a token", "riverbus.toml": USER + APP}
-    (tmp_path / "settings").mkdir()
-    for name, text in settings.items():
-        (tmp_path / "settings" / name).write_text(text)
-        (tmp_path / "settings" / name).chmod(pod["volumes"][0]["secret"]["defaultMode"])
+    write_secrets(tmp_path, pod["volumes"], settings)
 
     def variable(item: dict[str, Any], number: int) -> str:
         match item:
@@ -124,19 +161,23 @@ def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
 
     first = spec["ordinals"]["start"]
     pods = {f"riverbus-{number}": number for number in range(first, first + spec["replicas"] + 2)}  # two join later
-    with network(tmp_path, {**{name: f"{name}.{spec['serviceName']}" for name in pods}, "kubelet": ""}) as lan:
+    with network(
+        tmp_path, {**{name: f"{name}.{spec['serviceName']}" for name in pods}, "kubelet": "", "edge": ""}
+    ) as lan:
 
-        def start(name: str, number: int, command: Sequence[str] = image.command()) -> Container:
+        def start(name: str, number: int, command: Sequence[str] = image.command(), of: Any = node) -> Container:
             (tmp_path / name).mkdir(exist_ok=True)
-            volumes = {"data": tmp_path / name, "settings": tmp_path / "settings"}
-            mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in node["volumeMounts"]}
-            variables = {item["name"]: variable(item, number) for item in node["env"]}
+            folders = {mount["mountPath"]: mount["name"] for mount in of["volumeMounts"]}
+            mounts = {place: tmp_path / (name if folder == "data" else folder) for place, folder in folders.items()}
+            variables = {item["name"]: variable(item, number) for item in of["env"]}
             return lan.start(name, command, {**image.environment(), **variables}, mounts)
 
         *founders, fourth, fifth = pods.items()
         for founder in founders:
             start(*founder)
+        start("edge", 0, [image.command()[0], *edge["args"]], edge)
         check_what_the_page_shows(lan, "kubectl")
+        check_edge(lan, "edge")
         ports = {port["name"]: port["containerPort"] for port in node["ports"]}
         service, _ = yaml.safe_load_all((DEPLOY / "kubernetes" / "services.yaml").read_text())
         resp, http = (f"riverbus-1.riverbus-nodes:{ports[port['targetPort']]}" for port in service["spec"]["ports"])

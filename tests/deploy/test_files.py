@@ -14,6 +14,8 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from tests.deploy.test_clusters import nodes_with_edges
+
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
 WORKFLOWS = ROOT / ".github" / "workflows"
@@ -50,6 +52,8 @@ def test_kubernetes_knows_every_field_of_the_manifests(version: str) -> None:
     for name in listed:
         for resource in yaml.safe_load_all((folder / name).read_text()):
             kubernetes_validate.validate(resource, version, strict=True)
+    for resource in (nodes_with_edges(), *yaml.safe_load_all((DEPLOY / "kubernetes-edges/edges.yaml").read_text())):
+        kubernetes_validate.validate(resource, version, strict=True)
 
 
 @pytest.mark.needs("systemd-analyze")

@@ -1,0 +1,93 @@
+# An edge uses one core and no disk. For more connections, raise the replicas.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: riverbus-edge
+  labels: {app.kubernetes.io/name: riverbus-edge}
+spec:
+  replicas: 2
+  strategy:
+    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  selector:
+    matchLabels: {app.kubernetes.io/name: riverbus-edge}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: riverbus-edge}
+    spec:
+      terminationGracePeriodSeconds: 90
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: riverbus-edge}
+      containers:
+        - name: riverbus
+          image: riverbus # kustomization.yaml can name another one
+          imagePullPolicy: IfNotPresent
+          args: [edge]
+          env:
+            - name: RIVERBUS_GATEWAY_HOMES
+              value: riverbus-1.riverbus-nodes:7480,riverbus-2.riverbus-nodes:7480,riverbus-3.riverbus-nodes:7480
+            - {name: RIVERBUS_GATEWAY_SECRET_FILE, value: /edges/secret}
+            - {name: RIVERBUS_GATEWAY_TLS_CA, value: /edges/ca.pem}
+            - {name: RIVERBUS_RESP_LISTEN, value: "0.0.0.0:6380"}
+            - {name: RIVERBUS_HTTP_LISTEN, value: "0.0.0.0:6001"}
+            - {name: RIVERBUS_ADMIN_LISTEN, value: "0.0.0.0:9601"}
+            - name: RIVERBUS_ADMIN_TOKEN
+              valueFrom: {secretKeyRef: {name: riverbus, key: admin-token}}
+          ports:
+            - {name: resp, containerPort: 6380}
+            - {name: http, containerPort: 6001}
+            - {name: admin, containerPort: 9601}
+          livenessProbe:
+            httpGet: {path: /livez, port: admin}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: edges, mountPath: /edges, readOnly: true}
+      volumes:
+        - name: edges
+          secret: {secretName: riverbus-edge, defaultMode: 0440}
+---
+# For Redis clients, and for browsers through an Ingress.
+apiVersion: v1
+kind: Service
+metadata:
+  name: riverbus-edge
+  labels: {app.kubernetes.io/name: riverbus-edge}
+spec:
+  selector: {app.kubernetes.io/name: riverbus-edge}
+  ports:
+    - {name: resp, port: 6380, targetPort: resp}
+    - {name: http, port: 6001, targetPort: http}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: riverbus-edge
+  labels: {app.kubernetes.io/name: riverbus-edge}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: riverbus-edge}
