@@ -173,8 +173,8 @@ class EdgeProcess(GatewayDriver):
         """The built-in app's secret is public, so a port that a network can reach never has it."""
         self.edge.configure([app for app in apps if app != BUILT_IN or self.config.http.listen.is_loopback])
 
-    def _end_turn(self) -> None:
-        super()._end_turn()
+    def _on_tick(self) -> None:
+        super()._on_tick()
         if self.stopped.done():
             return
         if self.gateway.home and self._said_home != self._dialer.home:
