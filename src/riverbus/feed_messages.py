@@ -190,6 +190,13 @@ class Denied(Record, tag=26):
     client_line: bytes
 
 
+class Reported(Record, tag=27):
+    """What the gateway has counted (core/sessions/gateways.py). `round` is that of the home's question, or 0."""
+
+    round: Number
+    report: bytes
+
+
 ToHome: TypeAlias = (
     Attach
     | Interest
@@ -208,6 +215,7 @@ ToHome: TypeAlias = (
     | EndProxy
     | Monitored
     | Denied
+    | Reported
     | Answer
 )
 
@@ -238,6 +246,7 @@ class View(Record, tag=42):
     is_monitored: bool
     paused_s: float
     pauses_only_writes: bool
+    slowlog: tuple[int, Number]  # from how many microseconds on a command is slow, and how many are kept
 
 
 class Pulse(Record, tag=43):

@@ -11,6 +11,7 @@ from riverbus.console.doctor import TROUBLES, examine
 from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
 from riverbus.core.sessions.clients import GapTold, Lateness
+from riverbus.core.status import GatewayStatus, Usage
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
 
@@ -90,6 +91,15 @@ PLANTED = {
         "on node 2, snapshots can't be written, so the log grows: Permission denied",
     ),
     "change_stalled": (with_node("1", warnings={CHANGE: "no progress: start node 4"}), "no progress"),
+    "workers_ending": (
+        with_node("2", workers_ended={"worker-1": 2, "worker-4": 1}),
+        "workers of node 2 have ended 3 times in ten minutes (worker-1, worker-4)",
+    ),
+    "gateway_behind": (with_node("1", gateways=[GatewayStatus("paris", behind_s=8.0)]), "edge paris of node 1 is 8 s"),
+    "gateway_files": (
+        with_node("1", gateways=[GatewayStatus("worker-2", True, usage=Usage(files=900, files_max=1024))]),
+        "worker-2 of node 1 has 900 of 1024",
+    ),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
     "short_history": (change(HEALTHY, gaps=[GapTold(60, "a", 400.2, "x")]), "came too late for its history"),
     "files": (with_node("1", files=900), "900 of 1024"),
@@ -147,6 +157,7 @@ def test_a_planted_trouble_is_named_with_its_cure_and_nothing_else(name: str) ->
 @pytest.mark.parametrize(
     "facts",
     [
+        with_node("1", workers_ended={"worker-1": 1}, gateways=[GatewayStatus("paris", behind_s=1.0)]),
         late(late_s=10, left_s=50),  # it has come less than half of the way
         late(late_s=1000, left_s=900),
         minute("1", stolen=0.5, seconds=20.0),  # too short a time

@@ -17,7 +17,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Credentials, Place, ask, credential_options, reasons_of
 from riverbus.cli.options import with_options
 from riverbus.core.roster import name_of
-from riverbus.core.status import ShardStatus, Status
+from riverbus.core.status import GatewayStatus, ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
 
 ADMIN_DEFAULT = "127.0.0.1:9601"
@@ -88,8 +88,9 @@ def _panel(address: Place, node: Status) -> Panel:
     lines = [Text("ready", style="green") if node.ready else Text("not ready", style="bold red")]
     lines += [Text(f"  {reason}", style="red") for reason in node.reasons]
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
-    clients = node.sessions.connected + node.sessions.browsers
+    clients = node.all_sessions.connected + node.all_sessions.browsers
     lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
+    lines += map(_gateway, node.gateways.linked)
     if (history := node.history).channels:
         stored, budget, files = map(decimal, (history.stored_bytes, history.stored_bytes_max, history.file_bytes))
         lines.append(Text(f"history on disk: {stored} of {budget}; its files: {files}"))
@@ -97,6 +98,12 @@ def _panel(address: Place, node: Status) -> Panel:
     for shard in node.shards:
         table.add_row(*_cells(shard)[:-1], format_bytes(shard.bytes), style="bold" if shard.is_leader else None)
     return Panel(Group(*lines, table), title=Text(f"node {name_of(node.node)} at {address}"), title_align="left")
+
+
+def _gateway(gateway: GatewayStatus) -> Text:
+    figures = f"clients: {gateway.clients + gateway.browsers}; watched names: {gateway.watched}"
+    text = Text(f"  {output.printable_name(gateway.title)}: {figures}")
+    return text.append(f"; {gateway.lag_s:.0f} s behind", "yellow") if gateway.is_lagging else text
 
 
 def _cells(shard: ShardStatus) -> list[str]:

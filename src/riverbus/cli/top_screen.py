@@ -134,7 +134,7 @@ class Screen:
         parts: list[RenderableType] = [self._head()]
         if (facts := self._facts) is not None:
             parts.append(_nodes(facts))
-            lines = len(facts.machines) + len(facts.silent)
+            lines = len(facts.silent) + sum(1 + len(_gateways(each)) for each in facts.machines.values())
             # Each band has a line of titles and an empty one; the head, the nodes' titles and the keys have one each.
             rows = _ROWS_ONCE if height is None else max(1, (height - lines - 3) // _BANDS - 2)
             bands = self._bands(facts, rows)
@@ -264,6 +264,8 @@ def _nodes(facts: Facts) -> Table:
             table.add_row(name, Text("no answer", "bold red"))
         else:
             table.add_row(name, *_node(machine))
+            for cells in _gateways(machine):
+                table.add_row(*cells)
     return table
 
 
@@ -283,6 +285,18 @@ def _node(machine: Machine) -> Iterator[Text | str]:
     yield Text(f"{now.flush_ms:.1f} ms", "bold yellow" if now.flush_ms >= _SLOW_FLUSH_MS else "")
     yield from (short(now.published), short(now.delivered), str(machine.clients + machine.pages), str(machine.leads))
     yield span(machine.up_s)
+
+
+def _gateways(machine: Machine) -> list[list[Text | str]]:
+    """A line for a node's workers, and one for its edges: their worst lag, and their part of its clients."""
+    rows: list[list[Text | str]] = []
+    for kind, is_worker in (("worker", True), ("edge", False)):
+        if some := [each for each in machine.gateways if each.is_worker == is_worker]:
+            worst = max(some, key=lambda each: each.lag_s)
+            lag = Text(span(worst.lag_s), "bold yellow") if worst.is_lagging else ""
+            clients = sum(each.clients + each.browsers for each in some)
+            rows.append(["", f"{len(some)} {kind}{'s' * (len(some) > 1)}", "", lag, "", "", "", str(clients)])
+    return rows
 
 
 def _details(about: msgspec.Struct) -> Table:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -15,17 +14,17 @@ import msgspec
 
 from riverbus.commands import APART_PREFIX, OTHERS, XInfoGroups
 from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import Given, name_of_text, shown, text_of
+from riverbus.core.delivery.topics import Given, name_of_text, text_of
 from riverbus.core.glob import Glob
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of
 from riverbus.core.rules import SHARED
+from riverbus.core.sessions.clients import listeners_of
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.scanning import Scanner
 from riverbus.core.steps import Task, slices
-from riverbus.limits import CHANNELS_FOUND_MAX, SUBSCRIBERS_SHOWN_MAX
+from riverbus.limits import CHANNELS_FOUND_MAX
 
 if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.sessions.registry import Registry
 
 _SPECIAL = frozenset(b"*?[\\")
@@ -185,20 +184,17 @@ def joined_channels(answers: list[Any], given: Given) -> object:
 
 def describe(registry: Registry, given: Given) -> Task[object]:
     """`channel`: its name. What this node has of it, and who listens to it here."""
-    return fetching(registry.reads.volume, partial(_described, registry, given))
+    name = name_of_text(given.get("channel", ""))
+    listeners = yield from listeners_of(registry, name)
+    found = yield from fetching(registry.reads.volume, partial(_described, registry, name))
+    return {**found, "listeners": listeners.count, "subscribers": listeners.some}
 
 
-def _described(registry: Registry, given: Given) -> object:
-    backend, name = registry.backend, name_of_text(given.get("channel", ""))
+def _described(registry: Registry, name: bytes) -> dict[str, object]:
+    backend = registry.backend
     machine, rule = machine_of(registry, name), backend.view.rule_of(name)
     channel, now_ms = machine.channel(machine.shown_log(name)), backend.time_ms(backend.shard_of(name))
     groups = machine.query(XInfoGroups(name), now_ms)
-    subscribers: list[object] = []
-    count = 0
-    for (space, _, pattern), members in registry.fanout.receiving([name]):
-        count += len(members)
-        for outbox in islice(members, SUBSCRIBERS_SHOWN_MAX - len(subscribers)):
-            subscribers.append(_subscriber(outbox.session, space, pattern))
     return {
         **msgspec.structs.asdict(_found(registry, name)),
         "shard": backend.shard_of(name),
@@ -208,20 +204,6 @@ def _described(registry: Registry, given: Given) -> object:
         "last_id": str(machine.last_id(machine.shown_log(name))),
         "rule": msgspec.structs.asdict(rule) | {"streams": rule.streams or SHARED, "storage": rule.storage or None},
         "groups": [worded(group) for group in groups] if isinstance(groups, list) else [],
-        "listeners": count,
-        "subscribers": subscribers,
-    }
-
-
-def _subscriber(session: Subscriber, space: str, pattern: bytes | None) -> Mapping[str, object]:
-    return {
-        "id": session.party.shown_id,
-        "name": text_of(session.name),
-        "address": session.address,
-        "user": shown(session.user),
-        "space": space,
-        "pattern": None if pattern is None else text_of(pattern),
-        "is_behind": session.catch_up is not None and not session.catch_up.is_empty,
     }
 
 

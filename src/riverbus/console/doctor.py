@@ -198,6 +198,27 @@ TROUBLES = (
         "{cure}",
     ),
     Trouble(
+        "workers_ending",
+        signs.each(signs.workers_ending),
+        "workers of node {node} have ended {times} times in ten minutes ({names})",
+        "each time their clients are disconnected, and come back to another worker",
+        "the node's log says how they ended: report a traceback; if they were killed, memory may be short (dmesg)",
+    ),
+    Trouble(
+        "gateway_behind",
+        signs.gateways_behind,
+        "{gateway} of node {node} is {time} behind",
+        "its clients ({clients}) get their messages that late, and lose those that leave the history meanwhile",
+        "look at its processor time, and for an edge at its network; if it is busy, add workers or edges",
+    ),
+    Trouble(
+        "gateway_files",
+        signs.gateways_files,
+        "{gateway} of node {node} has {used} of {most} file descriptors open",
+        "when there are none left, it takes no clients",
+        "raise the limit (LimitNOFILE= of the service, ulimit -n), or add workers or edges",
+    ),
+    Trouble(
         "late_subscriber",
         signs.late_subscribers,
         "the subscriber {who} on node {node} is {late} behind in {channel}",

@@ -10,17 +10,18 @@ import msgspec
 
 from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
+from riverbus.core.status import GatewayStatus
 
 
 class Pace(msgspec.Struct, frozen=True, kw_only=True):
     """What a node did in the last `seconds`. Amounts are those of a second, shares are from 0 to 1."""
 
     seconds: float = 0.0
-    processors: float = 0.0  # that the process used: 1.5 is one and a half
+    processors: float = 0.0  # that the process and its workers used: 1.5 is one and a half
     loop: float = 0.0  # the event loop's share of one processor, which is all that it can use
     idle: float = 0.0  # the share of the machine's processors that nobody used
     stolen: float = 0.0  # ... and that other machines on the same hardware used
-    published: float = 0.0  # messages of this node's clients
+    published: float = 0.0  # messages of this node's clients, also of those at its edges
     delivered: float = 0.0  # messages to them
     flushes: float = 0.0  # of the log to the disk
     flush_ms: float = 0.0  # that one took, on average
@@ -46,7 +47,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     processors: int = 1
     now: Pace = Pace()  # over some seconds
     minute: Pace = Pace()
-    memory_bytes: int = 0  # of the process
+    memory_bytes: int = 0  # of the process and its workers
     memory_bytes_max: int = 0  # of the machine or the container
     files: int = 0  # open descriptors
     files_max: int = 0
@@ -77,6 +78,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     leads_most: int = 0
     certificates: dict[str, float] = {}  # by setting: in how many seconds they end
     open_users: int = 0  # who need no password, though other machines reach this node
+    gateways: list[GatewayStatus] = []
+    workers_ended: dict[str, int] = {}  # by name: how often in the last ten minutes
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,7 +13,7 @@ from riverbus.limits import PULSE_SECONDS
 
 
 class Second(msgspec.Struct):
-    """Messages of one second, at this node. `publish_ms` and `flush_ms` are averages; None if there was none."""
+    """Messages of one second, at this node and its gateways. The times are averages; None if there was none."""
 
     at_ms: int  # the node's clock, at the second's end
     published: float
@@ -43,7 +43,7 @@ class Pulse:
 
 def between(before: Status, after: Status, seconds: float, wall_ms: int = 0) -> Second:
     """The average second between two statuses."""
-    old, new = before.sessions, after.sessions
+    old, new = before.all_sessions, after.all_sessions
     replies = new.publish_replies - old.publish_replies
     flushes, flush_ns = (after.log.get(name, 0) - before.log.get(name, 0) for name in ("syncs", "sync_ns_total"))
     is_acknowledged = replies and new.publish_failures == old.publish_failures

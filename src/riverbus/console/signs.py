@@ -29,6 +29,7 @@ UNREAD_S, PENDING_S = 600.0, 1800.0
 STOLEN, CROWDED_IDLE, CROWDED_LAG_MS = 0.1, 0.02, 100.0
 HELD_MS, HELD_TIMES = 250, 10  # in ten minutes: one so long, or so many
 CHANNEL_SHARE, LOOP_FULL = 0.5, 0.85
+GATEWAY_BEHIND_S, WORKER_ENDS = 3.0, 3  # the second in ten minutes
 MINUTE_S = 55.0  # rates of a shorter time say nothing
 
 Fields = Mapping[str, object]
@@ -325,6 +326,30 @@ def certificates(is_over: bool) -> Callable[[Facts], Iterator[Fields]]:
                     yield {"node": machine.node, "setting": setting, "time": span(abs(left_s))}
 
     return look
+
+
+# --- workers and edges ------------------------------------------------------------------------------------------------
+
+
+def gateways_behind(facts: Facts) -> Iterator[Fields]:
+    for machine in facts.machines.values():
+        for gateway in machine.gateways:
+            if gateway.lag_s >= GATEWAY_BEHIND_S:
+                clients = gateway.clients + gateway.browsers
+                yield {"node": machine.node, "gateway": gateway.title, "time": span(gateway.lag_s), "clients": clients}
+
+
+def gateways_files(facts: Facts) -> Iterator[Fields]:
+    for machine in facts.machines.values():
+        for gateway in machine.gateways:
+            if (used := gateway.usage.files) >= NEARLY * (most := gateway.usage.files_max) > 0:
+                yield {"node": machine.node, "gateway": gateway.title, "used": used, "most": most}
+
+
+def workers_ending(machine: Machine) -> Fields | None:
+    """One that somebody has killed is no trouble. A client that ends a worker may come back to any other."""
+    times = sum(machine.workers_ended.values())
+    return {"times": times, "names": ", ".join(machine.workers_ended)} if times >= WORKER_ENDS else None
 
 
 # --- traffic ----------------------------------------------------------------------------------------------------------

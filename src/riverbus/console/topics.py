@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from riverbus.console import channels, clients, groups, history
+from riverbus.console import channels, groups, history
 from riverbus.core.sessions.registry import Registry
 
 
@@ -15,7 +15,6 @@ def add_topics(registry: Registry) -> None:
         "channel": channels.describe,
         "history": history.read,
         "group": groups.describe,
-        "disconnect": clients.disconnect,
     }
     for topic, tell in tells.items():
         registry.topics.add(topic, partial(tell, registry))

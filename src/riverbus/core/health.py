@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from msgspec.structs import replace
+
 from riverbus._native import LEADER, Log
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
-from riverbus.core.counters import PUBLISHES
+from riverbus.core.counters import PUBLISHES, Counters, Totals
+from riverbus.core.delivery.topics import Given, ask_gateways
 from riverbus.core.edge.edge import Edge
 from riverbus.core.ports import Links
 from riverbus.core.roster import name_of
@@ -19,7 +22,8 @@ from riverbus.core.rules import Rules
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.streams.apart import MIXED
-from riverbus.core.status import DataStatus, SessionsStatus, ShardStatus, Status
+from riverbus.core.status import DataStatus, GatewaysStatus, SessionsStatus, ShardStatus, Status, summed
+from riverbus.core.steps import Task
 from riverbus.core.upkeep import Upkeep
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
@@ -59,7 +63,8 @@ def node_status(engine: Reporting) -> Status:
         data=data_status([shard.replica.machine for shard in engine.shards]),
         history=engine.upkeep.history.status(),
         sessions=sessions_status(engine.registry),
-        apps=engine.edge.status(),
+        apps=engine.registry.gateways.with_apps(engine.edge.status()),
+        gateways=gateways_status(engine.registry),
         log=engine.log.statistics(),
         log_stalled=engine.log.stalled(),
         bad_messages=engine.bad_messages,
@@ -83,12 +88,27 @@ def alarming(warnings: dict[str, str]) -> list[str]:
     return [text for subject, text in warnings.items() if subject != MIXED]
 
 
+def gateway_status(edge: Edge, home: int, reasons: list[str]) -> Status:
+    registry = edge.registry
+    shortage = registry.holdings.shortage(registry.backend.time())
+    return Status(
+        is_gateway=True,
+        home=home,
+        ready=not reasons,
+        reasons=reasons,
+        warnings=[*filter(None, [shortage]), *registry.front_warnings.values()],
+        sessions=sessions_status(registry),
+        apps=edge.status(),
+    )
+
+
 def sessions_status(registry: Registry) -> SessionsStatus:
-    counters, publishes = registry.counters, registry.counters.acknowledgements
-    return SessionsStatus(
-        connected=len(registry.by_id),
+    """With the sessions of workers. A proxy is counted at its gateway."""
+    gateways, connected = registry.gateways, len(registry.by_id)
+    own = replace(
+        _counted(registry.counters),
+        connected=connected - sum(each.is_proxy for each in registry.by_id.values()) if gateways.linked else connected,
         browsers=len(registry.pages),
-        opened=counters.connections_opened,
         rejected=registry.rejected,
         blocked_reads=registry.blocked.count,
         durable=registry.durable.status(),
@@ -96,6 +116,29 @@ def sessions_status(registry: Registry) -> SessionsStatus:
         memory_bytes=registry.holdings.bytes,
         memory_bytes_max=registry.holdings.budget_bytes,
         held_back=registry.holdings.held_back_count,
+    )
+    return own.plus(gateways.sessions(is_worker=True))
+
+
+def gateways_status(registry: Registry) -> GatewaysStatus:
+    gateways, status = registry.gateways, registry.gateways.status()
+    if gateways.at_edges is not None:
+        status.at_edges = _counted(gateways.at_edges).plus(gateways.sessions(is_worker=False))
+    return status
+
+
+def tell_apps(edge: Edge, _: Given) -> Task[Totals]:
+    """The topic `apps`: the traffic of each app here, and at all gateways that are linked now."""
+    total = edge.status()
+    for _origin, _name, apps in (yield from ask_gateways("apps", {}, Totals)):
+        total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}
+    return total
+
+
+def _counted(counters: Counters) -> SessionsStatus:
+    publishes = counters.acknowledgements
+    return SessionsStatus(
+        opened=counters.connections_opened,
         published_messages=counters.published_messages,
         delivered_messages=counters.delivered_messages,
         publish_replies=sum(publishes.counts),

@@ -129,13 +129,17 @@ class GatewayStatus(Struct):
     browsers: int = 0
     watched: int = 0  # channels and patterns
     behind_s: float = 0.0  # for how long its feed has lagged
-    silent_s: float = 0.0  # for how long its report is overdue
+    silent_s: float = 0.0  # for how long it has owed an answer
     backlog_bytes: int = 0  # sent, and not yet taken by the network
     usage: Usage = field(default_factory=Usage)
 
     @property
     def lag_s(self) -> float:
         return max(self.behind_s, self.silent_s)
+
+    @property
+    def is_lagging(self) -> bool:
+        return self.lag_s >= 1.0
 
     @property
     def title(self) -> str:
@@ -148,6 +152,7 @@ class GatewaysStatus(Struct):
     linked: list[GatewayStatus] = []
     workers_ended: int = 0  # each is started again
     workers_memory_bytes: int = 0
+    workers_peak_bytes: int = 0  # the most that `workers_memory_bytes` has been
     workers_user_s: float = 0.0  # also of those that have ended
     workers_system_s: float = 0.0
     at_edges: SessionsStatus | None = None  # None if this node has never had an edge
@@ -162,7 +167,7 @@ class GatewaysStatus(Struct):
 
     @property
     def lagging(self) -> int:
-        return sum(each.lag_s >= 1.0 for each in self.linked)
+        return sum(each.is_lagging for each in self.linked)
 
     @property
     def workers_processor_s(self) -> float:

@@ -14,6 +14,7 @@ from functools import partial
 import structlog
 
 from riverbus.core.gateway.gateway import Gateway
+from riverbus.runtime.admin.usage import usage
 from riverbus.runtime.clients.farewell import send_away
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
@@ -56,6 +57,7 @@ class GatewayDriver(Turning):
         self.certificates = NodeCertificates(config)
         origin, journal_bytes = secrets.randbits(64), config.journal.size // processes
         self.gateway = Gateway(origin, categories_of(ROWS), secrets.token_bytes, self.turn.touch, journal_bytes)
+        self.gateway.reporter.usage = usage
         self._is_running = True
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(

@@ -156,7 +156,7 @@ function listeners(nodes) {
   return found.length > 0 && [h('h2', {}, 'Subscribers'), h('ul', { class: 'plainly' }, found.slice(0, 50).map((each) =>
     h('li', { key: `${each.node} ${each.id} ${each.pattern}` },
       h('a', { href: link('clients', { match: each.address }) }, each.name || each.address),
-      h('span', { class: 'soft' }, ` node ${each.node}`, each.pattern && [', by ', h('code', {}, each.pattern)]),
+      h('span', { class: 'soft' }, ` node ${each.node}`, each.gateway && `, ${each.gateway}`, each.pattern && [', by ', h('code', {}, each.pattern)]),
       each.is_behind && h('b', { class: 'bad' }, ' behind'))))]
 }
 

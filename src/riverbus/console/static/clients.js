@@ -60,7 +60,7 @@ function summary({ clients: shown, count: all }, match, sort) {
 
 const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node} ${client.id}` },
   h('span', { class: `name ${tone(client.node)}` }, h('i', { class: 'swatch', title: `node ${client.node}` }), client.name || client.address,
-    h('small', {}, [client.kind === 'page' ? `browser of app ${client.user}` : client.user !== 'default' && client.user, client.name && client.address, client.library, `node ${client.node}`].filter(Boolean).join(', '))),
+    h('small', {}, [client.kind === 'page' ? `browser of app ${client.user}` : client.user !== 'default' && client.user, client.name && client.address, client.library, `node ${client.node}`, client.gateway].filter(Boolean).join(', '))),
   h('span', {}, client.subscriptions ? [`${many(client.subscriptions, 'subscription')}`, h('small', {}, client.channels.map((channel) =>
     h('a', { key: channel, href: link('channel', { channel }) }, channel)))] : ''),
   h('span', {}, `gets ${bytes(client.delivered_bytes)}/s`, h('small', {}, client.published ? `sends ${rate(client.published)} messages/s` : '')),

@@ -93,12 +93,20 @@ function row(node, { status, dev }, change) {
     h('b', {}, node.isSilent || newest(name) === null ? '–' : duration(newest(name))))
   return h('li', { key: node.name, class: `${tone(node.name)} ${state ? 'off' : ''}` },
     h('div', { class: 'who' }, h('i', { class: 'swatch' }), h('b', {}, `Node ${node.name}`),
-      h('span', { class: state ? 'state bad' : 'state' }, state || (told ? many(told.sessions.connected + (told.sessions.browsers ?? 0), 'client') : ''))),
+      h('span', { class: state ? 'state bad' : 'state' }, state || (told ? served(told) : ''))),
     h('div', { class: 'shards' }, (told?.shards ?? []).map((shard) => dot(shard, status, told.shards.length === 1))),
     measure('publish', 'publish_ms'),
     measure('disk', 'flush_ms'),
     process && change && h('div', { class: 'actions' }, actions(process.state).map(([what, name]) =>
       h('button', { type: 'button', class: what === 'kill' ? 'danger' : 'plain', onclick: () => change(what, node.name) }, name))))
+}
+
+const clientsOf = (sessions) => (sessions?.connected ?? 0) + (sessions?.browsers ?? 0)
+
+/** The clients of a node, with those of its workers and edges. */
+function served({ sessions, gateways }) {
+  const edges = gateways?.linked.filter((each) => !each.is_worker).length
+  return many(clientsOf(sessions) + clientsOf(gateways?.at_edges), 'client') + (edges ? `, ${many(edges, 'edge')}` : '')
 }
 
 const actions = (state) => ({

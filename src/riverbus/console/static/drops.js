@@ -20,6 +20,7 @@ const REASONS = {
   fleeting_unread: ['Messages of durability none did not reach a slow subscriber', 'They are in no history.'],
   cursors_unsaved: ['The last places of durable subscribers were not saved', 'They get some messages twice.'],
   durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, to try another node.'],
+  home_lost: ['An edge lost its home node', 'Clients with a command under way there, a transaction or a durable name were disconnected.'],
   pop_undelivered: ['Popped elements may be lost', 'Their clients had left, and putting them back failed.'],
   memory_unconfirmed: ['Messages of durability memory were not seen on disk in time', 'They had been answered.'],
   history_unreadable: ['A node could not read the history that subscribers needed', 'They got an error, and were disconnected.'],

@@ -12,7 +12,7 @@ text.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from inspect import isgenerator
 from traceback import extract_tb
 from typing import Any, TypeVar
@@ -21,13 +21,12 @@ import msgspec
 
 from riverbus.core.roster import name_of
 from riverbus.core.steps import Task
-from riverbus.limits import ANSWER_BYTES_MAX, BYTES_PER_US, COMMAND_DEADLINE_S
+from riverbus.limits import ANSWER_BYTES_MAX, BYTES_PER_US, GATEWAY_ANSWER_S
 
 Given = Mapping[str, str]
 Tell = Callable[[Given], object]
 ROWS_DEFAULT, ROWS_MAX = 100, 1000  # the rows of an answer that lists something
 NO_ANSWER = "no answer in time"
-GATEWAYS_S = COMMAND_DEADLINE_S / 2  # a node waits so long for its gateways: another node may be waiting for it
 Found = TypeVar("Found")
 _ESCAPE = re.compile(rb"\\(?:\\|x([0-9a-f]{2}))")
 
@@ -55,7 +54,11 @@ class Inquiry(int):
 
 
 def ask_gateways(
-    topic: str, given: Given, kind: type[Found], origins: Collection[int] | None = None, wait_s: float = GATEWAYS_S
+    topic: str,
+    given: Given,
+    kind: type[Found],
+    origins: Collection[int] | None = None,
+    wait_s: float = GATEWAY_ANSWER_S,
 ) -> Task[list[tuple[int, str, Found]]]:
     """The origin, name and answer of each gateway that has one in time."""
     inquiry = Inquiry()
@@ -105,13 +108,12 @@ class Topics:
         return Told(node, json, unheard=unheard)
 
 
-def _noting(task: Task[Found], inquiries: list[Inquiry]) -> Task[Found]:
+def _noting(task: Iterator[Any], inquiries: list[Inquiry]) -> Task[object]:
     while True:
         try:
             cost = next(task)
         except StopIteration as end:
-            found: Found = end.value
-            return found
+            return end.value
         if type(cost) is Inquiry:
             inquiries.append(cost)
         yield cost
@@ -134,6 +136,19 @@ def joined(told: Sequence[Told], nodes: Sequence[int]) -> dict[str, object]:
     }
     silent |= {f"{name_of(each.node)}/{name}": why for each in told for name, why in each.unheard.items()}
     return {"nodes": answers, "silent": silent}
+
+
+def as_given(asked: msgspec.Struct) -> Given:
+    """For a question that only nodes ask, and that is more than some words."""
+    return {"asked": msgspec.json.encode(asked).decode()}
+
+
+def from_given(given: Given, kind: type[Found]) -> Found:
+    """Raises ValueError."""
+    try:
+        return msgspec.json.decode(given.get("asked", ""), type=kind)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"the question is of another release: {error}") from None
 
 
 def limit_of(given: Given) -> int:

@@ -28,6 +28,7 @@ OUTCOMES = (AT_ONCE, LATER, UNDER_WAY, WAITING, CUT_OFF, LEFT_BEHIND, GAP, REFUS
 DELIVERED = (AT_ONCE, LATER)
 PENDING = (UNDER_WAY, WAITING)
 AWAY = (NOT_YET, GONE)
+_NOBODY = "the node itself, or a request over HTTP,"
 
 
 class Who(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -38,15 +39,18 @@ class Who(msgspec.Struct, frozen=True, omit_defaults=True):
     user: str = ""
     address: str = ""
     is_page: bool = False
+    gateway: str = ""  # the worker or edge that it is connected to
 
 
 def described(who: Who) -> str:
     """Describes a client for people."""
     if not who.id:
-        return "the node itself, or a request over HTTP,"
+        return f"a request over HTTP, or a browser, at {who.gateway}" if who.gateway else _NOBODY
     kind = "browser" if who.is_page else "client"
     name = f"{kind} {who.name}" if who.name else f"{kind} {who.id}"
-    about = ", ".join(part for part in (who.address, f"user {who.user}" if who.user else "") if part)
+    about = ", ".join(
+        part for part in (who.address, who.user and f"user {who.user}", who.gateway and f"at {who.gateway}") if part
+    )
     return f"{name} ({about})" if about else name
 
 
@@ -158,3 +162,6 @@ class Trip(msgspec.Struct, omit_defaults=True):
     had: list[int] = []  # the `digest_of` each client with a name that has the message
     missed: list[Missed] = []
     left_out: int = 0  # how many are missing in `missed`, because there are too many to name
+    heard: list[int] = []  # the origins of the gateways whose subscribers are included
+    forgetful: dict[int, str] = {}  # by origin: gateways that may have delivered it, and can't tell this node
+    lagging: list[str] = []  # gateways that have not been fed the message yet

@@ -14,7 +14,7 @@ import msgspec
 
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import Connection, Followed, Portion, RefusedTo, Who
-from riverbus.core.explain.explain import id_of
+from riverbus.core.explain.witness import id_of
 from riverbus.messages import MessageId
 
 _decode = msgspec.json.Decoder(Followed).decode

@@ -12,7 +12,7 @@ import msgspec
 
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import Missed, SeenEntry, Trip, Who, described, digest_of
-from riverbus.core.explain.explain import id_of
+from riverbus.core.explain.witness import id_of
 
 _decode = msgspec.json.Decoder(Trip).decode
 
@@ -64,7 +64,12 @@ def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
     entry = next(iter(entries.values()), None)
     behind = [node for node, trip in trips.items() if trip.entry is None and id_of(trip.last_id) < id_of(id_)]
     past = [node for node, trip in trips.items() if node not in behind and (trip.entry is None or trip.entry.is_older)]
+    heard = {origin for trip in trips.values() for origin in trip.heard}  # an edge may have another home now
+    past += [
+        f"{node}/{name}" for node, it in trips.items() for origin, name in it.forgetful.items() if origin not in heard
+    ]
     unsure = [*behind, *past, *told["silent"]]
+    behind += [f"{node}/{name}" for node, trip in trips.items() for name in trip.lagging]
     is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
     missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
     return Life(
@@ -98,7 +103,7 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
         floor = add(sent.received_ms, origin, "received", f"{described(sent.who)} published it")
         if sent.why:
             floor = add(sent.sent_ms, origin, "waited", f"waited {sent.sent_ms - sent.received_ms} ms: {sent.why}")
-        if sent.leader != origin:
+        if sent.leader not in (origin, ""):
             floor = add(sent.sent_ms, origin, "sent", f"sent to node {sent.leader}, the shard's leader")
     if leader:
         entry = next(entry for entry in entries.values() if entry.leader)

@@ -43,6 +43,17 @@ class Standing(NamedTuple):
     moment: int
 
 
+class Stretch(NamedTuple):
+    """The messages from `first` up to, and without, `end` had the outcome `what`."""
+
+    first: MessageId
+    end: MessageId
+    what: str
+
+    def has(self, id_: MessageId) -> bool:
+        return self.first <= id_ < self.end
+
+
 class Subscription(NamedTuple):
     """A subscription to a channel, or to a pattern that matches it. `session` is None once the connection has ended."""
 
@@ -109,8 +120,30 @@ class Subscriptions:
         cost, self._cost_us = self._cost_us, 0
         return cost
 
-    def narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Task[None]:
-        """Finds where each connection was cut off. Call it before all messages of the channel are judged."""
+    def noted(self) -> Iterator[Stretch]:
+        """What the notes and cursors alone say."""
+        for party, key, _, until, session in self.all:
+            for read in self._reads.get((id(party), key), ()):
+                kept = max(read.after, read.gap_until or ID_MIN)
+                if read.after < kept:
+                    yield Stretch(read.after.next(), kept.next(), answers.GAP)
+                if kept < read.until:
+                    yield Stretch(kept.next(), read.until.next(), answers.LATER)
+            catch_up = session.catch_up if until is None and session is not None else None
+            if catch_up is not None and (behind := catch_up.place_in(key)) is not None:
+                yield Stretch(behind.next(), ID_MAX, answers.WAITING)
+
+    def runs(self) -> Task[list[tuple[RunOf, EntryOf]]]:
+        """All runs of the channel in the journal, ready to be judged."""
+        runs: list[tuple[RunOf, EntryOf]] = []
+        for run, entry in self._journal.runs(self._registry.backend.shard_of(self._channel), self._channel):
+            runs.append((run, entry))
+            yield 5
+        yield from self._narrow(runs)
+        return runs
+
+    def _narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Task[None]:
+        """Finds where each connection was cut off."""
         for subscription in self.all:
             low, high = 0, len(runs) if _unconfirmed(subscription) else 0
             while low < high:

@@ -43,6 +43,7 @@ from riverbus.feed_messages import (
     ReadIndex,
     ReadMembers,
     Receipt,
+    Reported,
     Request,
     Resume,
     Submit,
@@ -68,6 +69,9 @@ class FeedHost(Protocol):
 
     registry: Registry
     ring: Ring
+    awake: dict[int, None]  # the numbers of the feeds that may have work at the end of the turn
+
+    def new_proxies(self, wake: Callable[[], object]) -> Proxies: ...
 
     def attach(self, feed: Feed) -> None: ...
 
@@ -79,18 +83,17 @@ class FeedHost(Protocol):
 
 
 class Feed:
-    def __init__(
-        self, host: FeedHost, number: int, link: FeedLink, name: str, is_worker: bool, proxies: Proxies
-    ) -> None:
+    def __init__(self, host: FeedHost, number: int, link: FeedLink, name: str, is_worker: bool) -> None:
         self._host = host
         self._registry = host.registry
         self._backend = host.registry.backend
         self.number, self.link, self.name, self.is_worker = number, link, name, is_worker
         self.origin = 0  # until it has attached
         self.is_closed = False
-        self.frame = Frame()
+        self._wake = partial(host.awake.setdefault, number, None)
+        self.frame = Frame(self._wake)
         self.watches = Watches(host.registry.fanout)
-        self.proxies = proxies
+        self.proxies = host.new_proxies(self._wake)
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: View | None = None  # the last one that it got
         self._line: deque[Interest | Resume | Request] = deque()
@@ -98,15 +101,29 @@ class Feed:
         self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live
         self._has_new_watches = self._is_skipping = False
         self._silent_ticks = self._ahead_ticks = 0
+        self._fed_until = self._backend.time()  # it has been sent all that was applied before this time
 
     @property
     def is_live(self) -> bool:
         return self.cursor is not None and self.cursor.is_live
 
     @property
+    def behind_s(self) -> float:
+        """For how long the feed has lagged, by the last tick."""
+        return 0.0 if self.is_live else self._backend.time() - self._fed_until
+
+    @property
+    def is_idle(self) -> bool:
+        """Only the next input or entry can give it work."""
+        return self.is_live and not (self._asked or self._line or self.proxies.ready or self.proxies.hung_up)
+
+    @property
     def room_bytes(self) -> int:
         """How large this turn's frame may be."""
         return limits.FEED_BACKLOG_BYTES - self.link.backlog_bytes()
+
+    def has_proxy(self, client: int) -> bool:
+        return client in self.proxies.by_client
 
     # --- the link ---------------------------------------------------------------------------------------------------
 
@@ -148,6 +165,10 @@ class Feed:
 
     def on_tick(self) -> None:
         self._silent_ticks += 1
+        if self.is_live:
+            self._fed_until = self._backend.time()
+        elif self.cursor is not None and (entry := self._host.ring.entries.get(self.cursor.number)) is not None:
+            self._fed_until = entry.at
         most_s = limits.WORKER_SILENT_S if self.is_worker else limits.GATEWAY_SILENT_S
         if self._silent_ticks * limits.TICK_S > most_s:
             self.close(f"the gateway was silent for {most_s:g} s")
@@ -166,7 +187,9 @@ class Feed:
         elif type(record) is Commands:
             run = partial(self.proxies.run, self.proxies.of(record.client), record, self.frame)
             self._asked.append(run) if record.subscriptions else run()
+            self._wake()
         else:
+            self._wake()
             self._on_rare(record)
 
     def _on_attach(self, record: ToHome) -> None:
@@ -198,6 +221,8 @@ class Feed:
             case Denied(reason, context, what, user, client_line):
                 now, wall_ms = self._backend.time(), self._backend.wall_ms()
                 registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
+            case Reported(round_, report):
+                registry.gateways.on_report(self, round_, report)
             case Answer():
                 self._host.on_answer(self, record)
             case _:
@@ -267,6 +292,7 @@ class Feed:
             self._answer(request, None, error.reason)
         elif not self.is_closed:
             self._asked.append(partial(self._answer, request, None))
+            self._wake()
 
     def _history(self, request: ReadHistory) -> object:
         history, channel = self._backend.history, request.channel

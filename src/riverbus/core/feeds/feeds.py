@@ -6,7 +6,7 @@ Until `start` it records nothing. A node without gateways of its own still takes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Protocol
@@ -23,6 +23,7 @@ from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring
 from riverbus.core.feeds.views import Views
+from riverbus.core.sessions.gateways import Answered
 from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.feed_messages import (
     Answer,
@@ -35,6 +36,7 @@ from riverbus.feed_messages import (
     Submit,
     Unproposed,
     UserDismissed,
+    View,
     Welcome,
 )
 from riverbus.messages import BusError
@@ -47,6 +49,9 @@ if TYPE_CHECKING:
     from riverbus.core.ports import FeedLink, Links, ReplyEncoder
     from riverbus.core.results import AppliedEntry, BatchResult
     from riverbus.core.sessions.registry import Registry
+
+
+_PULSE_TICKS = 3  # several pulses fit into HOME_SILENT_S
 
 
 class HomeNode(Protocol):
@@ -63,8 +68,8 @@ class HomeNode(Protocol):
 
 class _Question(msgspec.Struct):
     waiting: set[Feed]
-    done: Callable[[list[tuple[Feed, bytes]]], None]
-    answers: list[tuple[Feed, bytes]] = []
+    done: Answered
+    answers: dict[int, bytes] = {}  # by origin
 
 
 class Feeds:
@@ -85,18 +90,23 @@ class Feeds:
         self._shard = 0  # of that entry
         self._questions: dict[int, _Question] = {}
         self.has_news = False  # gateways need a `Pulse`
+        self.awake: dict[int, None] = {}
+        self._ticks = 0
+        self._told = 0  # the ring's end when all feeds last had a turn
+        self._view: View | None = None
 
     def start(self, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], cluster_id: str, keeps_s: float) -> None:
         """The ring keeps entries for `keeps_s`, for gateways that come from another home."""
         self.is_on = True
-        self._proxies = partial(Proxies, self.registry, parse, encoders)
+        self.registry.gateways.ask = self.ask
+        self.new_proxies: Callable[..., Proxies] = partial(Proxies, self.registry, parse, encoders)
         self._cluster_id = cluster_id
         self.ring = Ring([_position_of(shard.replica) for shard in self._node.shards], keeps_s)
         self.registry.fanout.tap = self.registry.applied.tap = self
 
     def open(self, link: FeedLink, name: str, is_worker: bool) -> Feed:
         number = next(self._numbers) % FEED_NUMBERS
-        feed = self._open[number] = Feed(self, number, link, name, is_worker, self._proxies())
+        feed = self._open[number] = Feed(self, number, link, name, is_worker)
         return feed
 
     # --- feeds tell (FeedHost) --------------------------------------------------------------------------------------
@@ -108,10 +118,12 @@ class Feeds:
             feed.close(f"this node has {limits.GATEWAYS_MAX} gateways already")
             return
         self.linked[feed.origin] = feed
+        self.registry.gateways.on_linked(feed)
         feed.frame.add(Welcome(self._cluster_id, self._backend.topology().node, len(self._node.shards)))
 
     def detach(self, feed: Feed) -> None:
         del self._open[feed.number]
+        self.registry.gateways.on_ended(feed)
         if self.linked.get(feed.origin) is feed:
             del self.linked[feed.origin]
         for number, question in list(self._questions.items()):
@@ -148,23 +160,21 @@ class Feeds:
 
     # --- questions for gateways -------------------------------------------------------------------------------------
 
-    def ask(
-        self, question: bytes, done: Callable[[list[tuple[Feed, bytes]]], None], only_workers: bool = False
-    ) -> None:
-        """The answers of the gateways (census.py). One that is congested, or does not answer in time, is left out."""
-        feeds = [feed for feed in self.linked.values() if feed.view is not None and feed.room_bytes > 0]
-        if not (feeds := [feed for feed in feeds if feed.is_worker or not only_workers]):
-            done([])
+    def ask(self, question: bytes, origins: Collection[int], deadline: float, done: Answered) -> None:
+        """The answers of these gateways (census.py). One that is congested, or does not answer in time, is left out."""
+        feeds = [self.linked[origin] for origin in origins]
+        if not (feeds := [feed for feed in feeds if feed.view is not None and feed.room_bytes > 0]):
+            done({})
             return
         number = next(self._numbers)
         self._questions[number] = _Question(set(feeds), done)
         for feed in feeds:
             feed.frame.add(Ask(number, question))
-        self._backend.schedule(self._backend.time() + limits.GATEWAY_ANSWER_S, partial(self._finish, number))
+        self._backend.schedule(deadline, partial(self._finish, number))
 
     def on_answer(self, feed: Feed, answer: Answer) -> None:
         if (question := self._questions.get(answer.number)) is not None and feed in question.waiting:
-            question.answers.append((feed, msgspec.msgpack.decode(answer.value, type=bytes)))
+            question.answers[feed.origin] = msgspec.msgpack.decode(answer.value, type=bytes)
             question.waiting.remove(feed)
             if not question.waiting:
                 self._finish(answer.number)
@@ -219,30 +229,41 @@ class Feeds:
     # --- time -------------------------------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        self.has_news = True
+        self._ticks += 1
+        self.has_news |= not self._ticks % _PULSE_TICKS
         self.lives.on_tick()
+        self.registry.gateways.on_tick()
         for feed in list(self._open.values()):
             feed.on_tick()
 
     def end_turn(self) -> None:
         """Call it after the registry's, when the node's own subscribers have all that was applied."""
-        unread = self.ring.next
-        if self.linked:
-            view, pulse = self._views.current(), None
-            for feed in list(self.linked.values()):
-                if feed.end_turn():
-                    self._touch()
-                cursor, is_new = feed.cursor, feed.view is None
-                if cursor is not None:
-                    unread = min(unread, cursor.number)
-                    if feed.view is not view and not cursor.ahead and feed.room_bytes > 0:
-                        feed.view = view
-                        cursor.tell_positions()
-                        feed.frame.add(view)
-                if (self.has_news or (is_new and feed.view is not None)) and feed.room_bytes > 0:
-                    feed.frame.add(pulse := pulse or self._pulse())
-        self.has_news = False
+        has_entries = self._told != self.ring.next
+        if not (has_entries or self.has_news or self.awake or self.registry.dirty):
+            return  # the view changes only by an entry, by a command that is answered, or by a reload
+        unread = self._told = self.ring.next
+        view = self._views.current() if self.linked else None
+        if has_entries or self.has_news or view is not self._view:
+            self.awake.update(dict.fromkeys(self._open))
+        pulse = self._pulse() if self.has_news and self.linked else None
+        self._view, self.has_news = view, False
+        for number in list(self.awake):
+            if (feed := self._open.get(number)) is not None and feed.origin and view is not None:
+                self._end_turn_of(feed, view, pulse)
+                unread = unread if feed.cursor is None else min(unread, feed.cursor.number)
         self.ring.trim(unread, self._backend.time())
+
+    def _end_turn_of(self, feed: Feed, view: View, pulse: Pulse | None) -> None:
+        if feed.end_turn():
+            self._touch()
+        if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
+            return
+        if feed.view is not view and feed.cursor is not None and not feed.cursor.ahead:
+            feed.view, pulse = view, pulse or self._pulse()
+            feed.cursor.tell_positions()
+            feed.frame.add(view)
+        if pulse is not None:
+            feed.frame.add(pulse)
 
     def _pulse(self) -> Pulse:
         shards, topology = self._node.shards, self._backend.topology()
@@ -256,9 +277,11 @@ class Feeds:
         )
 
     def flush(self) -> None:
-        for feed in list(self.linked.values()):
-            if feed.flush():
+        for number in list(self.awake):
+            if (feed := self._open.get(number)) is not None and feed.flush():
                 self._touch()
+            if feed is None or not feed.origin or (feed.is_idle and feed.view is self._view):
+                del self.awake[number]
 
     def invariants(self) -> None:
         if self.is_on:

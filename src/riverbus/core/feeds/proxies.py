@@ -33,7 +33,9 @@ class ProxySession(Session):
 
     def take_output(self) -> bytes:
         self.output.mark_ready()  # it may have settled without output
-        return super().take_output()
+        data = super().take_output()
+        self.counters.bytes_written -= len(data)  # its gateway counts them
+        return data
 
     @property
     def is_pinned(self) -> bool:
@@ -54,9 +56,10 @@ class Proxy:
 
     session: ProxySession
 
-    def __init__(self, client: int, ready: dict[Proxy, None]) -> None:
+    def __init__(self, client: int, ready: dict[Proxy, None], wake: Callable[[], object]) -> None:
         self.client = client
         self._ready = ready
+        self._wake = wake
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
         self._receipt = Receipt(client, 0, False)
@@ -68,12 +71,13 @@ class Proxy:
     def mark_ready(self) -> None:
         if not self.is_released:
             self._ready[self] = None
+            self._wake()
 
     def write(self, data: bytes) -> None:
         if data and self._is_aborted is None and not self.is_released:
             self._unsent.append(data)
             self._unsent_bytes += len(data)
-            self._ready[self] = None
+            self.mark_ready()
 
     def close(self) -> None:
         if self._is_aborted is None:
@@ -132,7 +136,10 @@ def _has_settled(session: Session) -> bool:
 class Proxies:
     """Those of one gateway."""
 
-    def __init__(self, registry: Registry, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder]) -> None:
+    def __init__(
+        self, registry: Registry, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], wake: Callable[[], object]
+    ) -> None:
+        self._wake = wake
         self._registry = registry
         self._parse = parse
         self._encoders = encoders
@@ -151,7 +158,7 @@ class Proxies:
             raise BadMessage(f"client {client} has a proxy already")
         if len(self.by_client) >= limits.FEED_PROXIES_MAX:
             raise BadMessage(f"it has more than {limits.FEED_PROXIES_MAX} proxies")
-        proxy = self.by_client[client] = Proxy(client, self.ready)
+        proxy = self.by_client[client] = Proxy(client, self.ready, self._wake)
         id_ = registry.next_id() if client in registry.by_id or client < limits.GATEWAY_CLIENT_IDS else client
         addresses, opened_at = (opening.address, opening.local_address), registry.backend.time() - opening.age_s
         proxy.session = registry.by_id[id_] = ProxySession(registry, id_, proxy, self._encoders, *addresses, opened_at)
@@ -165,6 +172,7 @@ class Proxies:
             adopt(session, batch.state)
         if batch.subscriptions and not session.is_closed:
             frame.add(TakenOver(proxy.client))
+            session.party.handed_over = self._registry.journal.moment
             for space, name, since in batch.subscriptions:
                 session.subscribe(space, name)
                 if since is not None and space == "bus":

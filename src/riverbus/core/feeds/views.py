@@ -32,6 +32,8 @@ class Views:
             self._edge.apps,
             registry.monitors.are_on,
             pause.is_on and (pause.until, pause.writes_only),
+            registry.settings.slow_usec,
+            registry.settings.slowlog_entries,
         )
         if self._view is None or sources != self._sources:
             self._sources, self._view = sources, self._make()
@@ -50,4 +52,5 @@ class Views:
             registry.monitors.are_on,
             max(0.0, pause.until - backend.time()) if pause.is_on else 0.0,
             pause.writes_only,
+            (registry.settings.slow_usec, registry.settings.slowlog_entries),
         )

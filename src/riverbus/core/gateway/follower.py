@@ -26,6 +26,8 @@ class Follower:
 
     def on_fed(self, fed: Fed) -> None:
         self._last_runs.setdefault(fed.shard, {}).update({run[0]: run for run in fed.runs})
+        if (journal := self._registry.journal).is_on:
+            journal.add_fed(fed.shard, fed.runs)
         if self._window.known:
             self._window.on_runs(fed.runs)
         self._registry.fanout.on_selected(fed.runs)

@@ -120,6 +120,7 @@ class Forwarding:
             session.catch_up is not None and session.catch_up.has_work
         ):  # the proxy can't know where it has fallen behind
             session.disconnect(HOME_LOST)
+        session.party.handed_over = session.registry.journal.moment
         while not session.is_closed and not session.unsubscribe_all():
             continue
 

@@ -18,18 +18,23 @@ from riverbus import feed_messages as feed
 from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.core import queries
+from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.counters import Counters
 from riverbus.core.edge.edge import Edge
+from riverbus.core.explain.at_gateway import add_explain
 from riverbus.core.feeds.frames import answer_of
 from riverbus.core.gateway.access import HomeAccess
 from riverbus.core.gateway.fetches import HomeReads
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.gateway.registry import GatewayRegistry
+from riverbus.core.gateway.reporter import Reporter
 from riverbus.core.gateway.rooms import Rooms
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.gateway.streams import KnownStreams
 from riverbus.core.gateway.window import Window
+from riverbus.core.handlers import client_list
+from riverbus.core.health import gateway_status
 from riverbus.core.ports import Done, FeedLink, NodeAddress, Topology
 from riverbus.core.relay import ephemeral_replies
 from riverbus.core.rules import NONE, rules_from_bytes
@@ -75,8 +80,12 @@ class Gateway:
         self.rooms = Rooms(self.edge, self._home, self._reads, origin)
         self.follower = Follower(registry, self._window, self.rooms)
         registry.journal.open(journal_bytes, {})
+        self.reporter = Reporter(self.edge, self._home)
+        add_explain(registry, lambda shard: self.follower.positions[shard].index)
+        client_list.add_topics(registry)
         self.routes: list[GatewayRoute] = []
         self._dirty: set[GatewayRoute] = set()  # these may have writes to send
+        self._group_commit = GroupCommit(self.timers, touch)
         self._uncounted = Counters()  # the home counts what it relays
         self.on_apps: Callable[[Sequence[App]], None] = self.edge.configure
         self.has_other_homes = self.is_worker = self.is_started = False
@@ -214,6 +223,7 @@ class Gateway:
         except ValueError as error:
             raise BadMessage(f"a view that can't be read: {error}") from error
         registry.monitors.are_on = told.is_monitored
+        registry.settings.slow_usec, registry.settings.slowlog_entries = told.slowlog
         registry.pause.end()
         if told.paused_s:
             registry.pause.begin(told.paused_s, told.pauses_only_writes)
@@ -238,7 +248,9 @@ class Gateway:
             self._dirty.add(route)
 
     def _on_outcome(self, outcome: feed.Outcome) -> None:
-        self.routes[outcome.shard].on_outcome(outcome)
+        (route := self.routes[outcome.shard]).on_outcome(outcome)
+        if route.is_waiting:
+            self._dirty.add(route)
 
     def _on_unproposed(self, refusal: feed.Unproposed) -> None:
         self.routes[refusal.shard].on_unproposed(refusal)
@@ -260,20 +272,28 @@ class Gateway:
     def end_turn(self) -> None:
         self._home.is_ending_turn = True
         self.registry.end_turn()
-        while self._dirty:
-            for route in [route for route in self.routes if route in self._dirty]:
-                self._dirty.remove(route)
-                route.flush()
+        if self._dirty:
+            self._send_writes()
         if (full := self.view.full_shards) and (freed := [shard for shard in full if not self.routes[shard].is_full]):
             full.difference_update(freed)
             self._touch()
         self._home.flush()
 
+    def _send_writes(self) -> None:
+        """They wait for each other as at a leader: a batch costs both ends nearly the same, however small it is."""
+        now, routes = self.timers.now, [route for route in self.routes if route in self._dirty]
+        is_settled = not any(route.flying_bytes for route in routes)
+        queued_bytes = sum([route.pending_bytes - route.flying_bytes for route in routes])
+        if not self._group_commit.is_waiting(now, is_settled, queued_bytes):
+            self._dirty.clear()
+            for route in routes:
+                if route.is_waiting:
+                    self._group_commit.on_begun(now)
+                    route.flush()
+
     def flush(self) -> None:
         self._home.flush()
         self._home.is_ending_turn = False
-        if self._dirty:
-            self._touch()
 
     # --- sessions ask (Backend) -------------------------------------------------------------------------------------
 
@@ -286,10 +306,10 @@ class Gateway:
             if route.submit(part, self.timers.now + limits.COMMAND_DEADLINE_S):
                 if route.pending_bytes >= route.room_bytes:
                     self.view.full_shards.add(shard)
+                self._group_commit.on_arrival(len(part.commands))
                 if route not in self._dirty:
                     self._dirty.add(route)
-                    if not self._home.is_ending_turn:
-                        self._touch()
+                    self._touch()
 
     def _publish_ephemeral(self, write: Write) -> None:
         link = self._home.link
@@ -362,8 +382,7 @@ class Gateway:
         return self._access
 
     def status(self) -> Status:
-        reasons = self.unready()
-        return Status(node=self.home, ready=not reasons, reasons=reasons)
+        return gateway_status(self.edge, self.home, self.unready())
 
     # --- the world asks ---------------------------------------------------------------------------------------------
 

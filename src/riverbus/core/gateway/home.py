@@ -58,6 +58,7 @@ class HomeLink:
         self._changed: dict[Name, None] = {}
         self._open: dict[int, _Open] = {}
         self._numbers = count(1)
+        self.interests_told = 0  # how often
 
     def watch_for(self, fanout: Fanout) -> None:
         """The home is to feed all that these subscribers want."""
@@ -107,6 +108,7 @@ class HomeLink:
             self._changed[name] = None
 
     def _tell_interests(self) -> None:
+        self.interests_told += 1
         for some in slices(self._changed) if self.link is not None else ():
             counts: list[Any] = [(*name, self._fanout.count_in(*name) + self._held[name]) for name in some]
             self._frame.add(Interest(counts))

@@ -15,6 +15,8 @@ from riverbus import limits
 from riverbus.commands import Command, PageOpen, Publish
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.feeds.intake import SEQ_MASK
+from riverbus.core.gateway.publishers import runs_of
+from riverbus.core.journal.pages import RUN
 from riverbus.core.levels import RESENDS
 from riverbus.core.presence import PagePlace
 from riverbus.core.state.entries import IN_MEMORY, OF_GATEWAY
@@ -94,11 +96,20 @@ class GatewayRoute(BaseRoute):
         self._encoded.pop(outcome.seq, None)
         if (batch := self._land(outcome.seq)) is not None:
             self._sent_at = self._backend.time()
-            self._finish(batch, *self._results(batch.commands, outcome.results))
+            runs: list[bytes] | None = [] if self._journal.is_on else None
+            results, messages = self._results(batch.commands, outcome.results, runs)
+            if runs:
+                self._journal.add_published(self._shard, batch.seq, runs)
+            self._finish(batch, results, messages)
             self.places.clear()
 
-    def _results(self, commands: Sequence[Command], outcomes: list[Any]) -> tuple[list[Result], list[int]]:
-        """For each command its result and its messages. Consecutive publishes to one channel share an outcome."""
+    def _results(
+        self, commands: Sequence[Command], outcomes: list[Any], runs: list[bytes] | None
+    ) -> tuple[list[Result], list[int]]:
+        """For each command its result and its messages. Consecutive publishes to one channel share an outcome.
+
+        `runs` gets the journal's records of these messages.
+        """
         results: list[Result] = []
         messages: list[int] = []
         at, run, offset = -1, None, 0
@@ -107,6 +118,8 @@ class GatewayRoute(BaseRoute):
                 at, run = at + 1, None
                 results.append(result := self._result(command, outcomes[at]))
                 messages.append(0 if type(result) is ErrorReply else len(payloads_of(command)))
+                if runs is not None and messages[-1]:
+                    runs += runs_of(command[0], result)
                 continue
             channel, kind, payloads, style = command
             if run != (channel, kind):
@@ -120,6 +133,8 @@ class GatewayRoute(BaseRoute):
             else:
                 first = MessageId(outcome[0][0], outcome[0][1] + offset)
                 results.append(first.to_bytes() if count == 1 else RunIds(first, count))
+            if runs is not None and count:
+                runs.append(RUN.pack(hash(channel), outcome[0][0], outcome[0][1] + offset, count, 0, kind))
             messages.append(count)
             offset += count
         return results, messages

@@ -33,9 +33,10 @@ from riverbus.commands import (
 )
 from riverbus.core.access.rules import one_line, text_of
 from riverbus.core.handlers import info as introspection
+from riverbus.core.handlers.client_list import killed, listed
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.reads import answer_by_task
 from riverbus.core.handlers.users import log_in
+from riverbus.core.handlers.with_gateways import after_reports, by_inquiring
 from riverbus.core.refusals import (
     AUTH_WITHOUT_USERS,
     HELLO_MANY_SUBSCRIPTIONS,
@@ -43,12 +44,11 @@ from riverbus.core.refusals import (
     NO_DATABASES_YET,
     NO_OPTIN,
     NO_OPTOUT,
-    NO_SUCH_CLIENT,
     NO_TRACKING,
     SYNTAX_ERROR,
 )
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.core.steps import NOTHING, Steps
+from riverbus.core.steps import NOTHING
 from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
 from riverbus.messages import OK, ErrorReply, Reply, Status, Verbatim
 
@@ -139,7 +139,7 @@ def time(session: Session, _: Time) -> Reply:
 
 
 def info(session: Session, command: Info) -> Reply:
-    return Verbatim(introspection.info_text(session.registry, command.sections))
+    return after_reports(session, lambda: Verbatim(introspection.info_text(session.registry, command.sections)))
 
 
 # --- CLIENT -----------------------------------------------------------------------------------------------------------
@@ -166,62 +166,14 @@ def client_info(session: Session, command: ClientInfo) -> Reply:
     return Verbatim(client_line(session, name_of(command)) + "\n")
 
 
-def _client_type(session: Session) -> str:
-    return "pubsub" if session.is_subscriber else "normal"
-
-
 def client_list(session: Session, command: ClientList) -> Reply:
-    sessions = session.registry.by_id
-    if command.ids is None:
-        chosen = list(sessions.values())
-    else:
-        chosen = [sessions[id_] for id_ in command.ids if id_ in sessions]
-
-    def lines() -> Steps:
-        text: list[str] = []
-        for each in chosen:
-            if each.is_closed or command.type not in (None, _client_type(each)):
-                continue
-            text.append(client_line(each, name_of(command) if each is session else each.last_command) + "\n")
-            yield 20
-        return Verbatim("".join(text))
-
-    return answer_by_task(session, lines)
+    return by_inquiring(session, listed(session, command))
 
 
 def client_kill(session: Session, command: ClientKill) -> Reply:
     if command.user is not None and session.registry.users.get(text_of(command.user)) is None:
         return ErrorReply(f"ERR No such user '{one_line(text_of(command.user))}'")
-    meant = [each for each in session.registry.by_id.values() if _is_meant(each, session, command)]
-
-    def kill() -> Steps:
-        killed = 0
-        for each in meant:
-            if each is not session and not each.is_closed:
-                each.disconnect(None)
-                killed += 1
-                yield 20
-        if session in meant:
-            session.close_when_answered()
-            killed += 1
-        if command.old_form:
-            return OK if killed else NO_SUCH_CLIENT
-        return killed
-
-    return answer_by_task(session, kill, is_alone=True)
-
-
-def _is_meant(session: Session, killer: Session, command: ClientKill) -> bool:
-    if session is killer and command.skip_me and not command.old_form:
-        return False
-    return (
-        (command.address is None or session.address.encode() == command.address)
-        and (command.local_address is None or session.local_address.encode() == command.local_address)
-        and (command.id is None or session.id == command.id)
-        and (command.user is None or session.user.encode() == command.user)
-        and (command.type is None or _client_type(session) == command.type)
-        and (command.min_age_s is None or session.backend.time() - session.opened_at >= command.min_age_s)
-    )
+    return by_inquiring(session, killed(session, command), is_alone=True)
 
 
 def client_reply(session: Session, command: ClientReply) -> Reply:

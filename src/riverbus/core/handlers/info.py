@@ -2,6 +2,8 @@
 
 Fields that tools parse have Redis' names and true values. If the thing doesn't exist here, the value is Redis' value
 for "none". Riverbus' own fields have their own sections, `# Riverbus` and `# History`.
+
+Like CLIENT LIST, INFO covers the clients of the node's workers and edges. Memory and CPU are those of its own machine.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ Fields = Mapping[str, object]
 
 
 def _counters(registry: Registry) -> Counters:
-    return registry.counters.since_reset(registry.backend.time())
+    return registry.counters.since_reset(registry.backend.time(), registry.gateways.at_edges)
 
 
 def _server(registry: Registry, _: Status) -> Fields:
@@ -61,24 +63,25 @@ def _clients(registry: Registry, status: Status) -> Fields:
         "maxclients": registry.backend.access().config().get("maxclients", limits.SESSIONS_MAX),
         "blocked_clients": sum(each.blocked_read is not None for each in registry.by_id.values()),
         "tracking_clients": sum(each.tracking is not None for each in registry.by_id.values()),
-        "pubsub_clients": sum(each.is_subscriber for each in registry.by_id.values()),
+        "pubsub_clients": sum(each.is_subscriber for each in registry.by_id.values()) + registry.gateways.subscribers,
         "total_blocking_keys": registry.blocked.keys(),
         "total_blocking_keys_on_nokey": registry.blocked.group_keys(),
     }
 
 
 def _memory(registry: Registry, status: Status) -> Fields:
-    """The memory that the shards hold and may hold, and the memory of the process."""
+    """The memory that the shards hold and may hold, and the memory of the processes."""
     used, maximum = status.data.memory_bytes, status.data.memory_bytes_max
-    config = registry.backend.access().config()
-    resident = config.get("process-memory", str(used))
+    config, resident = registry.backend.access().config(), _resident(registry, status)
     return {
         "used_memory": used,
         "used_memory_human": _human(used),
         "used_memory_rss": resident,
-        "used_memory_rss_human": _human(int(resident)),
-        "used_memory_peak": config.get("process-memory-peak", resident),
-        "mem_fragmentation_ratio": f"{int(resident) / max(used, 1):.2f}",
+        "used_memory_rss_human": _human(resident),
+        "used_memory_peak": max(
+            resident, int(config.get("process-memory-peak", 0)) + status.gateways.workers_peak_bytes
+        ),
+        "mem_fragmentation_ratio": f"{resident / max(used, 1):.2f}",
         "maxmemory": maximum,
         "maxmemory_human": _human(maximum),
         "maxmemory_policy": "noeviction",
@@ -86,17 +89,21 @@ def _memory(registry: Registry, status: Status) -> Fields:
     }
 
 
+def _resident(registry: Registry, status: Status) -> int:
+    own = int(registry.backend.access().config().get("process-memory", status.data.memory_bytes))
+    return own + status.gateways.workers_memory_bytes
+
+
 def memory_stats(registry: Registry) -> Reply:
     """The fields of Redis' MEMORY STATS for what there is here."""
     status = registry.backend.status()
     used = status.data.memory_bytes
-    resident = int(registry.backend.access().config().get("process-memory", str(used)))
     return {
         "total.allocated": used,
-        "clients.normal": status.sessions.memory_bytes,
+        "clients.normal": status.all_sessions.memory_bytes,
         "keys.count": sum(keys for keys, _ in status.data.keys.values()),
         "dataset.bytes": used,
-        "allocator.resident": resident,
+        "allocator.resident": _resident(registry, status),
     }
 
 
@@ -129,9 +136,10 @@ def _stats(registry: Registry, status: Status) -> Fields:
     }
 
 
-def _cpu(registry: Registry, _: Status) -> Fields:
-    config = registry.backend.access().config()
-    return {f"used_cpu_{part}": config.get(f"process-cpu-{part}", "0") for part in ("sys", "user")}
+def _cpu(registry: Registry, status: Status) -> Fields:
+    config, gateways = registry.backend.access().config(), status.gateways
+    workers = {"sys": gateways.workers_system_s, "user": gateways.workers_user_s}
+    return {f"used_cpu_{part}": f"{float(config.get(f'process-cpu-{part}', 0)) + s:.6f}" for part, s in workers.items()}
 
 
 def _keyspace(_: Registry, status: Status) -> Fields:
@@ -145,6 +153,8 @@ def _riverbus(_: Registry, status: Status) -> Fields:
         "published_messages": sessions.published_messages,
         "delivered_messages": sessions.delivered_messages,
         "bus_subscriptions": sessions.subscriptions["bus"],
+        "workers": status.gateways.workers,
+        "edges": status.gateways.edges,
         **{f"dropped_{reason}": count for reason, count in sessions.dropped.items()},
         **{name: int(value) if isinstance(value, bool) else value for name, value in plain.items()},
     }
@@ -230,6 +240,7 @@ def is_wanted(title: str, wanted: tuple[bytes, ...]) -> bool:
 def info_text(registry: Registry, wanted: tuple[bytes, ...]) -> str:
     """The sections named (lower case), or those that INFO shows by default."""
     status = registry.backend.status()
+    status.sessions = status.all_sessions
     parts = []
     for title, section in _SECTIONS.items():
         if is_wanted(title, wanted):

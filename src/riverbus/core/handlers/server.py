@@ -31,6 +31,7 @@ from riverbus.core.delivery import census
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import read_keys
+from riverbus.core.handlers.with_gateways import after_reports
 from riverbus.core.levels import AT_HOME
 from riverbus.core.queries import AppliedIndex, KeyBytes
 from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
@@ -108,8 +109,12 @@ def _line(text: str) -> str:
 
 
 def config_reset_stat(session: Session, _: ConfigResetStat) -> Reply:
-    session.registry.counters.reset()
-    return OK
+    def reset() -> Reply:
+        for counters in filter(None, (session.registry.counters, session.registry.gateways.at_edges)):
+            counters.reset()
+        return OK
+
+    return after_reports(session, reset)
 
 
 def monitor(session: Session, _: Monitor) -> Reply:
@@ -127,20 +132,23 @@ def last_save(session: Session, _: LastSave) -> Reply:
 
 
 def slowlog_get(session: Session, command: SlowlogGet) -> Reply:
-    return session.registry.slowlog.newest(command.limit)
+    return after_reports(session, lambda: session.registry.slowlog.newest(command.limit))
 
 
 def slowlog_len(session: Session, _: SlowlogLen) -> Reply:
-    return len(session.registry.slowlog)
+    return after_reports(session, lambda: len(session.registry.slowlog))
 
 
 def slowlog_reset(session: Session, _: SlowlogReset) -> Reply:
-    session.registry.slowlog.clear()
-    return OK
+    def reset() -> Reply:
+        session.registry.slowlog.clear()
+        return OK
+
+    return after_reports(session, reset)
 
 
 def histogram(session: Session, command: LatencyHistogram) -> Reply:
-    return introspection.latency_histogram(session.registry, command.names)
+    return after_reports(session, lambda: introspection.latency_histogram(session.registry, command.names))
 
 
 def memory_usage(session: Session, command: MemoryUsage) -> Reply:
@@ -166,7 +174,10 @@ def client_unpause(session: Session, _: ClientUnpause) -> Reply:
 
 
 def client_unblock(session: Session, command: ClientUnblock) -> Reply:
-    """1 if that connection was blocked: it gets what it would at its timeout, or an error."""
+    """1 if that connection was blocked: it gets what it would at its timeout, or an error.
+
+    A gateway's client blocks in its proxy, which has the same id.
+    """
     blocked = session.registry.by_id.get(command.id)
     if blocked is None or blocked.blocked_read is None:
         return 0

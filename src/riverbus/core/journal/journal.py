@@ -19,9 +19,10 @@ from struct import Struct
 import msgspec
 
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
-from riverbus.core.journal.pages import ENTRY, SENT, EntryOf, EntryPage, RunOf, SentBatch
+from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
 from riverbus.core.results import AppliedEntry
 from riverbus.core.writes import Write
+from riverbus.feed_messages import FedRun
 from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
 _MS = 1 << 20  # moments in a millisecond
@@ -48,6 +49,15 @@ def ms_of(moment: int) -> int:
     return moment // _MS
 
 
+def published_in(shard: int) -> int:
+    """The key in `Journal.pages` of a gateway's own writes to this shard."""
+    return -1 - shard
+
+
+def moment_at(ms: int) -> int:
+    return ms * _MS
+
+
 class Journal:
     """The engine tells it each turn's time, each entry, and each flush of the log. With a size of 0 it is off."""
 
@@ -55,6 +65,7 @@ class Journal:
         self.is_on = False
         self._size = 0
         self.begun = 0  # it knows no entries from before this moment
+        self.has_dropped = False  # ... because it had no room for them
         self.time = 0.0  # the time of the turn, in monotonic seconds
         self._moment = 0  # the last moment that was given out
         self.pages: dict[int, deque[EntryPage]] = {}  # by shard
@@ -114,6 +125,28 @@ class Journal:
                 self._own_runs[batch.seq] = first, count
         page.run_count = count
 
+    def add_fed(self, shard: int, runs: Sequence[FedRun]) -> None:
+        """A gateway is fed these runs now. It sees no entries, so its journal numbers them by itself."""
+        records = [
+            RUN.pack(hash(name), *first, len(some), sum(map(len, some)), kind) for name, kind, first, some in runs
+        ]
+        self._add_records(shard, records)
+
+    def add_published(self, shard: int, seq: int, records: list[bytes]) -> None:
+        """A gateway's batch has appended these runs, which it may not be fed. `add_sent` follows."""
+        self._add_records(published_in(shard), records)
+        self._own_runs = {seq: (self._page.run_count - len(records), self._page.run_count)}
+
+    def _add_records(self, shard: int, records: list[bytes]) -> None:
+        moment = self._moment = max(int(self.time * 1000) * _MS, self._moment + 1)
+        page = self._newest.get(shard)
+        if page is None or not page.next or len(page.runs) > JOURNAL_PAGE_BYTES:
+            page = self._turn_page(shard, 1)
+        self._page = page
+        page.entries.frombytes(_pack_entry(moment, 0, 0, page.run_count))
+        page.runs += b"".join(records)
+        page.run_count += len(records)
+
     def add_sent(self, seq: int, sent: SentBatch, writes: Sequence[Write], messages: list[int]) -> None:
         """This node has sent a batch of the present entry. Its commands have appended so many `messages` each."""
         first, end = self._own_runs.pop(seq, (0, 0))  # none if another entry was applied in between
@@ -146,7 +179,7 @@ class Journal:
             full = [each for each in self.pages.values() if len(each) > 1]
             oldest = min(full, key=lambda each: each[0].entries[-ENTRY]).popleft()
             self._full_bytes -= oldest.size
-            self.begun = max(self.begun, oldest.entries[-ENTRY])
+            self.begun, self.has_dropped = max(self.begun, oldest.entries[-ENTRY]), True
         if 64 * len(self._on_disk) > self._size:  # an eighth
             del self._on_disk[: len(self._on_disk) // 6 * 3]
         return page

@@ -30,6 +30,7 @@ class Party(msgspec.Struct, eq=False):
     why: str = ""  # the reason of a counter, if this node has ended it
     unconfirmed: int = 0  # at its end: bytes that were handed to its socket, and that its machine had not confirmed
     encoder: ReplyEncoder | None = None
+    handed_over: int | None = None  # the moment at which its subscriptions went from its gateway to its proxy
 
     @property
     def shown_id(self) -> str:

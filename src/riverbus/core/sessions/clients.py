@@ -2,22 +2,41 @@
 
 Nothing is counted for this but sums that each connection has. Rates are measured from one question to the next, over a
 second or more. So you have to ask twice to get rates: in the first answer they are 0.
+
+A node's answers include the clients of its gateways, which it asks by the topics that end in `here`. A pinned client is
+reported by its proxy. Only the node has the history, so it works out how late a subscriber is.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from heapq import nlargest
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import Given, limit_of, name_of_text, shown, text_of
+from riverbus.core.delivery.topics import (
+    ROWS_MAX,
+    Given,
+    Tell,
+    as_given,
+    ask_gateways,
+    from_given,
+    limit_of,
+    name_of_text,
+    shown,
+    text_of,
+)
 from riverbus.core.queries import SubscriberLag
+from riverbus.core.roster import name_of
 from riverbus.core.steps import Task
+from riverbus.limits import SUBSCRIBERS_SHOWN_MAX
+from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery, Subscriber
@@ -52,6 +71,7 @@ class ClientTold(msgspec.Struct, frozen=True):
     delivered_bytes: float
     unread_bytes: int
     late: Lateness | None
+    gateway: str = ""  # the worker or edge that it is connected to
 
 
 class BusyChannel(msgspec.Struct, frozen=True):
@@ -79,6 +99,46 @@ class GapTold(msgspec.Struct, frozen=True):
     client: str
 
 
+class Listener(msgspec.Struct, frozen=True):
+    """A subscription to a channel, or to a pattern that matches it."""
+
+    id: str
+    name: str
+    address: str
+    user: str
+    space: str
+    pattern: str | None
+    is_behind: bool
+    gateway: str = ""
+
+
+class Listeners(msgspec.Struct):
+    count: int = 0
+    some: list[Listener] = []
+
+
+class _Row(msgspec.Struct):
+    client: ClientTold  # without `late`
+    place: tuple[bytes, MessageId, int] | None  # the channel where it is furthest behind, its cursor, and how many
+
+
+class _Wanted(msgspec.Struct):
+    """The first `limit` clients of each of `lists`: by a key of _SORTS, or `late`, `publishers` or `subscribers`."""
+
+    lists: list[str]
+    limit: int
+    match: str = ""
+    spared: set[int] = set()  # Redis clients that the node reports
+    forwarded: dict[
+        int, tuple[float, float]
+    ] = {}  # by client: the messages and bytes a second that its proxy publishes
+
+
+class _Found(msgspec.Struct):
+    count: int
+    rows: list[_Row]
+
+
 class _Sums(NamedTuple):
     published: int
     published_bytes: int
@@ -99,16 +159,47 @@ _SORTS: dict[str, Callable[[_Rated], float]] = {
     "delivered_bytes": lambda rated: rated.delivered_bytes,
     "unread_bytes": lambda rated: rated.client.output.unsent_bytes(),
 }
+_LISTS: dict[str, tuple[str, Callable[[_Rated], object]]] = {  # by what each is sorted, and who is in it
+    **{sort: (sort, lambda _: True) for sort in _SORTS},
+    "late": ("unread_bytes", lambda rated: rated.client.catch_up is not None and rated.client.catch_up.has_work),
+    "publishers": ("published_bytes", lambda rated: rated.published),
+    "subscribers": ("delivered_bytes", lambda rated: rated.delivered_bytes and rated.client.is_subscriber),
+}
+
+
+class Connected(Protocol):
+    """The registry, as these reports need it."""
+
+    @property
+    def by_id(self) -> Mapping[int, Any]:
+        """The sessions of Redis clients."""
+        ...
+
+    @property
+    def pages(self) -> Mapping[str, Subscriber]: ...
 
 
 class Clients:
-    def __init__(self, node: Delivery, clients: Callable[[], list[Subscriber]]) -> None:
+    def __init__(self, node: Delivery, connected: Connected) -> None:
         self._node = node
         self._backend = node.backend
-        self._clients = clients
+        self._connected = connected
         # The sums of all clients at one or two earlier times.
         self._marks: list[tuple[float, dict[tuple[int, str], _Sums]]] = []
         self._is_forgetting = False
+
+    def add_topics(self) -> None:
+        tells: dict[str, Tell] = {
+            "clients": self.tell,
+            "busiest": self.tell_busiest,
+            "gaps": self.tell_gaps,
+            "disconnect": self.disconnect,
+            "clients here": self._tell_here,
+            "disconnect here": self._disconnect_here,
+            "listeners here": lambda given: _listeners_here(self._node, name_of_text(given.get("channel", ""))),
+        }
+        for topic, tell in tells.items():
+            self._node.topics.add(topic, tell)
 
     # --- the topics ---------------------------------------------------------------------------------------------------
 
@@ -118,34 +209,45 @@ class Clients:
         `sort`: by which rate, the highest first. `late`: only those that are behind, first the one that has least time
         left. `match`: a part of the name, user or address, or a channel. `limit`: at most so many.
         """
-        limit, sort = limit_of(given), given.get("sort", "delivered_bytes")
+        limit, sort, match = limit_of(given), given.get("sort", "delivered_bytes"), given.get("match", "")
         if sort not in _SORTS:
             raise ValueError(f"sort is one of {', '.join(_SORTS)}")
-        rated = yield from self._rated()
-        if match := given.get("match"):
-            rated = [each for each in rated if _matches(each.client, match)]
         if "late" in given:
-            rated = [each for each in rated if each.client.catch_up is not None and each.client.catch_up.has_work]
-            found = yield from self._shown(rated)
-            found = [client for client in found if client.late is not None]
-            found.sort(key=_left_s)
-            return {"count": len(found), "clients": found[:limit]}
-        return {"count": len(rated), "clients": (yield from self._shown(nlargest(limit, rated, key=_SORTS[sort])))}
+            [found] = yield from self._find(_Wanted(["late"], ROWS_MAX, match))
+            late = [client for client in (yield from self._shown(found.rows)) if client.late is not None]
+            count = found.count - (len(found.rows) - len(late))
+            return {"count": count, "clients": sorted(late, key=_left_s)[:limit]}
+        [found] = yield from self._find(_Wanted([sort], limit, match))
+        return {"count": found.count, "clients": (yield from self._shown(found.rows[:limit]))}
 
     def tell_busiest(self, given: Given) -> Task[Busiest]:
         """The topic `busiest`. All nodes see the traffic of all channels, but each only its own clients."""
         limit = limit_of(given)
         whole, channels = self._node.fanout.traffic.busiest(self._backend.time(), limit)
-        rated = yield from self._rated()
-        publishers = nlargest(limit, [each for each in rated if each.published], key=_SORTS["published_bytes"])
-        subscribers = [each for each in rated if each.delivered_bytes and each.client.is_subscriber]
+        publishers, subscribers = yield from self._find(_Wanted(["publishers", "subscribers"], limit))
         return Busiest(
             whole.messages,
             whole.bytes,
             [BusyChannel(text_of(name), traffic.messages, traffic.bytes) for name, traffic in channels],
-            (yield from self._shown(publishers)),
-            (yield from self._shown(nlargest(limit, subscribers, key=_SORTS["delivered_bytes"]))),
+            (yield from self._shown(publishers.rows[:limit])),
+            (yield from self._shown(subscribers.rows[:limit])),
         )
+
+    def disconnect(self, given: Given) -> Task[bool]:
+        """The topic `disconnect`: `node`, `id`. True: it was connected to this node, and is not any more."""
+        if given.get("node") != name_of(self._backend.topology().node):
+            return False
+        if self._disconnect_here(given):
+            return True
+        return any(was_there for _, _, was_there in (yield from ask_gateways("disconnect here", given, bool)))
+
+    def _disconnect_here(self, given: Given) -> bool:
+        id_ = given.get("id", "")
+        client = self._connected.by_id.get(int(id_)) if id_.isdecimal() else self._connected.pages.get(id_)
+        if client is None or client.is_closed:
+            return False
+        client.disconnect(None)
+        return True
 
     def tell_gaps(self, given: Given) -> list[GapTold]:
         """The topic `gaps`: the last subscribers that came too late for the history, the newest first."""
@@ -164,12 +266,12 @@ class Clients:
         seconds = now - at
         sums: dict[tuple[int, str], _Sums] = {}
         found: list[_Rated] = []
-        for client in self._clients():
+        for client in [*self._connected.by_id.values(), *self._connected.pages.values()]:
             if not client.is_closed:
                 key = client.id, client.address
                 mine = sums[key] = _Sums(client.published, client.published_bytes, client.taken_bytes)
                 then = before.get(key, _NONE)
-                rates = [(new - old) / seconds if seconds else 0.0 for new, old in zip(mine, then, strict=True)]
+                rates = [max(0, new - old) / seconds if seconds else 0.0 for new, old in zip(mine, then, strict=True)]
                 found.append(_Rated(client, *rates))
             yield 2
         if not self._marks or now - self._marks[-1][0] >= _RATES_S_MIN:
@@ -192,21 +294,62 @@ class Clients:
 
     # --- rows ---------------------------------------------------------------------------------------------------------
 
-    def _shown(self, rated: list[_Rated]) -> Task[list[ClientTold]]:
+    def _find(self, wanted: _Wanted) -> Task[list[_Found]]:
+        """Each list with the first rows of this node and of each gateway, in order."""
+        rated = yield from self._rated()
+        proxies = [each for each in self._connected.by_id.values() if each.is_proxy]
+        spared, hidden = {it.id for it in proxies if it.is_pinned}, {it for it in proxies if not it.is_pinned}
+        forwarded = {
+            it.client.id: (it.published, it.published_bytes) for it in rated if it.client in hidden and it.published
+        }
+        lists = yield from self._lists([each for each in rated if each.client not in hidden], wanted)
+        asked = as_given(replace(wanted, spared=spared, forwarded=forwarded))
+        for _, gateway, theirs in (yield from ask_gateways("clients here", asked, list[_Found])):
+            for found, more in zip(lists, theirs, strict=True):
+                found.count += more.count
+                found.rows += [_Row(replace(row.client, gateway=gateway), row.place) for row in more.rows]
+                yield len(more.rows)
+        for name, found in zip(wanted.lists, lists, strict=True):
+            found.rows.sort(key=attrgetter(f"client.{_LISTS[name][0]}"), reverse=True)
+        return lists
+
+    def _tell_here(self, given: Given) -> Task[list[_Found]]:
+        wanted, rated = from_given(given, _Wanted), []
+        for each in (yield from self._rated()):
+            is_redis = self._connected.by_id.get(each.client.id) is each.client
+            if not is_redis or each.client.id not in wanted.spared:
+                count, size = wanted.forwarded.get(each.client.id, (0, 0)) if is_redis else (0, 0)
+                rated.append(_Rated(each.client, each.published + count, each.published_bytes + size, each[-1]))
+            yield 1
+        return (yield from self._lists(rated, wanted))
+
+    def _lists(self, rated: list[_Rated], wanted: _Wanted) -> Task[list[_Found]]:
+        if wanted.match:
+            rated = [each for each in rated if _matches(each.client, wanted.match)]
+        lists = []
+        for name in wanted.lists:
+            sort, belongs = _LISTS[name]
+            some = [each for each in rated if not each.client.is_closed and belongs(each)]
+            lists.append(found := _Found(len(some), []))
+            for each in nlargest(wanted.limit, some, key=_SORTS[sort]):
+                if not each.client.is_closed:
+                    found.rows.append(self._row(each))
+                yield 20
+        return lists
+
+    def _shown(self, rows: list[_Row]) -> Task[list[ClientTold]]:
         found = []
-        for each in rated:
-            if row := (yield from fetching(self._node.reads.volume, partial(self._row, each))):
-                found.append(row)
-            yield 40
+        for row in rows:
+            late = row.place and (yield from fetching(self._node.reads.volume, partial(self._lateness, *row.place)))
+            found.append(replace(row.client, late=late) if late else row.client)
+            yield 20
         return found
 
-    def _row(self, rated: _Rated) -> ClientTold | None:
-        if rated.client.is_closed:
-            return None
+    def _row(self, rated: _Rated) -> _Row:
         client, party = rated.client, rated.client.party
         library, idle_s = client.manner
         names = [name for held in client.subscribed.values() for name in islice(held, _CHANNELS_SHOWN)]
-        return ClientTold(
+        told = ClientTold(
             id=party.shown_id,
             kind="page" if party.is_page else "redis",
             name=text_of(client.name),
@@ -220,17 +363,38 @@ class Clients:
             published_bytes=round(rated.published_bytes),
             delivered_bytes=round(rated.delivered_bytes),
             unread_bytes=client.output.unsent_bytes(),
-            late=self._lateness(client),
+            late=None,
         )
-
-    def _lateness(self, client: Subscriber) -> Lateness | None:
-        """None for one that is not behind."""
-        catch_up = client.catch_up
-        if catch_up is None or (oldest := catch_up.oldest()) is None:
-            return None
+        if (catch_up := client.catch_up) is None or (oldest := catch_up.oldest()) is None:
+            return _Row(told, None)
         (_, channel, _), after = oldest
+        return _Row(told, (channel, after, catch_up.channel_count))
+
+    def _lateness(self, channel: bytes, after: MessageId, channels: int) -> Lateness | None:
+        """None for one that is not behind."""
         lag = self._backend.query(self._backend.shard_of(channel), SubscriberLag(channel, after))
-        return None if lag is None else Lateness(text_of(channel), *lag, catch_up.channel_count)
+        return None if lag is None else Lateness(text_of(channel), *lag, channels)
+
+
+def listeners_of(node: Delivery, channel: bytes) -> Task[Listeners]:
+    """Who is subscribed to a channel at this node and its gateways."""
+    found = _listeners_here(node, channel)
+    for _, gateway, more in (yield from ask_gateways("listeners here", {"channel": text_of(channel)}, Listeners)):
+        found.count += more.count
+        found.some += [replace(each, gateway=gateway) for each in more.some[: SUBSCRIBERS_SHOWN_MAX - len(found.some)]]
+    return found
+
+
+def _listeners_here(node: Delivery, channel: bytes) -> Listeners:
+    found = Listeners()
+    for (space, _, pattern), members in node.fanout.receiving([channel]):
+        found.count += len(members)
+        for outbox in islice(members, SUBSCRIBERS_SHOWN_MAX - len(found.some)):
+            it = outbox.session
+            who = it.party.shown_id, text_of(it.name), it.address, shown(it.user)
+            is_behind = it.catch_up is not None and not it.catch_up.is_empty
+            found.some.append(Listener(*who, space, None if pattern is None else text_of(pattern), is_behind))
+    return found
 
 
 def _left_s(client: ClientTold) -> float:

@@ -26,6 +26,7 @@ from riverbus.core.refusals import CLIENTS_MEMORY_FULL
 from riverbus.core.sessions.admission import Admission
 from riverbus.core.sessions.applied import Applied
 from riverbus.core.sessions.clients import Clients
+from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.holdings import Holdings
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
@@ -82,10 +83,8 @@ class Registry(Delivery):
         self.turn = 0  # the number of turns that have ended
         self.seeds = 0  # how many random numbers commands have drawn
         self._last_id = 0
-        clients = Clients(self, lambda: [*self.by_id.values(), *self.pages.values()])
-        self.topics.add("clients", clients.tell)
-        self.topics.add("busiest", clients.tell_busiest)
-        self.topics.add("gaps", clients.tell_gaps)
+        self.gateways = Gateways(self, self.slowlog)
+        Clients(self, self).add_topics()
 
     def open(
         self,
@@ -214,7 +213,7 @@ class Registry(Delivery):
 
     def answer(self, question: bytes, reply: Callable[[bytes], None]) -> None:
         """Answer another node's question about this one, in this turn or a later one; by b"" if it can't be read."""
-        self.queue.add(self._answer(question, reply))
+        self.queue.add(self.gateways.run(self._answer(question, reply)))
 
     def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
         """The answers of this node, which comes first, and of all others in reach."""

@@ -14,7 +14,7 @@ import sys
 import sysconfig
 import time
 from _ssl import _test_decode_cert  # type: ignore[attr-defined]  # all others verify a certificate first
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -80,7 +80,7 @@ class MachineWatch:
         if not self._looks % _TICKS_EVERY:
             self._ticks = system.processor_ticks()
         self._looks += 1
-        times = now, time.process_time(), time.thread_time()
+        times = now, time.process_time() + status.gateways.workers_processor_s, time.thread_time()
         self._samples.append(_Sample(*times, *self._ticks, flushed_batch, self._stalls.take_worst_s(), status))
         if not self._free or now - self._free[-1][0] >= _DISK_EVERY_S:
             self._free.append((now, _free_bytes(self._data)))
@@ -90,6 +90,7 @@ class MachineWatch:
         now, disk, row = time.monotonic(), os.statvfs(self._data), engine.members.roster[status.node]
         slow = self._look_slowly(engine, config)
         leads = [len(each.led_shards) for each in (status, *(sample.status for sample in self._samples))]
+        sessions, ended = status.all_sessions, engine.registry.gateways.ended
         return Machine(
             node=name_of(status.node),
             release=status.version,
@@ -99,7 +100,7 @@ class MachineWatch:
             processors=os.cpu_count() or 1,
             now=self._pace(_NOW_S),
             minute=self._pace(_MINUTE_S),
-            memory_bytes=system.resident_bytes(),
+            memory_bytes=system.resident_bytes() + status.gateways.workers_memory_bytes,
             memory_bytes_max=memory_bytes(),
             files=system.open_files(),
             files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
@@ -126,14 +127,16 @@ class MachineWatch:
             margin=max(0, margin([shard.replica for shard in engine.shards], engine.members, links)),
             behind_s=self._behind_s(engine),
             is_to_lead=row.wish == "voter" and not row.is_drained and row.peer not in engine.members.roster.away,
-            clients=status.sessions.connected,
-            pages=status.sessions.browsers,
-            dropped={reason: count for reason, count in status.sessions.dropped.items() if count},
+            clients=sessions.connected,
+            pages=sessions.browsers,
+            dropped={reason: count for reason, count in sessions.dropped.items() if count},
             leads=leads[0],
             leads_least=min(leads),
             leads_most=max(leads),
             certificates={name: round(ends - time.time()) for name, ends in slow.certificates.items()},
             open_users=slow.open_users,
+            gateways=status.gateways.linked,
+            workers_ended=Counter(it.title for it in ended if it.is_worker and engine.time() - it.until < _HELD_S),
         )
 
     # --- from samples -------------------------------------------------------------------------------------------------

@@ -1,0 +1,276 @@
+"""What a node knows of its gateways, and how it asks them for more. To its users a node with workers is one server.
+
+Once a second each gateway is asked what it has counted since (core/gateway/reporter.py). The node adds that to its own
+counters, so totals never go back when a gateway ends, and a message costs the node nothing here. What edges count is
+kept apart: INFO shows it, and /metrics does not, because each edge has metrics of its own.
+
+All else is asked for when somebody wants it: a task that `run` drives may use `ask_gateways` (core/delivery/topics.py).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+import msgspec
+
+from riverbus.core.counters import Counters, LostHistory, Totals
+from riverbus.core.delivery import census
+from riverbus.core.delivery.topics import NO_ANSWER, Inquiry, Told, ask_gateways
+from riverbus.core.sessions.slowlog import Slow, Slowlog
+from riverbus.core.status import GatewaysStatus, GatewayStatus, SessionsStatus, Usage, summed
+from riverbus.core.steps import Task
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.subscriber import Delivery
+    from riverbus.core.ports import FeedLink
+
+_ROUND_S = 1.0
+REPORT_NOW = "report"  # a topic of gateways: the answer follows a report
+_REFRESH_S = 0.25  # INFO and /metrics wait so long for fresh reports, and then do with the last ones
+_ENDED_KEPT = 256  # for `riverbus explain` and the doctor
+
+Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by origin
+Ask = Callable[[bytes, Collection[int], float, Answered], None]  # takes a question, origins and a deadline
+
+
+class Present(msgspec.Struct):
+    """What a gateway has now."""
+
+    connected: int = 0
+    subscribers: int = 0  # of those
+    browsers: int = 0
+    memory_bytes: int = 0
+    held_back: int = 0
+    watched: int = 0
+    apps: dict[str, int] = {}  # connections by app
+    usage: Usage = msgspec.field(default_factory=Usage)
+
+
+class Report(msgspec.Struct):
+    """All but `present` is what has been added since the last report."""
+
+    present: Present
+    counted: Totals = {}
+    apps: Totals = {}
+    rejected: int = 0
+    last_dropped: dict[str, str] = {}
+    gaps: list[LostHistory] = []  # `at` counts from now
+    slow: list[Slow] = []
+
+
+class Fed(Protocol):
+    """A gateway's feed (core/feeds/)."""
+
+    name: str
+    origin: int
+    is_worker: bool
+
+    @property
+    def behind_s(self) -> float: ...
+
+    @property
+    def link(self) -> FeedLink: ...
+
+    def has_proxy(self, client: int) -> bool: ...
+
+
+class Linked(msgspec.Struct):
+    feed: Fed
+    since: float
+    round: int  # the last one in which it has reported
+    present: Present
+
+
+class Ended(NamedTuple):
+    """A gateway that was linked from `since` to `until`."""
+
+    origin: int
+    title: str
+    is_worker: bool
+    since: float
+    until: float
+
+
+class Gateways:
+    """core/feeds/ sets `ask`, and calls the methods that begin with `on_`."""
+
+    def __init__(self, node: Delivery, slowlog: Slowlog) -> None:
+        self._node = node
+        self._backend = node.backend
+        self._slowlog = slowlog
+        self.ask: Ask = lambda _question, _origins, _deadline, done: done({})
+        self.linked: dict[int, Linked] = {}  # by origin
+        self.ended: deque[Ended] = deque(maxlen=_ENDED_KEPT)
+        self.at_edges: Counters | None = None
+        self._rejected = {True: 0, False: 0}  # by `is_worker`
+        self._apps: Totals = {}  # of workers
+        self._totals = GatewaysStatus()
+        self._round, self._round_at = 0, 0.0
+        self._is_refreshing = False
+        self._waiting: list[tuple[int, Callable[[], None]]] = []  # for the next round of reports
+        node.topics.add("refresh", self._tell_refreshed)
+
+    # --- feeds tell ---------------------------------------------------------------------------------------------------
+
+    def on_linked(self, feed: Fed) -> None:
+        self.linked[feed.origin] = Linked(feed, self._backend.time(), self._round, Present())
+        if not feed.is_worker and self.at_edges is None:
+            self.at_edges = Counters()
+
+    def on_ended(self, feed: Fed) -> None:
+        """It may have ended before it was linked."""
+        now = self._backend.time()
+        since = now
+        if (linked := self.linked.get(feed.origin)) is not None and linked.feed is feed:
+            since = self.linked.pop(feed.origin).since
+        elif not feed.is_worker:
+            return
+        self.ended.append(Ended(feed.origin, title_of(feed), feed.is_worker, since, now))
+        self._totals.workers_ended += feed.is_worker
+
+    def on_report(self, feed: Fed, round_: int, data: bytes) -> None:
+        """Raises msgspec.DecodeError."""
+        report, linked, now = _decode(data), self.linked[feed.origin], self._backend.time()
+        counters = self._node.counters if feed.is_worker or self.at_edges is None else self.at_edges
+        counters.add(report.counted)
+        counters.last_dropped |= report.last_dropped
+        self._rejected[feed.is_worker] += report.rejected
+        self._node.counters.gaps += [msgspec.structs.replace(gap, at=now + gap.at) for gap in report.gaps]
+        for slow in report.slow:
+            self._slowlog.keep(slow)
+        if feed.is_worker:
+            for app, more in report.apps.items():
+                self._apps[app] = summed(self._apps.get(app, {}), more)
+            used, before = report.present.usage, linked.present.usage
+            self._totals.workers_user_s += used.user_s - before.user_s
+            self._totals.workers_system_s += used.system_s - before.system_s
+        linked.present, linked.round = report.present, max(linked.round, min(round_, self._round))
+        if feed.is_worker:
+            self._totals.workers_peak_bytes = max(self._totals.workers_peak_bytes, self._workers_memory_bytes())
+
+    # --- questions ----------------------------------------------------------------------------------------------------
+
+    def on_tick(self) -> None:
+        if self._backend.time() - self._round_at > 1.2 * _ROUND_S:
+            self.ask_for_reports()
+
+    def ask_for_reports(self) -> None:
+        """Whoever takes samples of the status calls it each time, so that one round lies between any two."""
+        self._round, self._round_at = self._round + 1, self._backend.time()
+        if self.linked:
+            question = census.encode(census.About(REPORT_NOW, {"round": str(self._round)}))
+            self.ask(question, list(self.linked), self._round_at + _ROUND_S, lambda _: None)
+
+    def run(self, task: Task[None]) -> Task[None]:
+        """The same task for the run queue, which it leaves while it waits for gateways."""
+        for cost in task:
+            if type(cost) is Inquiry and self.linked:
+                self._inquire(cost, lambda: self._node.spawn(self.run(task)))
+                return
+            yield cost
+
+    def _inquire(self, inquiry: Inquiry, done: Callable[[], None]) -> None:
+        wanted = self.linked.keys() if inquiry.origins is None else self.linked.keys() & inquiry.origins
+        titles = {origin: title_of(each.feed) for origin, each in self.linked.items() if origin in wanted}
+
+        def on_answers(answers: Mapping[int, bytes]) -> None:
+            for origin, title in titles.items():
+                told = census.decode_answers([answers.get(origin, b"")], Told)
+                inquiry.answers.append((origin, title, told[0] if told else Told(0, refusal=NO_ANSWER)))
+            done()
+
+        question = census.encode(census.About(inquiry.topic, dict(inquiry.given)))
+        self.ask(question, list(titles), self._backend.time() + inquiry.wait_s, on_answers)
+
+    def refresh(self, done: Callable[[], None], client: int) -> None:
+        """Calls `done` when the workers, and the edge of this client, have reported all that they have counted so far.
+
+        Callers share rounds, because some clients send INFO on every new connection.
+        """
+        self._waiting.append((client, done))
+        if not self._is_refreshing:
+            self._next_round([])
+
+    def _next_round(self, served: list[tuple[int, Callable[[], None]]]) -> None:
+        for _, done in served:
+            done()
+        waiting, self._waiting = self._waiting, []
+        self._is_refreshing = bool(waiting)
+        if waiting:
+            feeds = [each.feed for each in self.linked.values() if not self._silent_s(each)]
+            heard = [it.origin for it in feeds if it.is_worker or any(it.has_proxy(client) for client, _ in waiting)]
+            question = census.encode(census.About(REPORT_NOW, {}))
+            self.ask(question, heard, self._backend.time() + _REFRESH_S, lambda _: self._next_round(waiting))
+
+    def _tell_refreshed(self, _: object) -> Task[None]:
+        """The topic `refresh`: it is answered when the workers have reported."""
+        yield from ask_gateways(REPORT_NOW, {}, object, self._origins(is_worker=True), _REFRESH_S)
+
+    # --- figures ------------------------------------------------------------------------------------------------------
+
+    def _origins(self, is_worker: bool) -> list[int]:
+        return [origin for origin, each in self.linked.items() if each.feed.is_worker == is_worker]
+
+    def _present(self, is_worker: bool) -> list[Present]:
+        return [self.linked[origin].present for origin in self._origins(is_worker)]
+
+    def _silent_s(self, linked: Linked) -> float:
+        """It counts rounds: a gateway is not to blame if this node has stood still."""
+        return max(0, self._round - linked.round - 1) * _ROUND_S
+
+    @property
+    def subscribers(self) -> int:
+        return sum(each.present.subscribers for each in self.linked.values())
+
+    def sessions(self, is_worker: bool) -> SessionsStatus:
+        """The figures of workers or edges that are in no `Counters`."""
+        present = self._present(is_worker)
+        return SessionsStatus(
+            connected=sum(each.connected for each in present),
+            browsers=sum(each.browsers for each in present),
+            rejected=self._rejected[is_worker],
+            memory_bytes=sum(each.memory_bytes for each in present),
+            held_back=sum(each.held_back for each in present),
+        )
+
+    def with_apps(self, own: Totals) -> Totals:
+        """Adds the workers' traffic to the node's own."""
+        present = self._present(is_worker=True)
+        return {
+            app: summed(traffic, {**self._apps.get(app, {}), "connected": sum(it.apps.get(app, 0) for it in present)})
+            for app, traffic in own.items()
+        }
+
+    def status(self) -> GatewaysStatus:
+        """Without `at_edges`."""
+        linked = sorted(
+            map(self._status, self.linked.values()), key=lambda it: (not it.is_worker, len(it.name), it.name)
+        )
+        return msgspec.structs.replace(self._totals, linked=linked, workers_memory_bytes=self._workers_memory_bytes())
+
+    def _workers_memory_bytes(self) -> int:
+        return sum(each.usage.memory_bytes for each in self._present(is_worker=True))
+
+    def _status(self, linked: Linked) -> GatewayStatus:
+        feed, present = linked.feed, linked.present
+        return GatewayStatus(
+            name=feed.name,
+            is_worker=feed.is_worker,
+            up_s=int(self._backend.time() - linked.since),
+            clients=present.connected,
+            browsers=present.browsers,
+            watched=present.watched,
+            behind_s=round(feed.behind_s, 1),
+            silent_s=round(self._silent_s(linked), 1),
+            backlog_bytes=feed.link.backlog_bytes(),
+            usage=present.usage,
+        )
+
+
+_decode = msgspec.msgpack.Decoder(Report).decode
+
+
+def title_of(feed: Fed) -> str:
+    return GatewayStatus(feed.name, feed.is_worker).title
