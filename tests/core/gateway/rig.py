@@ -77,7 +77,8 @@ class Home(LoneNode):
         """Turns at all of them, until some in a row have moved nothing."""
         quiet = 0
         for _ in range(10_000):
-            self.now += 0.00005
+            is_holding = any(route.is_waiting and route.term for each in self.gateways for route in each.gateway.routes)
+            self.now += 0.0002 if is_holding or self.has_log_work else 0.00005  # group commits wait
             moved = [each.turn() for each in self.gateways]
             self.end_turn()
             queues = [self.registry, *(each.registry for each in self.gateways)]

@@ -7,9 +7,9 @@ Entries, fsyncs and peer messages cost nearly the same for one write as for a hu
 
 If nothing arrived during a large commit, all its clients were waiting for their replies. The next one lingers up to
 LONG_LINGER_S, or they would split into two halves that take turns. A commit of COMMIT_BYTES waits for nothing.
+Gateways gather their writes in the same way. Their batches are expected on top, or the gateways would take turns.
 
-Each deadline is computed once and stored. The timer and the comparison must use the same float: if two computations
-round differently, the timer fires too early and the wait never ends.
+The timer and the comparison must use one stored deadline: computed twice it may differ, and the wait would never end.
 """
 
 from __future__ import annotations
@@ -49,6 +49,8 @@ class GroupCommit:
         self._arrivals = 0  # since the last commit began
         self._forwarded_bytes = 0  # of these
         self._expected = 0
+        self._batched = 0  # of the arrivals, those in gateways' batches
+        self._overlapping = 0  # of those, the ones that came during the commit in flight
         self._is_quiet = False  # nothing has arrived while the last commit was in flight
         self._is_in_memory = False  # see `on_begun`: such commits need no flush each, so they may be shorter
         self._is_long = False  # the last linger was for up to LONG_LINGER_S
@@ -62,6 +64,12 @@ class GroupCommit:
         self._has_arrivals = True
         self._arrivals += count
         self._forwarded_bytes += forwarded_bytes
+
+    def on_batch(self, count: int, size: int) -> None:
+        """A gateway's batch, which has had its empty turn there."""
+        self._arrivals += count
+        self._batched += count
+        self._forwarded_bytes += size
 
     def on_begun(self, now: float, is_in_memory: bool = False) -> None:
         """`is_in_memory`: the commit is of a shard with channels of durability `memory`."""
@@ -83,11 +91,16 @@ class GroupCommit:
             return False
         if queued_bytes + self._forwarded_bytes < COMMIT_BYTES:
             if not is_settled and now < self._overdue_at:
-                if self._is_quiet and self._is_in_memory:
-                    self._expected //= 2  # a steady stream: to wait for as many would keep its commits long
-                self._linger_until, self._is_quiet = None, False
+                if self._batched == self._arrivals and not self._is_in_memory:
+                    self._overlapping = self._batched
+                else:
+                    if self._is_quiet and self._is_in_memory:
+                        self._expected //= 2  # a steady stream: to wait for as many would keep its commits long
+                    self._is_quiet = False
+                self._linger_until = None
                 return self._wait_until(self._overdue_at)
             if self._linger_until is None:
+                self._expected, self._overlapping = self._expected + self._overlapping, 0
                 self._is_long = self._is_quiet and self._are_clients_returning(now)
                 self._linger_until = now + (LONG_LINGER_S if self._is_long else LINGER_S)
             if now < self._linger_until and self._arrivals < self._expected:
@@ -99,6 +112,7 @@ class GroupCommit:
                 self._backoff_until = now + LONG_LINGER_BACKOFF_S
         self._linger_until, self._is_quiet = None, True
         self._expected, self._arrivals, self._forwarded_bytes = self._arrivals, 0, 0
+        self._batched = self._overlapping = 0
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

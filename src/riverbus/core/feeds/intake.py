@@ -63,7 +63,10 @@ class Intake:
         if (refusal := self._disk.refusal(forward.batch)) is not None:
             return refusal
         replica.submit(peer, forward.seq, forward.batch)
-        self._turns.group_commit.on_arrival(count, len(forward.batch) + count * limits.WRITE_BYTES)
+        group_commit = self._turns.group_commit
+        (group_commit.on_batch if forward.seq & TICKET else group_commit.on_arrival)(
+            count, len(forward.batch) + count * limits.WRITE_BYTES
+        )
         self._turns.mark(forward.shard)
         return None
 

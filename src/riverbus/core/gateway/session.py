@@ -67,6 +67,8 @@ class GatewaySession(Session):
             self._route()
 
     def _route(self) -> None:
+        if not self.is_closed:
+            self.pipeline.is_awaited = False
         while self._line and not (self._is_syncing or self.is_closing or self.is_closed):
             forwarder, command = self._forwarder, bare(self._line[0])
             if forwarder is not None and forwarder.is_busy:
@@ -75,6 +77,7 @@ class GatewaySession(Session):
             if not is_pinned and _starts_at_once(command):
                 self._run_here(len(list(takewhile(_starts_at_once, map(bare, self._line)))))
             elif not (self.pipeline.is_idle and self.outbox.is_settled):
+                self.pipeline.is_awaited = True
                 return
             elif not is_pinned and type(command) in SUBSCRIBING:
                 self._watch()
@@ -175,13 +178,6 @@ class GatewaySession(Session):
         if self._held and not self._is_syncing and not self.is_closed and self.pipeline.is_idle:
             self._release_held()
         self._route()
-
-    def take_output(self) -> bytes:
-        if self._line and not self._is_syncing and self.outbox.is_settled and self.outbox.unsent:
-            forwarder = self._forwarder
-            if forwarder is None or not forwarder.is_busy:
-                self.want_turn()  # what the line has waited for may be answered
-        return Session.take_output(self)
 
     @property
     def wants_read(self) -> bool:

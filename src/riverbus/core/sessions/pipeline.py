@@ -90,6 +90,7 @@ class Pipeline:
         "_warming",
         "execution",
         "inflight",
+        "is_awaited",
         "is_closed",
         "owner",
         "reply_mode",
@@ -124,6 +125,7 @@ class Pipeline:
         self.owner: Owner = self  # who puts the present command in line
         self.execution: Execution | None = None
         self.inflight = InFlight(session.outbox.waiting)
+        self.is_awaited = False  # the session has commands of its own that wait for its replies
         self.is_closed = False  # nobody is owed anything: the session's
         self.reply_mode = "on"  # on | off | skip (the next reply)
 
@@ -541,7 +543,7 @@ class Pipeline:
         outbox.fill(pending, encoded)
         if not outbox.is_dirty:
             session.mark_dirty()
-        if (self._backlog and self._may_go_on()) or session.catch_up is not None:
+        if (self._backlog and self._may_go_on()) or session.catch_up is not None or self.is_awaited:
             session.want_resume()
 
     def _may_go_on(self) -> bool:
