@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from riverbus.sim.campaign import Outcome, figures_of, replay_command, run_seed, run_seeds, shrink
+from riverbus.sim.campaign import GATEWAYS, Outcome, figures_of, replay_command, run_seed, run_seeds, shrink
 from riverbus.sim.checkers import Violation
 from riverbus.sim.node import SimNode
 from riverbus.sim.world import Options
@@ -38,9 +38,10 @@ def test_a_failure_that_needs_no_faults_keeps_one() -> None:
 
 
 def test_the_replay_command_says_all_that_makes_the_run() -> None:
-    options = Options(7, nodes=3, chaos_s=20.0, only_faults=(3, 17), publishes_per_s=50.0)
+    options = Options(7, nodes=3, chaos_s=20.0, only_faults=(3, 17), publishes_per_s=50.0, gateways=GATEWAYS)
     assert replay_command(options) == "riverbus sim --seed 7 --nodes 3 --chaos 20 --rate 50 --only-faults 3,17"
-    assert replay_command(Options(7, has_faults=False)) == "riverbus sim --seed 7 --no-faults"
+    assert replay_command(Options(7, has_faults=False)) == "riverbus sim --seed 7 --gateways 0 --no-faults"
+    assert replay_command(Options(7, gateways=(1, 4), crowd=9)) == "riverbus sim --seed 7 --gateways 1-4 --crowd 9"
 
 
 def test_a_rate_that_is_asked_for_is_what_clients_publish_and_the_figures_say_so() -> None:
@@ -79,4 +80,4 @@ def test_the_command_prints_one_object_with_the_figures_and_the_trace() -> None:
     assert figures["seeds"] == 1
     assert figures["failed"] == 0
     assert figures["acked"] > 0
-    assert figures["trace"] == run_seed(Options(4, nodes=3, chaos_s=3.0)).report.trace
+    assert figures["trace"] == run_seed(Options(4, nodes=3, chaos_s=3.0, gateways=GATEWAYS)).report.trace

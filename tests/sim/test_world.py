@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from riverbus.sim.campaign import run_seed
+from riverbus.sim.campaign import GATEWAYS, run_seed
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, Report, World
 
@@ -25,7 +25,7 @@ def run(options: Options) -> Report:
 @pytest.mark.parametrize("at", [0, *(pytest.param(at, marks=pytest.mark.full) for at in range(1, SLICES))])
 def test_no_promise_is_broken_whatever_the_seed_brings(at: int) -> None:
     for seed in range(at * SEEDS_PER_SLICE + 1, (at + 1) * SEEDS_PER_SLICE + 1):
-        outcome = run_seed(Options(seed, chaos_s=SLICE_CHAOS_S))
+        outcome = run_seed(Options(seed, chaos_s=SLICE_CHAOS_S, gateways=GATEWAYS))
         assert not outcome.is_failed, "\n".join([f"seed {seed}", *outcome.problems, *outcome.fault_log])
 
 
@@ -82,7 +82,7 @@ def test_damaged_and_wiped_nodes_stay_out_and_the_others_go_on() -> None:
 def traces_in_a_process(hash_seed: str, seeds: int) -> list[str]:
     program = (
         "from riverbus.sim.world import *\n"
-        f"for seed in range({seeds}): print(World(Options(seed, chaos_s=5.0)).run().trace)"
+        f"for seed in range({seeds}): print(World(Options(seed, chaos_s=5.0, gateways=(seed % 2, seed % 2))).run().trace)"
     )
     done = subprocess.run(
         [sys.executable, "-c", program],

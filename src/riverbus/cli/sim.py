@@ -7,8 +7,10 @@ a story of tests/scenarios instead, and prints the story with its results.
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from riverbus.sim.campaign import Outcome
 
 _PROBLEMS_SHOWN = 10
+_GATEWAYS_MAX = 1000
 
 
 def sim(
@@ -39,6 +42,13 @@ def sim(
             metavar="N", min=0.1, help="Publishes a second, of all clients together. By default each seed decides."
         ),
     ] = None,
+    gateways: Annotated[
+        str | None,
+        typer.Option(metavar="N[-N]", help="Gateways of each cluster, or a range for the seed. By default 0-4."),
+    ] = None,
+    crowd: Annotated[
+        int, typer.Option(metavar="N", min=0, help="Give each gateway a subscriber that is counted N times.")
+    ] = 0,
     jobs: Annotated[int, typer.Option(min=0, help="Number of processes. 0: one for each core.")] = 0,
     minutes: Annotated[
         float, typer.Option(metavar="N", parser=as_minutes, help="Begin no new seed after this time. 0: run all.")
@@ -60,14 +70,16 @@ def sim(
     json: Annotated[bool, typer.Option("--json", help="Print the figures as one JSON object.")] = False,
 ) -> None:
     """Run whole clusters in virtual time, inject faults, and check that the clusters keep their promises."""
-    from riverbus.sim.campaign import figures_of, run_seeds
+    from riverbus.sim.campaign import GATEWAYS, figures_of, run_seeds
     from riverbus.sim.world import Options
 
     if story is not None:
         _tell_story(story)
         return
     only = None if only_faults is None else _numbers(only_faults)
-    all_options = [Options(number, nodes, chaos, faults, only, rate) for number in range(seed, seed + seeds)]
+    first = Options(seed, nodes, chaos, faults, only, rate, crowd=crowd)
+    first.gateways = GATEWAYS if gateways is None else _range(gateways)
+    all_options = [replace(first, seed=number) for number in range(seed, seed + seeds)]
     outcomes = run_seeds(all_options, jobs or os.cpu_count() or 1)
     figures = {"first_seed": seed, **figures_of(_watched(outcomes, minutes, shrink_s if only is None else 0.0))}
     if json:
@@ -95,6 +107,13 @@ def _numbers(text: str) -> tuple[int, ...]:
         return tuple(int(number) for number in text.split(",") if number)
     except ValueError:
         output.fail(f"--only-faults {text}: write numbers, with commas between them", code=output.USAGE)
+
+
+def _range(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"([0-9]{1,4})(?:-([0-9]{1,4}))?", text)
+    if found is None or not int(found[1]) <= int(found[2] or found[1]) <= _GATEWAYS_MAX:
+        output.fail(f"--gateways {text}: write a number up to {_GATEWAYS_MAX}, or a range as 1-4", code=output.USAGE)
+    return int(found[1]), int(found[2] or found[1])
 
 
 def _tell_story(file: Path) -> None:

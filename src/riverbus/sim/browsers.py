@@ -7,7 +7,7 @@ whether it lives, and gives it up after 30 s more. edge_checkers.py judges what 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -25,8 +25,8 @@ from riverbus.wire.pusher.websocket import WebSocket
 
 if TYPE_CHECKING:
     from riverbus.sim.clock import Clock
-    from riverbus.sim.network import Network
-    from riverbus.sim.node import SimNode
+    from riverbus.sim.cluster import SimCluster
+    from riverbus.sim.process import SimProcess
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
 OTHER_APP = App(id="2", key="other key", secret="another secret", prefix=b"2:")
@@ -43,6 +43,20 @@ _CONFIGURE_S = 0.5
 _CLOSE, _TEXT, _PING, _PONG = 0x88, 0x81, 0x89, 0x8A
 
 
+def _split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
+    """The kinds and bodies of the whole frames, and the rest."""
+    frames = []
+    while len(data) >= 2:
+        size, at = data[1], 2
+        if size == 126:
+            size, at = int.from_bytes(data[2:4]), 4
+        if len(data) < at + size:
+            break
+        frames.append((data[0], data[at : at + size]))
+        data = data[at + size :]
+    return frames, data
+
+
 class PageSocket(SimSocket):
     """A WebSocket. `on_message` gets each message of the node, and `on_code` the code with which it closes.
 
@@ -55,7 +69,7 @@ class PageSocket(SimSocket):
         self,
         clock: Clock,
         random: Random,
-        node: SimNode,
+        node: SimProcess,
         app: App,
         name: str,
         on_message: Callable[[dict[str, Any]], None],
@@ -67,6 +81,7 @@ class PageSocket(SimSocket):
         self._on_code = on_code
         self._websocket = WebSocket()
         self._frames = b""
+        self.sent_code = 0  # with which the session has closed it; that may not arrive
         edge = node.input().edge
         self.session = edge.open(self, _ENCODERS[app.id], app, "page", page=name)  # as runtime/edge/connection.py does
         self.session.greet({})
@@ -76,22 +91,22 @@ class PageSocket(SimSocket):
         assert len(text) < 65_536
         self.send(bytes([_TEXT, 0x80 | 126]) + len(text).to_bytes(2) + bytes(4) + text)  # masked by zeros
 
+    def write(self, data: bytes) -> None:
+        if self.session.is_closing:
+            codes = [int.from_bytes(body[:2]) for kind, body in _split(data)[0] if kind == _CLOSE]
+            self.sent_code = max([self.sent_code, *codes])
+        super().write(data)
+
     def on_sent(self, data: bytes) -> None:
         self.session.handle(list(map(read, self._websocket.receive(data))))
 
     def on_received(self, data: bytes) -> None:
-        self._frames += data
-        while len(self._frames) >= 2:
-            size, at = self._frames[1], 2
-            if size == 126:
-                size, at = int.from_bytes(self._frames[2:4]), 4
-            if len(self._frames) < at + size:
-                break
-            kind, body, self._frames = self._frames[0], self._frames[at : at + size], self._frames[at + size :]
+        frames, self._frames = _split(self._frames + data)
+        for kind, body in frames:
             if kind == _CLOSE:
                 self._on_code(int.from_bytes(body[:2]))
             elif kind == _PING:
-                self.send(bytes([_PONG, 0x80 | size]) + bytes(4) + body)
+                self.send(bytes([_PONG, 0x80 | len(body)]) + bytes(4) + body)
             else:
                 self._on_message(msgspec.json.decode(body))
 
@@ -99,7 +114,7 @@ class PageSocket(SimSocket):
 class Backend:
     """Takes webhooks of the app (`Poster` of core/edge/ports.py), but not always, and not always in time."""
 
-    def __init__(self, pages: Pages, node: SimNode, random: Random) -> None:
+    def __init__(self, pages: Pages, node: SimProcess, random: Random) -> None:
         self._pages = pages
         self._node = node
         self._life = node.life
@@ -124,14 +139,18 @@ class Backend:
 class Pages:
     """All pages, and their checker."""
 
-    def __init__(self, clock: Clock, random: Random, network: Network, nodes: Sequence[SimNode], count: int) -> None:
-        self.clock = clock
-        self.nodes = nodes
+    def __init__(self, world: SimCluster, random: Random, count: int) -> None:
+        self.clock = world.clock
+        self.nodes = world.nodes
+        self.servers = world.servers
+        self._gateways = world.gateways
         self._browsers: list[Browser] = []
-        self.checker = PresenceChecker(clock, network, nodes, self._browsers)
+        self.checker = PresenceChecker(world.clock, world.network, world.nodes, world.gateways, self._browsers)
         self.is_stopped = False
         self._random = random
         self._count = count
+        for gateway in world.gateways if count else ():
+            gateway.on_dial = self.configure  # a real node has its apps from the start
 
     def begin(self) -> None:
         if self._count:
@@ -148,10 +167,11 @@ class Pages:
                 self.configure(node)
         self.clock.after(_CONFIGURE_S, self.keep_configured)
 
-    def configure(self, node: SimNode) -> None:
-        assert node.engine is not None
-        edge = node.engine.edge
-        if not edge.apps:
+    def configure(self, node: SimProcess) -> None:
+        """A gateway gets the apps from its home."""
+        assert node.core is not None
+        edge = node.core.edge
+        if not edge.apps and node not in self._gateways:
             node.input()
             edge.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))
             edge.configure([APP, OTHER_APP])
@@ -222,10 +242,10 @@ class PusherJs:
     # --- what pusher-js does ------------------------------------------------------------------------------------------
 
     def _connect(self) -> None:
-        """Connects to any node that takes clients, as a load balancer would."""
+        """Connects to any node or gateway that takes clients, as a load balancer would."""
         if self.has_left or self.socket is not None:
             return
-        serving = [node for node in self.pages.nodes if node.takes_clients]
+        serving = self.pages.servers()
         if not serving:
             self.clock.after(1.0, self._connect)
             return
@@ -234,6 +254,8 @@ class PusherJs:
 
         def on_closed() -> None:
             if self.socket is socket:
+                if not socket.has_lost_its_process:
+                    node.on_sent_away(self.name, socket.sent_code)
                 self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
 
         def on_message(message: dict[str, Any]) -> None:

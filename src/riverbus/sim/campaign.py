@@ -19,6 +19,7 @@ import xxhash
 
 from riverbus.sim.world import Options, Report, World
 
+GATEWAYS = (0, 4)  # of `riverbus sim`, unless it is told otherwise
 SHRINK_RUNS_MAX = 120
 _SUMMED = (
     "operations",
@@ -33,6 +34,10 @@ _SUMMED = (
     "nodes_lost",
     "handed_out",
     "group_acked",
+    "gateways",
+    "homes_lost",
+    "fallbacks",
+    "counted",
 )
 
 
@@ -174,6 +179,10 @@ def replay_command(options: Options) -> str:
         parts += ["--chaos", f"{options.chaos_s:g}"]
     if options.publishes_per_s is not None:
         parts += ["--rate", f"{options.publishes_per_s:g}"]
+    if options.gateways != GATEWAYS:
+        parts += ["--gateways", "-".join(map(str, dict.fromkeys(options.gateways)))]
+    if options.crowd:
+        parts += ["--crowd", str(options.crowd)]
     if not options.has_faults:
         parts += ["--no-faults"]
     elif options.only_faults is not None:

@@ -15,12 +15,11 @@ import hiredis
 
 from riverbus.sim.clock import Clock
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
-from riverbus.wire.redis.protocol import RedisProtocol
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.sessions.session import Session
-    from riverbus.sim.node import SimNode
+    from riverbus.sim.process import SimProcess
 
 SOCKET_BYTES = 16 * 1024  # the buffer of a client that does not read: when it is full, the session is blocked
 DELAY_S = (0.0001, 0.001)
@@ -37,11 +36,11 @@ def command(*args: bytes) -> bytes:
 
 
 class SimSocket:
-    """One connection of a client to a node, whatever it speaks. `on_closed` is told its end."""
+    """One connection of a client to a node or a gateway, whatever it speaks. `on_closed` is told its end."""
 
     session: Subscriber  # the node's end of the connection
 
-    def __init__(self, clock: Clock, random: Random, node: SimNode, on_closed: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, random: Random, node: SimProcess, on_closed: Callable[[], None]) -> None:
         self._clock = clock
         self._random = random
         self.node = node
@@ -57,6 +56,10 @@ class SimSocket:
         self.is_reading = True
         self.is_open = True
         node.connections.append(self)
+
+    @property
+    def has_lost_its_process(self) -> bool:
+        return not self.node.is_alive or self.node.life != self.life
 
     def on_sent(self, data: bytes) -> None:
         """The node gets bytes of the client."""
@@ -192,17 +195,17 @@ class SimConnection(SimSocket):
         self,
         clock: Clock,
         random: Random,
-        node: SimNode,
+        node: SimProcess,
         address: str,
         on_reply: Callable[[object], None],
         on_closed: Callable[[], None],
     ) -> None:
-        assert node.engine is not None
+        assert node.core is not None
         super().__init__(clock, random, node, on_closed)
         self._on_reply = on_reply
-        self._protocol = RedisProtocol()
+        self._protocol = node.new_protocol()
         self._reader = hiredis.Reader(replyError=hiredis.ReplyError)
-        self.session = node.engine.registry.open(self, RESP2, RESP3, address, f"node:{node.id}", node.monotonic_s())
+        self.session = node.core.registry.open(self, RESP2, RESP3, address, f"node:{node.id}", node.monotonic_s())
         self._protocol.authenticated = self.session.is_authenticated  # as runtime/clients/server.py does
 
     def on_sent(self, data: bytes) -> None:

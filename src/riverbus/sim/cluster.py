@@ -9,16 +9,20 @@ from random import Random
 from riverbus.core.rules import MEMORY, QUORUM
 from riverbus.core.slots import ShardMap
 from riverbus.messages import ID_MAX, MessageId
+from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Event, Violation
 from riverbus.sim.clients import SimConnection
 from riverbus.sim.clock import Clock
 from riverbus.sim.collection_checker import Access
+from riverbus.sim.gateway import FIRST_ID, SimGateway
+from riverbus.sim.gateway_checker import GatewayChecker
 from riverbus.sim.group_checkers import GroupEvent
 from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
 from riverbus.sim.operator import Operator
-from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw
+from riverbus.sim.process import SimProcess
+from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw, with_gateways
 from riverbus.sim.time_checker import TimeChecker
 from riverbus.sim.transaction_checker import Audit
 
@@ -39,6 +43,8 @@ class Options:
     only_faults: tuple[int, ...] | None = None  # positions in the list of faults: what shrinking keeps
     publishes_per_s: float | None = None  # the rate that all clients together want; faults let them make fewer
     changes: Mapping[str, object] = field(default_factory=dict)  # new values for the swarm's fields
+    gateways: tuple[int, int] = (0, 0)  # the least and the most
+    crowd: int = 0  # the subscribers that each gateway stands for
 
 
 class SimCluster:
@@ -52,6 +58,9 @@ class SimCluster:
             self.swarm = replace(self.swarm, nodes=options.nodes)
         if options.publishes_per_s is not None:
             self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
+        self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
+        if options.crowd:
+            self.swarm = replace(self.swarm, crowd=options.crowd)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]
         self.clock = Clock() if clock is None else clock
         self.era = ""  # what the names of clients begin with
@@ -101,6 +110,24 @@ class SimCluster:
         self.streams = [f"stream-{number}" for number in range(streams)]
         # They acknowledge by BUS.ACK, which takes entries out of streams.
         self.has_acknowledged = self.swarm.members > 0
+        self.gateways: list[SimGateway] = []
+        self.calm = Calm(self.clock, self.network, self.nodes, self.gateways, self._leaders)
+        self.gateway_checker = GatewayChecker(self.clock, self.nodes, self.gateways, self.calm)
+        for number in range(self.swarm.gateways):
+            random = Random(f"gateway {number} of {options.seed}")  # apart: a seed without gateways stays what it was
+            self.gateways.append(SimGateway(number, self.swarm, self.clock, self.nodes, random, self.gateway_checker))
+
+    def servers(self) -> list[SimProcess]:
+        """Where a client may connect now. Gateways are named so often that they get about half of the clients."""
+        nodes = [node for node in self.nodes if node.takes_clients]
+        gateways = [gateway for gateway in self.gateways if gateway.takes_clients]
+        return [*nodes, *gateways * max(1, round(len(nodes) / max(1, len(gateways))))]
+
+    def shard_of(self, channel: str) -> int:
+        return self._map.shard_of(channel.encode())
+
+    def _leaders(self) -> list[SimNode | None]:
+        return [self.leader_of(shard, self.nodes) for shard in range(self.swarm.shards)]
 
     def is_led(self, nodes: list[SimNode]) -> bool:
         return all(self.leader_of(shard, nodes) is not None for shard in range(self.swarm.shards))
@@ -120,7 +147,7 @@ class SimCluster:
         self.history.append(event)
         self.trace.add(event)
         self.reads += event.operation == "read_all"
-        if self._has_only_leavers and event.operation == "publish" and event.node:
+        if self._has_only_leavers and event.operation == "publish" and 0 < event.node < FIRST_ID:
             self._judge_write(event)
 
     def _judge_write(self, event: Event) -> None:
@@ -142,18 +169,21 @@ class SimCluster:
 
     def log_ms(self, channel: str) -> int:
         """The time of the newest entry that anyone has applied in the channel's shard."""
-        return self.observer.time_ms.get(self._map.shard_of(channel.encode()), 0)
+        return self.observer.time_ms.get(self.shard_of(channel), 0)
 
-    def on_answered(self, connection: SimConnection | None, invoked: float, blocks_s: float = 0.0) -> None:
+    def on_answered(
+        self, connection: SimConnection | None, invoked: float, blocks_s: float = 0.0, is_forwarded: bool = True
+    ) -> None:
         """Promise 4: a node that was not paused itself answers everything within a second.
 
-        A command that blocks may take `blocks_s` more.
+        A command that blocks may take `blocks_s` more. A gateway promises the same for what it runs itself, and for
+        what it forwards while its home and the link to it are well.
         """
-        if connection is not None and connection.node.resumed_at < invoked:
+        if connection is not None and connection.node.was_prompt(invoked, is_forwarded):
             waited = max(0.0, self.clock.now - invoked - blocks_s)
             self.longest_wait_s = max(self.longest_wait_s, waited)
             if waited > self._answer_s:
-                text = f"a command sent at {invoked:.3f} to node {connection.node.id} was answered after {waited:.2f} s"
+                text = f"a command sent at {invoked:.3f} to {connection.node} was answered after {waited:.2f} s"
                 self.violations.append(Violation("P4", "", text))
 
     def on_gap(self, channel: str, until: MessageId) -> None:

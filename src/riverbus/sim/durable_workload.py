@@ -33,6 +33,11 @@ class DurableSubscriber(Listener):
         self.name = name  # also in a restored cluster: its place is there
         self.wander((3.0, 20.0), vanishing=0.3)
 
+    @property
+    def must_stay(self) -> bool:
+        """A durable name pins the connection to its gateway's home."""
+        return False
+
     def on_connected(self) -> None:
         self.is_confirmed = False
         if self._twin is not None:

@@ -7,13 +7,13 @@ E4: a webhook gets each change, in the order of the log, and what pages heard of
 same number.
 
 A node that others can't reach for some seconds is as good as dead, and so are its pages: E3 excuses that. The
-links of a restarted node do not count for its life before.
+links of a restarted node do not count for its life before. A gateway is reached through its home.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import product
+from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from riverbus.limits import DEPARTED_S, PAGE_GRACE_S
@@ -22,6 +22,7 @@ from riverbus.sim.checkers import Violation
 if TYPE_CHECKING:
     from riverbus.core.presence import MemberChange
     from riverbus.sim.clock import Clock
+    from riverbus.sim.gateway import SimGateway
     from riverbus.sim.network import Network
     from riverbus.sim.node import SimNode
 
@@ -114,11 +115,19 @@ class HookChecker:
 
 
 class PresenceChecker:
-    def __init__(self, clock: Clock, network: Network, nodes: Sequence[SimNode], browsers: Sequence[Attendee]) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        network: Network,
+        nodes: Sequence[SimNode],
+        gateways: Sequence[SimGateway],
+        browsers: Sequence[Attendee],
+    ) -> None:
         """`nodes` and `browsers` are all there are, also those that come later."""
         self._clock = clock
         self._network = network
         self._nodes = nodes
+        self._gateways = gateways
         self.browsers = browsers
         self.violations: list[Violation] = []
         self.hooks = HookChecker(clock, self.violations)
@@ -128,14 +137,18 @@ class PresenceChecker:
     def begin(self) -> None:
         """Look from now on which nodes can't reach each other."""
         now, nodes = self._clock.now, self._nodes
-        for one in nodes:
+        homes = [(node, node) for node in nodes], [(gateway, gateway.live_home) for gateway in self._gateways]
+        for one, home in chain(*homes):
             for life, other in product(range(one.life + 1), nodes):
-                is_linked = life == one.life and (one is other or self._network.is_up(one.id, other.id))
+                is_linked = life == one.life and home is not None and self._are_linked(home, other)
                 if is_linked or not other.is_running:
                     self._linked_at[one.id, life, other.id] = now
                 elif now - self._linked_at.setdefault((one.id, life, other.id), now) >= _UNREACHED_S:
                     self._unreached_until[one.id, life] = now + _RIPPLE_S
         self._clock.after(_LOOK_S, self.begin)
+
+    def _are_linked(self, one: SimNode, other: SimNode) -> bool:
+        return one is other or self._network.is_up(one.id, other.id)
 
     # --- a page is told -----------------------------------------------------------------------------------------------
 

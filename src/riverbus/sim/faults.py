@@ -34,8 +34,8 @@ _WRONG_MS = (-3 * _DAY_MS, -60 * _MINUTE_MS, -_MINUTE_MS, -500, 500, _MINUTE_MS,
 class Faults:
     def __init__(self, world: SimCluster) -> None:
         self._world = world
-        self._random = Random(world.random.getrandbits(64))
-        self._kinds: list[Callable[[Random], str]] = [getattr(self, f"_{kind}") for kind in world.swarm.fault_kinds]
+        self._random, kinds, self._pace_s = self._plan()
+        self._kinds: list[Callable[[Random], str]] = [getattr(self, f"_{kind}") for kind in kinds]
         self._until = 0.0
         self._drawn = 0
         self._wrong_until: dict[int, float] = {}  # by peer: when the others know that its clock is right again
@@ -44,12 +44,17 @@ class Faults:
         self.log: list[str] = []
         self.struck: list[int] = []  # their positions, for `only_faults`
 
+    def _plan(self) -> tuple[Random, Sequence[str], float]:
+        """What draws the faults, their kinds, and the mean time between them."""
+        world = self._world
+        return Random(world.random.getrandbits(64)), world.swarm.fault_kinds, world.swarm.fault_pace_s
+
     def begin(self, until: float) -> None:
         self._until = until
         self._schedule()
 
     def _schedule(self) -> None:
-        self._world.clock.after(self._random.expovariate(1 / self._world.swarm.fault_pace_s), self._strike)
+        self._world.clock.after(self._random.expovariate(1 / self._pace_s), self._strike)
 
     def _strike(self) -> None:
         world = self._world
@@ -61,6 +66,7 @@ class Faults:
         if only is None or self._drawn in only:
             text = f"{self._drawn}: {world.clock.now:.3f} {kind(random)}"
             world.trace.add(text)
+            world.calm.disturb()
             self.log.append(text)
             self.struck.append(self._drawn)
         self._drawn += 1

@@ -151,13 +151,13 @@ class Listeners:
         self._publish()
 
     def _publish(self) -> None:
-        """Publishes at any node, as a backend does. Some events spare the page that caused them."""
+        """Publishes at any node or gateway, as a backend does. Some events spare the page that caused them."""
         if self.pages.is_stopped:
             return
         self.pages.clock.after(self._random.uniform(0.0, 2 * _PACE_S / len(_APPS)), self._publish)
         app = self._random.choice(_APPS)
         channel = self._random.choice((*CHANNELS, *CHANNELS, USER))
-        serving = [node for node in self.pages.nodes if node.takes_clients]
+        serving = self.pages.servers()
         if not serving:
             return
         node = self._random.choice(serving)

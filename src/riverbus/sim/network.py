@@ -31,6 +31,7 @@ KEEPALIVE_S = 3.0
 WATCH_S = 0.1
 _CONNECTS_PER_WATCH = 0.33
 _REORDERED_BY_S = 0.2
+_FAIR_DELAY_S = 0.01
 _PIECES_MAX = 5
 _PIECE_S = 0.05
 _TRICKLE_BEHIND_S = 2.0  # no link holds back more: peers stop sending, and C15 would wait for ever
@@ -126,6 +127,13 @@ class Network:
         self._clog_s.clear()
         self._trickling.clear()
         self.weather = self._usual = replace(self._usual, delay_s=Weather().delay_s, loss=0, duplication=0, reorder=0)
+
+    @property
+    def is_fair(self) -> bool:
+        """No way is cut or slow, nothing is lost, and nothing that was held back is still on its way."""
+        if max(self._last_arrival.values(), default=0.0) > self.clock.now + _FAIR_DELAY_S:
+            return False
+        return not (self._cut or self._clog_s or self._trickling) and self.weather == Weather()
 
     def is_cut(self, source: int, target: int) -> bool:
         return (source, target) in self._cut

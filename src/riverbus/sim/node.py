@@ -1,10 +1,7 @@
 """One simulated machine: the production engine with a simulated disk, network and clock.
 
-Its process can crash, pause, and start again from what its disk has. If it finds damage, it stops and stays down. A
-turn of the event loop is one event. Inputs that arrive within `turn_s` share it. The engine exists once the cluster is
-founded (identity.py).
-
-The monotonic clock says how long the machine has been up, in whole milliseconds, as uvloop does.
+Its process (process.py) can crash, pause, and start again from what its disk has. If it finds damage, it stops and
+stays down. The engine exists once the cluster is founded (identity.py).
 """
 
 from __future__ import annotations
@@ -15,16 +12,16 @@ from copy import copy
 from functools import partial
 from random import Random
 
+from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.levels import CLUSTER_COUNTS, OURS, ROSTER
 from riverbus.core.roster import NodeFacts
 from riverbus.core.rules import Rules
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
 from riverbus.peer_messages import Health, PeerMessage, SubscriberCounts, WatchCounts
-from riverbus.sim.clients import SimSocket
+from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.disk import Disk
 from riverbus.sim.history_checker import HistoryChecker, inspected
@@ -33,21 +30,18 @@ from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
 from riverbus.sim.storage import SimSnapshots, SimStorage
 from riverbus.sim.swarm import Swarm
+from riverbus.wire.redis.protocol import parse_forwarded
 
-_TURNS_PER_CHECK = 32  # the engine's invariants are checked so seldom: each turn would be a tenth of all work
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
-_UP_S = (0.0, 7.0)  # powers of ten: a machine was started seconds to months before its node
 
-
-def _nothing() -> None: ...
-
-
+CLUSTER_ID = "simulated"
 REMOVED, REPLACED = "removed", "replaced"  # an operator does this (operator.py)
 
 
-class SimNode:
+class SimNode(SimProcess):
     def __init__(
         self,
         number: int,
@@ -58,38 +52,24 @@ class SimNode:
         observer: Observer,
         random: Random,
     ) -> None:
-        self.id = number
-        self.clock = clock
+        self.disk = Disk(number, random)
+        boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
+        self._storages = Random(copy(random).getrandbits(64))  # likewise
+        super().__init__(number, clock, boots, swarm.turn_s, TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift))
         self.network = network
         self.random = random
-        self.disk = Disk(number, random)
-        self.life = 0
-        self.is_alive = False
-        self.is_paused = False
         self.is_stopping = False
-        self.resumed_at = 0.0  # the end of its last pause, or its start
         self.lost_because: str | None = None  # for good: damaged or wiped
         self.levels = self.runs = OURS  # the levels of the installed release, and of the one that runs
         self.wall_offset_ms = 0
-        self._boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
-        self._storages = Random(copy(random).getrandbits(64))  # likewise
-        self._booted_at = 0.0  # by the world's clock; mostly before the world began
         self.engine: ObservedEngine | None = None
         self.others: dict[int, SimNode] = {}
-        self.connections: list[SimSocket] = []
-        self.turns = 0
         self._swarm = swarm
         self._rules = rules
         self._observer = observer
-        self._turn_s = swarm.turn_s
-        self._tick_s = TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift)
         self._wall_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
         self._links: SimLinks | None = None
-        self._has_turn = False
-        self._timer_at: float | None = None
         self._is_syncing = False
-        self._missed: list[Callable[[], None]] = []  # events that came while paused
-        self._turn_event = self._timer_event = _nothing  # the events of this life, for the heap of events
 
     @property
     def is_former(self) -> bool:
@@ -97,8 +77,12 @@ class SimNode:
         return self.lost_because in (REMOVED, REPLACED)
 
     @property
-    def is_running(self) -> bool:
-        return self.is_alive and not self.is_paused
+    def core(self) -> ObservedEngine | None:
+        return self.engine
+
+    @property
+    def may_be_unreadable(self) -> bool:
+        return bool(self.disk.rotten)
 
     @property
     def is_serving(self) -> bool:
@@ -127,17 +111,9 @@ class SimNode:
     # --- life and death ---------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        assert not self.is_alive
-        self.life += 1
-        self.is_alive = True
-        self.is_paused = False
-        self.resumed_at = self.clock.now
-        self._booted_at = self.clock.now - 10 ** self._boots.uniform(*_UP_S)
+        self._begin_life()
         self.runs = self.levels
-        self._is_syncing = self._has_turn = False
-        self._timer_at = None
-        self._turn_event = self._in_this_life(self._end_turn)
-        self._timer_event = self._in_this_life(self._on_timer)
+        self._is_syncing = False
         if self._swarm.nodes == 1 and self.life == 1 and not self.disk.identity.is_founded:
             self.disk.identity.found([])
         self.maybe_open()
@@ -175,6 +151,8 @@ class SimNode:
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
         engine.registry.script_scheduler.interpreter = SimInterpreter(partial(self._defer_script, engine))
+        if swarm.gateways:
+            engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)
@@ -213,10 +191,6 @@ class SimNode:
         if not self.connections:
             self.input().upkeep.on_leave()
 
-    def send_away(self) -> None:
-        for connection in self.connections:
-            connection.shut()
-
     def finish_stop(self) -> None:
         """The process ends, if it was told to. Its disk has everything."""
         if self.is_stopping or self.is_leaving:
@@ -225,14 +199,9 @@ class SimNode:
             self.crash()
 
     def _end(self) -> None:
-        assert self.is_alive
-        self.is_alive = self.is_stopping = False
-        self.is_paused = False
+        self.is_stopping = False
         self.free()
-        self._missed = []
-        connections, self.connections = self.connections, []
-        for connection in connections:
-            connection.on_node_gone()
+        self._end_life()
 
     def free(self) -> None:
         """Free the memory of the ended process. Channels are in cycles that Python does not collect here."""
@@ -264,58 +233,17 @@ class SimNode:
         self.lost_because = "wiped"
         self._observer.on_wiped(self.id)
 
-    def pause(self) -> None:
-        self.is_paused = True
-
-    def resume(self) -> None:
-        self.is_paused = False
-        self.resumed_at = self.clock.now
-        missed, self._missed = self._missed, []
-        for event in missed:
-            event()
-
-    def while_running(self, event: Callable[[], None]) -> None:
-        """Run it now, or when the pause ends, but never in a later life of the process."""
-        if not self.is_alive:
-            return
-        if self.is_paused:
-            self._missed.append(self._in_this_life(event))
-            return
-        try:
-            event()
-        except (HistoryDamaged, LogError, RaftError) as error:
-            self._on_fault(error)
-
-    def _in_this_life(self, event: Callable[[], None]) -> Callable[[], None]:
-        """`event` for repeated use by the clock. It does nothing once the process has ended."""
-        life = self.life
-
-        def happen() -> None:
-            if self.life == life:
-                self.while_running(event)
-
-        return happen
-
     # --- the loop ---------------------------------------------------------------------------------------------------
 
     def input(self) -> ObservedEngine:
-        """Call it before any input. It tells the engine the time, and ends the turn afterwards."""
         engine = self.engine
         assert engine is not None
         engine.begin_turn(self.monotonic_s(), self._wall_ms(self.clock.now))
         self.touch()
         return engine
 
-    def monotonic_s(self) -> float:
-        return math.floor((self.clock.now - self._booted_at) * 1000) / 1000
-
     def _wall_ms(self, now: float) -> int:
         return EPOCH_MS + int(now * 1000 * self._wall_rate) + self.wall_offset_ms - self._swarm.behind_ms
-
-    def touch(self) -> None:
-        if not self._has_turn:
-            self._has_turn = True
-            self.clock.at(self.clock.now + self._turn_s, self._turn_event)
 
     def _end_turn(self) -> None:
         engine, links = self.engine, self._links
@@ -329,18 +257,18 @@ class SimNode:
         if links.gathered:
             links.flush()
         engine.registry.flush()
+        if self._swarm.gateways:
+            engine.feeds.flush()
         if engine.flushed_batch > engine.completed_batch and not self._is_syncing:
             self._sync()
         self.turns += 1
-        if self.turns % _TURNS_PER_CHECK == 0:
+        if self.turns % TURNS_PER_CHECK == 0:
             engine.invariants()
             engine.registry.invariants()
             if self.turns % _TURNS_PER_WALK == 0:
                 self.walk()
         next_at = engine.timers.next_at()
-        if next_at is not None and (self._timer_at is None or next_at < self._timer_at):
-            self._timer_at = next_at
-            self.clock.after(max(0.0, round(next_at - now, 3)), self._timer_event)
+        self._wake_at(next_at, now)
         is_woken = self._has_turn or (next_at is not None and next_at <= now + COMMIT_WAIT_S)
         if engine.turns.dirty and not is_woken:
             self._observer.on_wait_without_timer(self.id)
@@ -351,20 +279,6 @@ class SimNode:
             with inspected([self]):
                 for shard in self.engine.shards:
                     shard.replica.machine.invariants()
-
-    def _on_timer(self) -> None:
-        self._timer_at = None
-        self.input().timers.fire()
-
-    def _tick(self, life: int, delay: float) -> None:
-        def tick() -> None:
-            if self.life != life or self.engine is None:
-                return
-            if not self.is_paused:
-                self.while_running(self._on_tick)
-            self._tick(life, self._tick_s)
-
-        self.clock.after(delay, tick)
 
     def _on_tick(self) -> None:
         engine = self.input()
@@ -403,22 +317,7 @@ class SimNode:
     def _on_log(self) -> None:
         self.input().on_log()
 
-    # --- clients and peers tell -------------------------------------------------------------------------------------
-
-    def on_client_bytes(self, handle: Callable[[], None]) -> None:
-        def event() -> None:
-            self.input()
-            handle()
-
-        self.while_running(event)
-
-    def on_hang_up(self, session: Subscriber) -> None:
-        def event() -> None:
-            engine = self.input()
-            if not session.is_closed:
-                engine.registry.hung_up.on_lost(session)
-
-        self.while_running(event)
+    # --- peers tell ---------------------------------------------------------------------------------------------------
 
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:

@@ -41,6 +41,8 @@ from riverbus.sim.time_checker import TimeChecker
 if TYPE_CHECKING:
     from riverbus.core.presence import MemberChange
 
+Runs = Sequence[tuple[bytes, int, MessageId, list[bytes]]]  # channel, kind, first id, payloads
+
 _ITEMS_PER_UPDATE = 512
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -83,6 +85,7 @@ class Observer:
         self.time_checker = time_checker
         self.on_members: Callable[[list[MemberChange]], None] = lambda changes: None  # once for each entry
         self.watched: dict[bytes, list[tuple[MessageId, bytes]]] = {}  # by channel: its messages, as the log has them
+        self.on_runs: Callable[[Runs], None] | None = None  # gets all messages once, each shard's in the log's order
         self.trace = Trace()
         self.violations: list[Violation] = []
         self.members = MemberChecker(self.violations)
@@ -115,7 +118,9 @@ class Observer:
             self.uncommitted[shard, index, term] = EarlyEntry(self._now(), node, shard, index, runs)
             self._note_runs(runs)
 
-    def _note_runs(self, runs: Sequence[tuple[bytes, int, MessageId, list[bytes]]]) -> None:
+    def _note_runs(self, runs: Runs) -> None:
+        if self.on_runs is not None:
+            self.on_runs(runs)
         for channel, _, first, payloads in runs:
             self._runs.setdefault(channel, []).append((first, len(payloads)))
             if (watched := self.watched.get(channel)) is not None:
@@ -156,6 +161,11 @@ class Observer:
         """The hash of the state after an entry, if any node has applied it."""
         known = self._entries.get((shard, index))
         return None if known is None else known[0]
+
+    def last_id(self, channel: bytes) -> MessageId:
+        """Of the newest message that any node has applied."""
+        runs = self._runs.get(channel)
+        return runs[-1][0].plus(runs[-1][1] - 1) if runs else ID_MIN
 
     def newer_than(self, channel: bytes, id_: MessageId, enough: int) -> int:
         """How many messages with a higher id the channel has had. It counts no further than `enough`."""

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 
 from riverbus.sim.clients import SimConnection
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.node import SimNode
+from riverbus.sim.process import SimProcess
 
 PATIENCE_S = 4.0  # without an answer a client goes elsewhere; below the 5 s of redis-py
 
 
 class Reconnecting:
-    """Keeps a connection to a running node."""
+    """Keeps a connection to a running node or gateway."""
 
     def __init__(self, world: SimCluster, name: str, seeds: Random | None = None) -> None:
         """With `seeds` of its own, it takes nothing from the world's random stream."""
@@ -31,19 +32,29 @@ class Reconnecting:
     def stop(self) -> None:
         self.is_stopped = True
 
+    @property
+    def must_stay(self) -> bool:
+        """G1: a gateway that lives never closes this connection."""
+        return False
+
+    def servers(self) -> Sequence[SimProcess]:
+        return self.world.servers()
+
     def connect(self) -> None:
-        serving = [node for node in self.world.nodes if node.takes_clients]
+        serving = self.servers()
         if not serving or self.connection is not None:
             self.world.clock.after(0.2, self.connect)
             return
         self.connect_to(self.random.choice(serving))
 
-    def connect_to(self, node: SimNode) -> None:
+    def connect_to(self, node: SimProcess) -> None:
         self.connections += 1
         connection: SimConnection
 
         def on_closed() -> None:
             if self.connection is connection:
+                if self.must_stay and not connection.has_lost_its_process:
+                    node.on_sent_away(self.name)
                 self._leave()
 
         address = f"{self.name}:{self.connections}"
@@ -70,7 +81,7 @@ class Reconnecting:
 
     def _is_unreadable(self, reply: object) -> bool:
         """Only a node with a damaged tree may say so."""
-        is_rotten = self.connection is not None and bool(self.connection.node.disk.rotten)
+        is_rotten = self.connection is not None and self.connection.node.may_be_unreadable
         return is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply)
 
     def on_connected(self) -> None:

@@ -41,6 +41,8 @@ LEAVING_KINDS = ("leave",)  # half of what `stop` does: for worlds in which noth
 # They cost a node for the rest of the run, so they are rare: else few runs would keep all nodes.
 LASTING = ("bit_rot", "wipe", "rotten_tree")
 HISTORY_KINDS = ("failing_trees", "rotten_tree")
+FEED_KINDS = ("crash_gateway", "pause_gateway", "cut_feed", "cut_off_gateway", "slow_feed", "reset_feed")
+HOME_KINDS = ("kill_home", "pause_home", "isolate_home", "strand_home", "drain_home")
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +127,12 @@ class Swarm:
     cache_sizes: tuple[int, ...] = (0, 30_000, 300_000, limits.CACHE_BYTES_DEFAULT)  # each start draws one
     flush_s: float = math.inf  # each start draws a time between snapshots up to this
     has_history_client: bool = False
+    gateways: int = 0
+    workers: int = 0  # so many of the gateways belong to one node, and end with their link
+    gateway_fault_kinds: tuple[str, ...] = ()
+    gateway_fault_pace_s: float = 3.0
+    has_tight_feeds: bool = False  # the bounds of feeds are so small that this world's traffic reaches them
+    crowd: int = 0  # each gateway has one more subscriber, which counts so many times
 
 
 def draw(random: Random, may_have_disk: bool = True) -> Swarm:
@@ -225,6 +233,22 @@ def _with_disk(swarm: Swarm, random: Random) -> Swarm:
     )
 
 
+def with_gateways(swarm: Swarm, random: Random, least: int, most: int) -> Swarm:
+    """If none is allowed, half of the seeds have none: gateways make a run longer."""
+    is_without = random.random() < 0.5
+    if not most or (is_without and not least):
+        return swarm
+    count = random.randint(max(1, least), most)
+    return replace(
+        swarm,
+        gateways=count,
+        workers=sum(random.random() < 0.2 for _ in range(count)),
+        gateway_fault_kinds=_some_of(FEED_KINDS + HOME_KINDS, random) or ("kill_home",),
+        gateway_fault_pace_s=random.uniform(1.5, 6.0),
+        has_tight_feeds=random.random() < 0.5,
+    )
+
+
 def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:
     """The changes by which another world becomes one for a cluster that begins with a backup of this swarm's.
 
@@ -233,5 +257,5 @@ def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:
     kinds = tuple(kind for kind in swarm.fault_kinds if kind not in (*LASTING, "clock_jump", BACKUP)) or ("crash",)
     changes = {"nodes": 1, "has_operator": size > 1, "fault_kinds": kinds, "drift": 0.0, "strays": 0}
     changes["behind_ms"] = behind_ms
-    left_out = {"has_upgrade": False, "members": 0, "browsers": 0}
+    left_out = {"has_upgrade": False, "members": 0, "browsers": 0, "crowd": 0}
     return {**{each.name: getattr(swarm, each.name) for each in fields(swarm)}, **changes, **left_out}

@@ -70,7 +70,7 @@ class Transactor(Reconnecting):
         if self.is_stopped:
             return
         self.world.clock.after(self.random.uniform(0.0, _PAUSE_S), self._act)
-        if self.connection is None or (engine := self.connection.node.engine) is None:
+        if self.connection is None or (core := self.connection.node.core) is None:
             return
         if self._awaited:
             if self.world.clock.now - self._asked_at > PATIENCE_S:
@@ -83,7 +83,7 @@ class Transactor(Reconnecting):
         elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
             self._needs_room = False
             self._ask(None, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
-        elif all(machine.level >= ALL_OR_NOTHING for machine in engine.machines):
+        elif core.registry.backend.view.level >= ALL_OR_NOTHING:
             self._write()
 
     def _write(self) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
+from random import Random
 
 import hiredis
 
@@ -41,7 +42,13 @@ class Publisher(Reconnecting):
     """Publishes unique values to some channels, `in_flight` at once. It may ask for ids."""
 
     def __init__(
-        self, world: SimCluster, name: str, channels: list[str], rate: float, stream: str | None = None
+        self,
+        world: SimCluster,
+        name: str,
+        channels: list[str],
+        rate: float,
+        stream: str | None = None,
+        seeds: Random | None = None,
     ) -> None:
         swarm = world.swarm
         self._channels = channels
@@ -62,7 +69,7 @@ class Publisher(Reconnecting):
         self._again: deque[tuple[str, str]] = deque()
         self._answered_at = 0.0
         self.last_ok = -1.0
-        super().__init__(world, name)
+        super().__init__(world, name, seeds)
         world.clock.after(self.random.expovariate(rate), self._publish)
         if swarm.retries:
             world.clock.after(self.random.uniform(3.0, 15.0), self._eat_acks)
@@ -70,6 +77,15 @@ class Publisher(Reconnecting):
     @property
     def is_idle(self) -> bool:
         return not self._waiting
+
+    @property
+    def is_forwarded(self) -> bool:
+        """A gateway leaves some of its commands to the home."""
+        return self._stream is not None
+
+    @property
+    def must_stay(self) -> bool:
+        return not self.is_forwarded
 
     def urge(self, since: float) -> None:
         """Publish now and then, whatever the rate is, until a publish that was sent after `since` is acknowledged."""
@@ -149,13 +165,15 @@ class Publisher(Reconnecting):
                 is_unknown = str(reply).startswith("UNKNOWN")
                 self._record(invoked, channel, value, "info" if is_unknown else "fail", None)
                 self.world.refused += 1
+                if self.connection is not None and not self.is_forwarded:
+                    self.world.gateway_checker.on_refused(self.connection.node, value, invoked, str(reply))
                 if self.world.swarm.retries:
                     self._again.append((channel, value))
             case _:
                 raise AssertionError(f"a publish was answered with {reply!r}")
         # A publish that is held back for lack of room is answered in its turn. Some publishes of a connection are
         # always in time.
-        self.world.on_answered(self.connection, max(invoked, self._answered_at))
+        self.world.on_answered(self.connection, max(invoked, self._answered_at), is_forwarded=self.is_forwarded)
         self._answered_at = self.world.clock.now
 
     def on_closed(self) -> None:
@@ -185,6 +203,10 @@ class Listener(Reconnecting):
         self.channel = channel
         self.last_value: str | None = None
         super().__init__(world, name)
+
+    @property
+    def must_stay(self) -> bool:
+        return True
 
     def wander(self, pause_s: tuple[float, float], vanishing: float) -> None:
         """Go to another node now and then, without need."""
@@ -235,10 +257,16 @@ class Follower(Listener):
 
     def __init__(self, world: SimCluster, name: str, channel: str, is_lazy: bool) -> None:
         self.last = world.seen.get(channel, ID_MIN)
+        self._is_greeted = False
         super().__init__(world, name, channel)
         if is_lazy:
             world.clock.after(self.random.uniform(1.0, 5.0), self._doze)
         self.wander((5.0, 40.0), vanishing=0.5)
+
+    @property
+    def must_stay(self) -> bool:
+        """A gateway forwards HELLO."""
+        return self._is_greeted
 
     def _doze(self) -> None:
         if self.is_stopped:
@@ -250,12 +278,14 @@ class Follower(Listener):
         self.world.clock.after(self.random.uniform(7.0, 12.0), self._doze)
 
     def on_connected(self) -> None:
+        self._is_greeted = False
         self.send(
             command(b"HELLO", b"3") + command(b"BUS.SUBSCRIBE", self.channel.encode(), b"SINCE", self.last.to_bytes())
         )
         self._record("subscribe", None, self.last, None)
 
     def on_reply(self, reply: object) -> None:
+        self._is_greeted = True
         if not isinstance(reply, list):
             if isinstance(reply, Exception) and not self._is_unreadable(reply):
                 raise AssertionError(f"a subscriber got {reply!r}")

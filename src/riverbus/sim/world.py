@@ -28,6 +28,9 @@ from riverbus.sim.count_checker import wrong_counts
 from riverbus.sim.durable_workload import DurableSubscriber
 from riverbus.sim.excuses import count_unread, without_excused, without_lost
 from riverbus.sim.faults import Faults
+from riverbus.sim.gateway import feed_bounds
+from riverbus.sim.gateway_faults import GatewayFaults
+from riverbus.sim.gateway_workload import Counter, Watcher, gateway_clients
 from riverbus.sim.group_checkers import check_groups
 from riverbus.sim.group_workload import Drainer, Member
 from riverbus.sim.history_checker import inspected
@@ -77,6 +80,10 @@ class Report:
     group_acked: int
     early_acked: int  # early acknowledgements (durability memory); `early_lost` were lost with a majority's memory
     early_lost: int
+    gateways: int
+    homes_lost: int
+    fallbacks: int  # how often a gateway's subscribers had to read on from history
+    counted: int  # the subscribers at gateways that every node and gateway counted in the end
     violations: list[Violation] = field(default_factory=list)
     fault_log: list[str] = field(default_factory=list)
     struck: list[int] = field(default_factory=list)
@@ -92,13 +99,17 @@ class World(SimCluster):
     def __init__(self, options: Options, clock: Clock | None = None) -> None:
         super().__init__(options, clock)
         self.faults = Faults(self)
+        self.gateway_faults = GatewayFaults(self, self.faults)
+        self.counted = 0
+        if self.gateways:
+            self.observer.on_runs = self.gateway_checker.on_runs
         self.upgrader: Upgrader | None = None
         if self.swarm.has_upgrade:
             random = Random(options.seed * 3 + 1)  # apart, as the operator's
             self.upgrader = Upgrader(self.nodes, self.clock, random, self.faults.restart)
         self.clients: list[Reconnecting] = []
         random = Random(options.seed * 2)  # apart, as the operator's
-        self.pages = Pages(self.clock, random, self.network, self.nodes, self.swarm.browsers)
+        self.pages = Pages(self, random, self.swarm.browsers)
         self.observer.on_members = self.pages.checker.on_changes
         has_names = self.time_checker is not None and self.upgrader is None
         random = Random(options.seed * 2 + 3)
@@ -114,14 +125,20 @@ class World(SimCluster):
         self.network.watch()
         if not self.clock.run_until(self.clock.now + FOUNDING_S, lambda: self.is_led(self.nodes)):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
+        for gateway in self.gateways:
+            gateway.start()
+        if self.gateways:
+            self.calm.look()
+            self.gateway_checker.look()
 
     def run(self) -> Report:
         """Python's collector is off meanwhile, or it would decide when a tree in a reference cycle is let go."""
         is_enabled = gc.isenabled()
         gc.disable()
         try:
-            self.begin()
-            return self.live()
+            with feed_bounds(self.swarm):
+                self.begin()
+                return self.live()
         finally:
             if is_enabled:
                 gc.enable()
@@ -131,6 +148,8 @@ class World(SimCluster):
         until = self.clock.now + self.options.chaos_s
         if self.options.has_faults:
             self.faults.begin(until)
+            if self.swarm.gateway_fault_kinds:
+                self.gateway_faults.begin(until)
         self.clock.run_until(until)
         self._make_peace()
         history, excused = without_excused(self.history, self.memory_losses)
@@ -164,6 +183,10 @@ class World(SimCluster):
             group_acked=self.group_acked,
             early_acked=sum(event.is_early for event in self.history),
             early_lost=count_unread(excused, history),
+            gateways=len(self.gateways),
+            homes_lost=sum(gateway.moves for gateway in self.gateways),
+            fallbacks=sum(gateway.fallbacks for gateway in self.gateways),
+            counted=self.counted,
             violations=self.violations,
             fault_log=self.faults.log,
             struck=self.faults.struck,
@@ -172,6 +195,7 @@ class World(SimCluster):
     def observed(self) -> list[Violation]:
         """What the checkers that watch the run have found so far. The others judge the history at its end."""
         found = [*self.observer.violations, *self.pages.checker.violations, *self.listeners.checker.violations]
+        found += self.gateway_checker.violations
         if self.time_checker is not None:
             found += self.time_checker.violations.values()
         if self.operator is not None:
@@ -245,6 +269,7 @@ class World(SimCluster):
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         if swarm.stored_bytes and swarm.has_history_client:
             self.clients.append(HistoryClient(self, self.observer.reference, Random(self.options.seed * 11 + 1)))
+        self.clients += gateway_clients(self, Random(f"clients of gateways of {self.options.seed}"))
         self.pages.begin()
         self.listeners.begin()
 
@@ -269,6 +294,7 @@ class World(SimCluster):
                 if node.is_alive:
                     node.crash()
             fit = fit[:majority]
+        self.gateway_faults.heal_gateways()
         self._demand_service(fit)
         self.faults.heal(self.nodes)
         for client in self.clients:
@@ -299,6 +325,8 @@ class World(SimCluster):
             self.violations.append(Violation("E5", "", f"in peace {self.listeners.checker.describe()}"))
         if not self.clock.run_until(self.clock.now + COUNTED_S, lambda: not any(wrong_counts(self.nodes))):
             self.violations += [Violation("R1", "", text) for text in wrong_counts(self.nodes)]
+        if self.gateways:
+            self._finish_gateways()
         if self.swarm.stored_bytes:
             self._finish_history()
         for node in self.nodes:
@@ -307,6 +335,27 @@ class World(SimCluster):
     def _inspect(self, question: Callable[[], bool]) -> bool:
         with inspected(self.nodes):
             return question()
+
+    def _finish_gateways(self) -> None:
+        """G5 and G6."""
+        checker, until = self.gateway_checker, self.clock.now + CALM_S
+        while (found := [*checker.unsettled()] or self._miscounts()) and self.clock.now < until:
+            self.clock.run_until(self.clock.now + 1.0)
+        self.violations += found
+
+    def _miscounts(self) -> list[Violation]:
+        seeds = Random(self.options.seed)
+        counters = [Counter(self, server, seeds) for server in dict.fromkeys(self.servers())]
+        self.clock.run_until(self.clock.now + ANSWER_S, lambda: all(len(each.counts) == 2 for each in counters))
+        watchers = sum(isinstance(client, Watcher) and client.is_confirmed for client in self.clients)
+        self.counted = true = watchers * (self.swarm.crowd or 1)
+        for counter in counters:
+            counter.leave()
+        return [
+            Violation("G6", str(each.server), f"counts {each.counts}, and {true} are subscribed")
+            for each in counters
+            if each.counts != [true, true]
+        ]
 
     def _finish_history(self) -> None:
         def unsettled() -> list[Violation]:
@@ -430,6 +479,9 @@ class World(SimCluster):
             if isinstance(client, Follower):
                 name = client.channel.encode()
                 if client.last < node.engine.machine(name).last_id(name):
+                    return False
+            for channel in self.channels:
+                if isinstance(client, Watcher) and not client.has_all(channel, node.engine.machine(channel.encode())):
                     return False
             if isinstance(client, DurableSubscriber) and not client.has_all(
                 node.engine.machine(client.channel.encode())

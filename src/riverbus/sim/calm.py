@@ -1,0 +1,94 @@
+"""Knows since when a gateway could have served its clients: the ground truth for "a leader is back in time".
+
+A gateway has calm while every shard has the same leader with a majority, the network and all disks are well, no process
+is paused, the nodes that run are linked, and a node is there to be its home. Nodes may be dead. It looks only at the
+world and at Raft, never at what the gateway or its home believe: a gateway that fails to move has no excuse.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import combinations
+
+from riverbus.core.levels import PAGES
+from riverbus.sim.clock import Clock
+from riverbus.sim.disk import FAST_S
+from riverbus.sim.gateway import SimGateway
+from riverbus.sim.network import Network
+from riverbus.sim.node import SimNode
+
+_LOOK_S = 0.1
+_LONG_S = 4.0  # trouble that lasts so long may make a gateway send pages elsewhere, as it may a node
+
+
+class Calm:
+    def __init__(
+        self,
+        clock: Clock,
+        network: Network,
+        nodes: Sequence[SimNode],
+        gateways: Sequence[SimGateway],
+        leaders: Callable[[], list[SimNode | None]],
+    ) -> None:
+        self._clock = clock
+        self._network = network
+        self._nodes = nodes
+        self._gateways = gateways
+        self._leaders = leaders
+        self._terms: list[int] | None = None
+        self._disturbed_at = 0.0
+        self._calm_at: dict[int, float] = {}  # by gateway: the last look that found calm
+        self._troubled_at: dict[int, float] = {}  # likewise: that found none
+        self._long_troubled_at: dict[int, float] = {}
+
+    def disturb(self) -> None:
+        """A fault has struck. It may be over before the next look."""
+        self._disturbed_at = self._clock.now
+
+    def lasted_s(self, gateway: SimGateway) -> float:
+        """For how long it has had calm."""
+        if not self._has_calm(gateway) or self._terms_if_well() != self._terms:
+            return 0.0
+        return self._clock.now - max(self._disturbed_at, self._troubled_at.get(gateway.id, 0.0) + _LOOK_S)
+
+    def since_long_trouble_s(self, gateway: SimGateway) -> float:
+        return self._clock.now - self._long_troubled_at.get(gateway.id, -1e9)
+
+    def look(self) -> None:
+        """Call it once. It goes on by itself."""
+        now, terms = self._clock.now, self._terms_if_well()
+        is_well, self._terms = terms is not None and terms == self._terms, terms
+        takes_no_members = any(node and node.engine and node.engine.view.level < PAGES for node in self._leaders())
+        for gateway in self._gateways:
+            if takes_no_members:  # in an upgrade; nodes send away pages that wait for a presence channel, too
+                self._long_troubled_at[gateway.id] = now
+            if is_well and self._has_calm(gateway):
+                self._calm_at[gateway.id] = now
+                continue
+            self._troubled_at[gateway.id] = now
+            if now - self._calm_at.get(gateway.id, 0.0) >= _LONG_S:
+                self._long_troubled_at[gateway.id] = now
+        self._clock.after(_LOOK_S, self.look)
+
+    def _has_calm(self, gateway: SimGateway) -> bool:
+        return gateway.is_running and gateway.can_have_home and not (gateway.troubles or gateway.may_be_deceived)
+
+    def _terms_if_well(self) -> list[int] | None:
+        if not self._network.is_fair:
+            return None
+        alive = [node for node in self._nodes if node.is_alive and node.lost_because is None]
+        for node in alive:
+            disk = node.disk
+            if not node.is_serving or disk.is_stuck or disk.is_full or disk.sync_s != FAST_S:
+                return None
+        if not all(self._network.is_up(one.id, other.id) for one, other in combinations(alive, 2)):
+            return None
+        ids, terms = {node.id for node in alive}, []
+        for shard, leader in enumerate(self._leaders()):
+            if leader is None or leader.engine is None:
+                return None
+            replica = leader.engine.shards[shard].replica
+            if not replica.electorate.is_majority(ids):
+                return None
+            terms.append(replica.term)
+        return terms

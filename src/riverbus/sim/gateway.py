@@ -1,0 +1,256 @@
+"""One simulated gateway: the production `Gateway` in a process of its own (process.py), linked to a simulated node.
+
+An edge tries the nodes in turn whenever it has no link. A worker belongs to one node: it ends with its link, and is
+started again. A gateway's clock drifts, and its wall clock may be wrong by days.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from random import Random
+from typing import Protocol
+
+from riverbus import limits
+from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.gateway.gateway import Gateway
+from riverbus.core.levels import OURS
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages import MessageId
+from riverbus.sim.clock import EPOCH_MS, Clock
+from riverbus.sim.feed_link import Lane, LinkEnd, connect
+from riverbus.sim.node import SimNode
+from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
+from riverbus.sim.swarm import Swarm
+from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
+
+FIRST_ID = 101  # above all nodes'
+_REFUSED_S = (0.001, 0.02)  # until the next node is tried, after one that is down
+_UNANSWERED_S = 0.5  # the same after one that is silent
+_RESTART_S = 0.3  # of a worker
+_WRONG_MS = (0, 0, -700, 60_000, -200_000_000, 200_000_000)
+_TIGHT = {
+    "FEED_RING_BYTES": 150_000,
+    "FEED_KEEP_S": 2.0,
+    "FEED_BACKLOG_BYTES": 3000,
+    "FEED_WORK_PER_TURN": 16,
+    "GATEWAY_WINDOW_BYTES": 10_000,
+    "BEHIND_READ_BYTES": 1500,
+}
+
+
+@contextmanager
+def feed_bounds(swarm: Swarm) -> Iterator[None]:
+    """While it lasts, `limits` has the bounds of this world."""
+    changed = _TIGHT if swarm.has_tight_feeds else {}
+    usual = {name: getattr(limits, name) for name in changed}
+    vars(limits).update(changed)
+    try:
+        yield
+    finally:
+        vars(limits).update(usual)
+
+
+class Judge(Protocol):
+    """gateway_checker.py"""
+
+    def on_sent_away(self, gateway: SimGateway, who: str, code: int) -> None: ...
+
+    def on_fed(self, gateway: SimGateway, end: LinkEnd, frame: bytes) -> None: ...
+
+
+class SimGateway(SimProcess):
+    kind = "gateway"
+
+    def __init__(
+        self, number: int, swarm: Swarm, clock: Clock, nodes: Sequence[SimNode], random: Random, judge: Judge
+    ) -> None:
+        tick_s = limits.TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift)
+        super().__init__(FIRST_ID + number, clock, random, swarm.turn_s, tick_s)
+        self.gateway: Gateway | None = None
+        self.origin = 0
+        self.parent = random.choice(nodes) if number < swarm.workers else None  # of a worker
+        self.home: SimNode | None = None
+        self.link: LinkEnd | None = None
+        self.troubles = 0  # the faults of its routes that last now
+        self.moves = 0  # how often it has lost a home that had answered
+        self.fallbacks = 0  # how often its subscribers had to read on from history
+        self.crowd: Subscriber | None = None  # the session that stands for many
+        self.on_dial: Callable[[SimNode], None] = lambda node: None
+        self._crowd_size = swarm.crowd
+        self._nodes = nodes
+        self._random = random
+        self._judge = judge
+        self._wall_offset_ms = random.choice(_WRONG_MS)
+        self._lanes: dict[int, tuple[Lane, Lane]] = {}
+        self._next_home = random.randrange(len(nodes))
+        self._held_up_at = 0.0  # when its link was last seen to be absent or unwell
+
+    @property
+    def core(self) -> Gateway | None:
+        return self.gateway
+
+    @property
+    def takes_clients(self) -> bool:
+        return self.gateway is not None and self.gateway.is_started and not self.is_paused
+
+    @property
+    def may_be_unreadable(self) -> bool:
+        return any(node.may_be_unreadable for node in self._nodes)
+
+    @property
+    def possible_homes(self) -> Sequence[SimNode]:
+        return self._nodes if self.parent is None else [self.parent]
+
+    @property
+    def can_have_home(self) -> bool:
+        return any(_takes_gateways(node) and not node.is_leaving for node in self.possible_homes)
+
+    @property
+    def live_home(self) -> SimNode | None:
+        """Its home, if the two hear each other."""
+        link = self.link
+        if link is None or not link.other.is_open or link.lane.cuts or link.other.lane.cuts or self.is_paused:
+            return None
+        return self.home
+
+    @property
+    def may_be_deceived(self) -> bool:
+        """Its home's machine is gone without a word, and it may not have noticed the silence yet."""
+        if self.link is None or self.gateway is None:
+            return False
+        silent_s = limits.HOME_SILENT_S if self.gateway.has_other_homes else limits.GATEWAY_SILENT_S
+        since = max(self.link.other.vanished_at, self.resumed_at if self.link.other.vanished_at > 0 else -math.inf)
+        return self.clock.now < since + (silent_s / limits.TICK_S + 2) * self._tick_s
+
+    def lanes(self, node: SimNode) -> tuple[Lane, Lane]:
+        """Towards the node, and from it."""
+        if (lanes := self._lanes.get(node.id)) is None:
+            delay_s = (0.0001, self._random.choice((0.0003, 0.002, 0.01)))
+            buffer_bytes = self._random.choice((0, 4096, 65_536))
+            lanes = self._lanes[node.id] = Lane(delay_s, buffer_bytes), Lane(delay_s, buffer_bytes)
+        return lanes
+
+    def new_protocol(self) -> RedisProtocol:
+        return GatewayProtocol()
+
+    def was_prompt(self, since: float, is_forwarded: bool) -> bool:
+        if is_forwarded and (self.home is None or self._held_up_at >= since or self.home.resumed_at >= since):
+            return False
+        return self.resumed_at < since
+
+    def on_sent_away(self, who: str, code: int = 0) -> None:
+        self._judge.on_sent_away(self, who, code)
+
+    # --- life and death ---------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        if self.is_alive:
+            return
+        self._begin_life()
+        self.origin = self._random.getrandbits(64)
+        self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
+        gateway.is_worker = self.parent is not None
+        gateway.has_other_homes = self.parent is None and len(self._nodes) > 1
+        self._observe(gateway.registry)
+        self._tick(self.life, self._random.uniform(0.0, self._tick_s))
+        self._dial_after(0.0)
+
+    def _observe(self, registry: Registry) -> None:
+        """Counts the fall-backs to history, and makes the crowd's subscriber count as many."""
+        on_state_replaced, count_in = registry.on_state_replaced, registry.fanout.count_in
+
+        def fall_back(shard: int, missed: Mapping[bytes, MessageId]) -> None:
+            self.fallbacks += 1
+            on_state_replaced(shard, missed)
+
+        def count_with_crowd(space: str, name: bytes) -> int:
+            count, crowd = count_in(space, name), self.crowd
+            is_in = count and crowd is not None and not crowd.is_closed and name in crowd.subscribed[space]
+            return count + self._crowd_size - 1 if is_in else count
+
+        registry.on_state_replaced = fall_back  # type: ignore[method-assign]
+        if self._crowd_size:
+            registry.fanout.count_in = count_with_crowd  # type: ignore[method-assign]
+
+    def crash(self) -> None:
+        self.gateway = self.home = self.link = self.crowd = None
+        self._end_life()
+
+    # --- homes --------------------------------------------------------------------------------------------------------
+
+    def _dial_after(self, delay_s: float) -> None:
+        self.clock.after(delay_s, self._in_this_life(self._dial))
+
+    def _dial(self) -> None:
+        homes = self.possible_homes
+        self._next_home += 1
+        node = homes[self._next_home % len(homes)]
+        there, back = self.lanes(node)
+        if there.cuts or back.cuts or node.is_paused:
+            self._dial_after(_UNANSWERED_S)
+        elif not _takes_gateways(node):
+            is_hopeless = not any(map(_takes_gateways, homes))
+            self._dial_after(0.1 if is_hopeless else self._random.uniform(*_REFUSED_S))
+        else:
+            self._link_to(node, LinkEnd(self, there, self._random), LinkEnd(node, back, self._random))
+
+    def _link_to(self, node: SimNode, near: LinkEnd, far: LinkEnd) -> None:
+        self.on_dial(node)
+        connect(near, far, is_local=self.parent is not None)
+        self.home, self.link = node, near
+        feed = node.input().feeds.open(far, f"gateway-{self.id}", self.parent is not None)
+        far.on_frame, far.on_closed = feed.on_frame, feed.on_closed
+        far.on_sent = lambda frame: self._judge.on_fed(self, far, frame)
+        gateway = self.input()
+        near.on_frame, near.on_closed = gateway.on_frame, self._on_link_lost
+        gateway.on_link_up(near)
+
+    def _on_link_lost(self) -> None:
+        self.home = self.link = None
+        self._held_up_at = self.clock.now
+        self.moves += 1
+        if self.parent is not None:
+            self.crash()
+            self.clock.after(_RESTART_S, self.start)
+            return
+        self.input().on_link_down()
+        self._dial_after(self._random.uniform(*_REFUSED_S))
+
+    # --- the loop ---------------------------------------------------------------------------------------------------
+
+    def input(self) -> Gateway:
+        gateway = self._begin_turn()
+        self.touch()
+        return gateway
+
+    def _begin_turn(self) -> Gateway:
+        assert self.gateway is not None
+        self.gateway.begin_turn(self.monotonic_s(), EPOCH_MS + int(self.clock.now * 1000) + self._wall_offset_ms)
+        return self.gateway
+
+    def _end_turn(self) -> None:
+        self._has_turn = False
+        gateway = self._begin_turn()
+        gateway.timers.fire()
+        gateway.end_turn()
+        gateway.registry.flush()
+        gateway.flush()
+        self.turns += 1
+        if self.turns % TURNS_PER_CHECK == 0:
+            gateway.invariants()
+            gateway.registry.invariants()
+        self._wake_at(gateway.timers.next_at(), self.monotonic_s())
+        if self.link is not None and not self.link.is_open:  # the gateway has closed it
+            self._on_link_lost()
+
+    def _on_tick(self) -> None:
+        if self.troubles or self.live_home is None:
+            self._held_up_at = self.clock.now
+        self.input().on_tick()
+
+
+def _takes_gateways(node: SimNode) -> bool:
+    """The first release has no feeds."""
+    return node.takes_clients and node.runs == OURS

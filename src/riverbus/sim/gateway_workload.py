@@ -1,0 +1,222 @@
+"""The clients that only worlds with gateways have. All other clients use gateways, too, as they use nodes.
+
+Watchers are plain subscribers of several channels. A mixer's connection has publishes that its gateway runs and others
+that it forwards. A visitor wants a channel for a moment. In the end a counter asks everywhere how many subscribe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+
+from riverbus.core.state.machine import StateMachine
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.sim.checkers import Event, Operation
+from riverbus.sim.clients import command
+from riverbus.sim.cluster import SimCluster
+from riverbus.sim.gateway import SimGateway
+from riverbus.sim.gateway_checker import FOR_VISITORS
+from riverbus.sim.process import SimProcess
+from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.workload import Publisher, parse_id, value_of
+from riverbus.wire.redis.parsing import GAP_CHANNEL
+
+COUNTED = b"counted"  # every watcher subscribes to it
+_VISITED = b"visited"
+_MIXED_PER_S = 5.0
+
+
+class AtGateway(Reconnecting):
+    def servers(self) -> Sequence[SimProcess]:
+        return [gateway for gateway in self.world.gateways if gateway.takes_clients]
+
+
+class Watcher(AtGateway):
+    """Subscribes to all channels, by their names or by a pattern. It must get whatever is applied after that."""
+
+    def __init__(self, world: SimCluster, name: str, seeds: Random, own: SimGateway | None = None) -> None:
+        """With a gateway of its `own` it stays there, and stands for its crowd."""
+        super().__init__(world, name, seeds)
+        self.is_confirmed = False
+        self._own = own
+        self._has_pattern = self.random.random() < 0.3
+        self._checker = world.gateway_checker
+        self._due: dict[str, MessageId] = {}  # by channel: it needs no message up to here
+        self._last: dict[str, str] = {}  # by channel: the last value
+        self._places: dict[int, tuple[int, str]] = {}  # by shard: the last value, behind its place in the log
+        self._fallbacks = 0  # of its gateway, when it connected
+        if own is None:
+            world.clock.after(self.random.uniform(1.0, 15.0), self._wander)
+
+    @property
+    def must_stay(self) -> bool:
+        return True
+
+    def servers(self) -> Sequence[SimProcess]:
+        return super().servers() if self._own is None else [self._own] * self._own.takes_clients
+
+    def _wander(self) -> None:
+        if not self.is_stopped:
+            self.leave()
+            self.world.clock.after(self.random.uniform(1.0, 15.0), self._wander)
+
+    def _gateway(self) -> SimGateway:
+        assert self.connection is not None
+        assert isinstance(self.connection.node, SimGateway)
+        return self.connection.node
+
+    def on_connected(self) -> None:
+        self._fallbacks = self._gateway().fallbacks
+        if self._own is not None and self.connection is not None:
+            self._own.crowd = self.connection.session
+        names = [b"channel-*"] if self._has_pattern else [channel.encode() for channel in self.world.channels]
+        verb = b"PSUBSCRIBE" if self._has_pattern else b"SUBSCRIBE"
+        self.send(command(verb, *names) + command(b"SUBSCRIBE", COUNTED))
+
+    def on_closed(self) -> None:
+        self.is_confirmed = False
+        self._due, self._last, self._places = {}, {}, {}
+
+    def on_reply(self, reply: object) -> None:
+        if self._is_unreadable(reply):
+            return
+        assert isinstance(reply, list), f"a subscriber got {reply!r}"
+        kind, *_, name, body = reply
+        if name == COUNTED:
+            self.is_confirmed = True
+        elif name == GAP_CHANNEL:
+            name, after, until = body.rsplit(b" ", 2)
+            for channel in self._channels_of(name):
+                self.world.on_gap(channel, parse_id(until))
+                self._due[channel] = max(parse_id(until), self._due[channel])
+                self._record("gap", channel, None, parse_id(until), parse_id(after))
+        elif kind.endswith(b"message"):
+            self._on_message(name.decode(), value_of(body))
+        else:
+            observer = self.world.observer
+            for channel in self._channels_of(name):
+                self._due[channel] = max([observer.last_id(channel.encode()), *observer.tears])
+                self._record("subscribe", channel, None, self._due[channel])
+
+    def _channels_of(self, name: bytes) -> list[str]:
+        return self.world.channels if name.endswith(b"*") else [] if name == COUNTED else [name.decode()]
+
+    def _on_message(self, channel: str, value: str) -> None:
+        self.world.delivered += 1
+        self._last[channel] = value
+        self._record("deliver", channel, value, None)
+        place, shard = self._checker.place_of(channel, value), self.world.shard_of(channel)
+        if place is None or self._gateway().fallbacks > self._fallbacks:
+            return
+        before, earlier = self._places.get(shard, (-1, ""))
+        if place <= before:
+            self._checker.say("G3", channel, f"{self.name} at {self._gateway()} got {value!r} after {earlier!r}")
+        self._places[shard] = place, value
+
+    def _record(
+        self, operation: Operation, channel: str, value: object, id_: MessageId | None, after: MessageId | None = None
+    ) -> None:
+        now, session = self.world.clock.now, f"{self.name}/{self.connections}"
+        self.world.record(Event(now, now, session, operation, channel, value, "ok", id_, self.node_id, after))
+
+    def has_all(self, channel: str, machine: StateMachine) -> bool:
+        if not self.is_confirmed:
+            return not self.servers()
+        newest = machine.range(channel.encode(), ID_MIN, ID_MAX, 1, reverse=True)
+        return not newest or newest[0].id <= self._due[channel] or value_of(newest[0].body) == self._last.get(channel)
+
+
+class Mixer(Publisher):
+    """Some of its publishes are in transactions. Its pipeline keeps its order all the same (C9)."""
+
+    @property
+    def is_forwarded(self) -> bool:
+        return True
+
+    def _command(self, channel: str, value: str) -> bytes:
+        data = super()._command(channel, value)
+        return command(b"MULTI") + data + command(b"EXEC") if self.random.random() < 0.3 else data
+
+    def on_reply(self, reply: object) -> None:
+        if reply not in (b"OK", b"QUEUED"):
+            super().on_reply(reply[0] if isinstance(reply, list) else reply)
+
+
+class Visitor(AtGateway):
+    """Subscribes in one of several ways, and soon unsubscribes or hangs up."""
+
+    def on_connected(self) -> None:
+        connection, checker = self.connection, self.world.gateway_checker
+        assert connection is not None
+        verb, name = self.random.choice(((b"", _VISITED), (b"P", b"visit*"), (b"BUS.", _VISITED)))
+        self._visited = connection.node, connection.life
+        checker.on_visit(*self._visited, is_over=False)
+        self.send(command(verb + b"SUBSCRIBE", name))
+
+        def end() -> None:
+            if self.connection is connection:
+                checker.on_visit(*self._visited, is_over=True)
+                if self.random.random() < 0.5:
+                    self.send(command(verb + b"UNSUBSCRIBE", name))
+                else:
+                    connection.hang_up()
+                self.world.clock.after(self.random.uniform(0.5, 8.0), go_on)
+
+        def go_on() -> None:
+            if self.connection is connection and not self.is_stopped:
+                self.leave()
+
+        self.world.clock.after(self.random.uniform(0.0, 1.5), end)
+
+    def on_reply(self, reply: object) -> None: ...
+
+
+class Host(Reconnecting):
+    """Publishes at a node, all the time, what only visitors want."""
+
+    def servers(self) -> Sequence[SimProcess]:
+        return [node for node in self.world.nodes if node.takes_clients]
+
+    def on_connected(self) -> None:
+        self._publish(self.connections)
+
+    def on_reply(self, reply: object) -> None:
+        number = self.connections
+        self.world.clock.after(0.5, lambda: self._publish(number))
+
+    def _publish(self, number: int) -> None:
+        if self.connection is not None and self.connections == number and not self.is_stopped:
+            self.send(command(b"PUBLISH", _VISITED, FOR_VISITORS))
+
+
+class Counter(Reconnecting):
+    """G6: in peace, PUBLISH and PUBSUB NUMSUB count the subscribers of all gateways, wherever they are asked."""
+
+    def __init__(self, world: SimCluster, server: SimProcess, seeds: Random) -> None:
+        super().__init__(world, f"counter at {server}", seeds)
+        self.counts: list[object] = []
+        self.server = server
+        self.connect_to(server)
+
+    def connect(self) -> None: ...
+
+    def on_connected(self) -> None:
+        self.send(command(b"PUBLISH", COUNTED, b"") + command(b"PUBSUB", b"NUMSUB", COUNTED))
+
+    def on_reply(self, reply: object) -> None:
+        self.counts.append(reply[1] if isinstance(reply, list) else reply)
+
+
+def gateway_clients(world: SimCluster, seeds: Random) -> list[Reconnecting]:
+    swarm = world.swarm
+    if not swarm.gateways:
+        return []
+    clients: list[Reconnecting] = [Visitor(world, "visitor", seeds), Host(world, "host", seeds)]
+    if swarm.crowd:
+        clients += [Watcher(world, f"crowd{gateway.id}", seeds, gateway) for gateway in world.gateways]
+    else:
+        clients += [Watcher(world, f"w{number}", seeds) for number in range(2)]
+    # A transaction is refused as a whole where memory is short, and has no keys for retries.
+    if not (swarm.has_upgrade or swarm.window.is_memory_short or (swarm.has_keys and swarm.retries)):
+        clients.append(Mixer(world, "mixer1", world.channels, _MIXED_PER_S, seeds=seeds))
+    return clients
