@@ -145,7 +145,7 @@ def check_effects(publishers, history):
     assert set(effects.values()) == {1}
     for publisher in publishers:
         assert publisher.acknowledged <= effects.keys()
-        refused = {payload for payload, error in publisher.errors.items() if error.startswith("-TRYAGAIN")}
+        refused = {payload for payload, error in publisher.errors.items() if "retry is safe" in error}
         assert not refused & effects.keys()
         for payloads in history.values():
             numbers = [int(each.partition("-")[2]) for each in payloads if each.startswith(f"{publisher.name}-")]
@@ -156,16 +156,18 @@ def check_effects(publishers, history):
 
 @pytest.mark.timeout(600)
 async def test_clients_of_edges_notice_no_kill_of_a_home(is_long, tmp_path):
-    kills, leaders = 20 if is_long else 3, 0
+    kills, errors = 20 if is_long else 3, {"leaders": [], "followers": []}
     async with with_edges(tmp_path, edges=2, shards=2) as (cluster, edges), under_load(cluster, edges) as publishers:
         for kill in range(kills):
             home = await current_home(cluster, edges[kill % len(edges)])
-            leaders += any(shard["leader"] == home.id for shard in (await home.status())["shards"])
+            before = sum(len(each.errors) for each in publishers)
+            leads = any(shard["leader"] == home.id for shard in (await home.status())["shards"])
             await home.kill()
             await flowing(publishers)
+            errors["leaders" if leads else "followers"].append(sum(len(each.errors) for each in publishers) - before)
             await home.start()
             await cluster.wait_ready()
-    print(f"{kills} homes were killed, {leaders} of them leaders")
+    print(f"errors at each kill of a home: {errors}")
 
 
 async def test_edges_leave_a_home_that_stops_or_stalls_and_a_paused_edge_catches_up(is_long, tmp_path):

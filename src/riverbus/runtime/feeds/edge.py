@@ -177,7 +177,7 @@ class EdgeProcess(GatewayDriver):
         super()._on_tick()
         if self.stopped.done():
             return
-        if self.gateway.home and self._said_home != self._dialer.home:
+        if self._said_home != self._dialer.home and not self.gateway.unready():
             self._said_home = self._dialer.home
             log.info("this edge has a home", home=str(self._said_home))
         if self._takes_clients and (now := self.loop.time()) >= self._look_at:
