@@ -164,7 +164,14 @@ class EdgeSession(Subscriber):
             self.mark_dirty()
 
     def take_output(self) -> bytes:
-        unsent = self.outbox.unsent
+        outbox = self.outbox
+        unsent = outbox.unsent
+        if len(unsent) == 1 and type(unsent[0]) is bytes and not self.is_blocked and not self.wants_room:
+            output = unsent.pop()  # the usual case without further calls, which are a twentieth of a delivery
+            outbox.is_dirty, outbox.unsent_bytes, size = False, 0, len(output)
+            self.taken_bytes += size
+            self.traffic.sent_bytes += size
+            return output
         for at, data in enumerate(unsent):
             if type(data) is SparingFrames:
                 unsent[at] = data.without(self.sockets)
