@@ -50,6 +50,24 @@ def cpu_seconds() -> CpuSeconds:
     return CpuSeconds(servers, servers_user, generators)
 
 
+def children_of(pid: int) -> list[int]:
+    """The processes that this one has started."""
+    children = []
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):  # it has just ended
+            if int(stat.read_text(errors="replace").rpartition(")")[2].split()[1]) == pid:
+                children.append(int(stat.parent.name))
+    return sorted(children)
+
+
+def process_seconds(pid: int) -> float:
+    """The CPU time of all its threads. /proc counts ticks of 10 ms, too few in a node whose workers do the work."""
+    try:
+        return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
+    except OSError:
+        raise BenchmarkError(f"process {pid} has ended") from None
+
+
 class Function(NamedTuple):
     file: str
     name: str

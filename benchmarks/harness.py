@@ -53,7 +53,10 @@ QUICK = Budget(pairs=1, seconds=0.3, warmup_seconds=0.2, is_quick=True)
 
 @dataclass(slots=True)
 class Row:
-    """One line of the table. `floor` and `aim` bound `ratio` if `judged` is "ratio", else `ours`."""
+    """One line of the table. `floor` and `aim` bound `ours` if `judged` is "ours", else `ratio`.
+
+    If `judged` is "share", `ratio` is our cost over the peer's, so less is better.
+    """
 
     benchmark: str
     figure: str
@@ -61,9 +64,9 @@ class Row:
     peer_name: str = ""
     ours: float | None = None
     peer: float | None = None
-    ratio: float | None = None  # above 1: Riverbus is better
+    ratio: float | None = None  # above 1: Riverbus is better, unless it is a share
     judged: str = "ratio"
-    is_more_better: bool = True  # of `ours` and `peer`; a ratio is always the more the better
+    is_more_better: bool = True  # of `ours` and `peer`
     floor: float | None = None  # none: shown for orientation, and not judged
     aim: float | None = None
     aim_ours: float | None = None  # the aim asks this much of `ours` too
@@ -80,7 +83,7 @@ class Row:
             return "error"
         if self.floor is None:
             return "shown"
-        value = self.ratio if self.judged == "ratio" else self.ours
+        value = self.ours if self.judged == "ours" else self.ratio
         if value is None:
             return "error"
         is_rising = self.judged == "ratio" or self.is_more_better
@@ -105,7 +108,8 @@ class Row:
             self.ours = statistics.median(ours)
         if peer:
             self.peer = statistics.median(peer)
-        pairs = [(a, b) if self.is_more_better else (b, a) for a, b in zip(ours, peer, strict=False)]
+        is_upright = self.is_more_better or self.judged == "share"
+        pairs = [(a, b) if is_upright else (b, a) for a, b in zip(ours, peer, strict=False)]
         if pairs and all(lower > 0 for _, lower in pairs):
             self.ratio = statistics.median(upper / lower for upper, lower in pairs)
         return self

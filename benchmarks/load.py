@@ -44,6 +44,7 @@ class Outcome:
     unacked: int
     undelivered: int
     cores: float  # that the whole machine used during the whole run, without the load generator
+    process_seconds: list[float]  # the CPU time of each of the option `processes`
     ack_times: Times | None
     deliver_times: Times | None
     ping_times: Times | None
@@ -74,6 +75,7 @@ def generate(budget: Budget, **options: Option) -> Outcome:
         unacked=result["unacked"],
         undelivered=result["undelivered"],
         cores=(busy_seconds() - busy - result["cpu_seconds"]) / (time.monotonic() - began),
+        process_seconds=result["process_seconds"],
         ack_times=times_of(result, "ack_us"),
         deliver_times=times_of(result, "deliver_us"),
         ping_times=times_of(result, "ping_us"),

@@ -144,6 +144,12 @@ def backends_of(node: Cluster, ports: list[int]) -> AbstractContextManager[Inter
     return _pages_of(node, request, SOME, posters=BACKENDS, post_ports=ports)
 
 
+def audience_of(node: Cluster, count: int, events: int, posters: int = 1) -> AbstractContextManager[Interactive]:
+    """So many pages in one channel, and their backend with so many events. Nobody sends PING meanwhile."""
+    request = _centrifugo_request if node.protocol == "centrifugo" else _pusher_request
+    return _pages_of(node, request, events, pages=count, ports=[node.pages], posters=posters, ping_ports=[])
+
+
 def centrifugo_backends(server: Cluster, channels: int, connections: int) -> AbstractContextManager[Interactive]:
     """Connections that publish to so many channels in turn."""
     return _pages_of(server, lambda at: _centrifugo_request(at, f"bench{at:04}"), channels, posters=connections)

@@ -268,11 +268,12 @@ def _settled_leader(admin: int) -> int:
 
 
 @contextlib.contextmanager
-def riverbus_node(config: str = "", checkout: Checkout = THIS) -> Iterator[Cluster]:
+def riverbus_node(config: str = "", checkout: Checkout = THIS, workers: int = 0) -> Iterator[Cluster]:
     """`riverbus serve`: a cluster of one, fsync before each acknowledgement."""
     with scratch_directory() as directory:
         base, log = free_ports(4), directory / "log"
         command = checkout.command("serve", "--data", str(directory / "data"))
+        command += ["--workers", str(workers)] if workers else []
         for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
             command += [flag, f"127.0.0.1:{base + offset}"]
         with child([*command, *_configured(directory, config)], log) as process:

@@ -21,6 +21,7 @@ from rich.table import Table
 
 from benchmarks.harness import FULL, BenchmarkError, Row, find_program
 
+RESULTS = Path(__file__).parent.parent / "docs" / "benchmarks"
 _STYLES = {"aim": "green", "floor": "yellow", "below floor": "bold red", "error": "bold red", "shown": "dim"}
 _COLUMNS = ("question", "Riverbus", "peer", "ratio", "floor", "aim", "verdict")
 
@@ -81,7 +82,7 @@ def show(rows: Sequence[Row], console: Console) -> None:
 
 def _cells(row: Row) -> list[str]:
     peer = f"{_number(row.peer)} {row.peer_name}" if row.peer_name else ""
-    ratio = f"{row.ratio:.2f}x" if row.ratio is not None else ""
+    ratio = "" if row.ratio is None else f"{row.ratio:.3g} of it" if row.judged == "share" else f"{row.ratio:.2f}x"
     return [row.figure, f"{_number(row.ours)} {row.unit}", peer, ratio, _bound(row, row.floor), _aim(row)]
 
 
@@ -93,6 +94,8 @@ def _aim(row: Row) -> str:
 def _bound(row: Row, bound: float | None) -> str:
     if bound is None:
         return ""
+    if row.judged == "share":
+        return f"{bound:g} of it"
     return f"{bound:g}x" if row.judged == "ratio" else f"{_number(bound)} {row.unit}"
 
 
@@ -137,6 +140,7 @@ NAMES = (
     "memory",
     "clients",
     "pages",
+    "workers",
 )
 
 
@@ -150,7 +154,8 @@ def _markdown(entries: Sequence[dict[str, Any]]) -> str:
         "",
         "Made by `make bench`; do not edit. [README.md](README.md) says what each row asks and how it is measured.",
         f"Medians of {FULL.pairs} or more interleaved pairs, servers and load generator on the same cores; ratios",
-        "above 1 mean that Riverbus is better. *shown*: for orientation, without a floor.",
+        "above 1 mean that Riverbus is better. *Of it* marks a cost as a share of the peer's, where less is better.",
+        "*shown*: for orientation, without a floor.",
         "",
         "| " + " | ".join(_COLUMNS) + " |",
         "|---|---:|---:|---:|---:|---:|---|",
@@ -197,13 +202,13 @@ def _plot(entries: Sequence[dict[str, Any]], path: Path) -> None:
 
     rows = [row for row in map(_row, entries) if row.ours is not None]
     ratios = [row for row in rows if row.judged == "ratio" and row.ratio is not None]
-    bounded = [row for row in rows if row.judged == "ours" and row.floor is not None]
+    bounded = [row for row in rows if row.judged != "ratio" and row.floor is not None]
     figure, panels = pyplot.subplots(1, 2, figsize=(15, 0.6 + 0.42 * max(len(ratios), len(bounded), 4)))
     for panel, chosen, title in (
         (panels[0], ratios, "times the peer (longer is better)"),
-        (panels[1], bounded, "ms or bytes (shorter is better)"),
+        (panels[1], bounded, "ms, bytes or shares (shorter is better)"),
     ):
-        values = [float((row.ratio if row.judged == "ratio" else row.ours) or 0) for row in chosen]
+        values = [float((row.ours if row.judged == "ours" else row.ratio) or 0) for row in chosen]
         colours = [_COLOURS[row.verdict] for row in chosen]
         panel.barh(range(len(chosen)), values, color=colours, height=0.6)
         for at, (row, value) in enumerate(zip(chosen, values, strict=True)):

@@ -2,6 +2,7 @@
 
 Runs the named benchmarks, or all, and prints one table. A full run writes docs/benchmarks/; a quick one (seconds each)
 only shows that all works: its figures are noise, it writes nothing unless told where, and it fails on errors only.
+With `workers`, a full run also updates the model in docs/operate/sizing.md (model.py).
 Exit code 1: a row has an error or, in a full run, is below its floor.
 """
 
@@ -16,11 +17,11 @@ from pathlib import Path
 
 from rich.console import Console
 
-from benchmarks import report
+from benchmarks import model, report
 from benchmarks.harness import FULL, QUICK, Row
+from benchmarks.report import RESULTS
 
 MODULES = {"memory": "retained"}  # benchmarks/memory.py is a program of its own
-RESULTS = Path(__file__).parent.parent / "docs" / "benchmarks"
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -47,6 +48,8 @@ def main(arguments: list[str] | None = None) -> int:
         report.show(rows, console)
         if rows and directory is not None:
             report.save(rows, directory)
+            if directory == RESULTS and any(row.benchmark == "workers" for row in rows):
+                console.print(model.update(directory))
             console.print(f"written to {directory}")
     return 1 if any(row.fails(budget) for row in rows) else 0
 

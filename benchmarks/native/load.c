@@ -8,7 +8,8 @@
  *
  * Arguments are key=value, see `options`. Prints one JSON object. Exit code 1: the run is void, reason on stderr.
  * What was acknowledged or delivered is counted between the end of the warm-up and the end; then all is drained, and
- * what never came is reported (`unacked`, `undelivered`). Longer than 400 lines, as its parts share one state and one loop.
+ * what never came is reported (`unacked`, `undelivered`). `process_seconds` is the CPU time of each of `processes` in
+ * the counted span. Longer than 400 lines, as its parts share one state and one loop.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -37,6 +38,7 @@ enum role { PUBLISHER, SUBSCRIBER, PINGER };
 static struct {
     bool nats, stamps, rotates, adds; /* adds: XADD instead of PUBLISH */
     struct ports publish, subscribe, ping; /* connections are dealt over them in turn */
+    struct ports processes;                /* their ids */
     long connections, window, ahead, subscribers, channels, messages;
     size_t bytes;
     double rate, warmup, seconds, ping_interval;
@@ -66,6 +68,7 @@ static size_t delivery_stamp_at, delivery_digits_at, request_stamp_from_end;
 static struct samples ack_times, deliver_times, ping_times;
 static uint64_t now, start_ns, warm_ns, end_ns;
 static uint64_t sent_total, acked_total, delivered_bytes_total, delivered_total, errors_total;
+static double process_seconds[PORTS_MAX];
 static char first_error[200];
 static char scratch[IN_BYTES];
 static int poller;
@@ -368,6 +371,17 @@ static void turn(uint64_t wake_ns) {
     for (int at = 0; at < count; at++) on_event(&events[at]);
 }
 
+/* Adds each process' CPU time so far, times `sign`, to `process_seconds`. */
+static void add_process_seconds(int sign) {
+    for (int at = 0; at < options.processes.count; at++) {
+        clockid_t clock;
+        struct timespec spent;
+        if (clock_getcpuclockid(options.processes.numbers[at], &clock) != 0 || clock_gettime(clock, &spent) != 0)
+            die("process %d has ended", options.processes.numbers[at]);
+        process_seconds[at] += sign * ((double)spent.tv_sec + (double)spent.tv_nsec / 1e9);
+    }
+}
+
 static uint64_t run(uint64_t *acked, uint64_t *delivered_bytes) {
     uint64_t sent_open = 0, pings = 0, acked_before = 0, bytes_before = 0, measured_from = 0;
     now = start_ns = now_ns();
@@ -375,8 +389,10 @@ static uint64_t run(uint64_t *acked, uint64_t *delivered_bytes) {
     end_ns = warm_ns + (uint64_t)(options.seconds * 1e9);
     while (now < end_ns && !(options.messages && acked_total >= (uint64_t)options.messages)) {
         uint64_t wake_ns = now + 100000000u;
-        if (measured_from == 0 && now >= warm_ns)
+        if (measured_from == 0 && now >= warm_ns) {
             measured_from = now, acked_before = acked_total, bytes_before = delivered_bytes_total;
+            add_process_seconds(-1);
+        }
         if (pinger) wake_ns = send_due(options.ping_interval * 1e9, &pings, pinger, 1);
         if (options.rate > 0)
             wake_ns = send_due(1e9 / options.rate, &sent_open, publishers, options.connections);
@@ -385,6 +401,7 @@ static uint64_t run(uint64_t *acked, uint64_t *delivered_bytes) {
         turn(wake_ns);
     }
     uint64_t measured_ns = now - measured_from;
+    add_process_seconds(1);
     *acked = acked_total - acked_before;
     *delivered_bytes = delivered_bytes_total - bytes_before;
     for (uint64_t until = now + DRAIN_NS; now < until && !is_drained();) turn(now + 20000000u);
@@ -403,6 +420,7 @@ static void parse(const char *argument) {
     else if (KEY("publish_ports")) options.publish = parse_ports(value);
     else if (KEY("subscribe_ports")) options.subscribe = parse_ports(value);
     else if (KEY("ping_ports")) options.ping = parse_ports(value);
+    else if (KEY("processes")) options.processes = parse_ports(value);
     else if (KEY("connections")) options.connections = atol(value);
     else if (KEY("window")) options.window = atol(value);
     else if (KEY("ahead")) options.ahead = atol(value);
@@ -441,7 +459,9 @@ int main(int count, char **arguments) {
     printf("\"seconds\": %.6f, \"sent\": %lu, \"acked\": %lu, \"delivered\": %lu, ", (double)measured_ns / 1e9, sent_total, acked,
            options.stamps ? deliver_times.count : delivered_bytes / delivery.size);
     printf("\"unacked\": %lu, \"undelivered\": %lu, \"errors\": %lu, ", sent_total - acked_total, lost_deliveries, errors_total);
-    printf("\"cpu_seconds\": %.3f}\n", (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) +
+    printf("\"process_seconds\": [");
+    for (int at = 0; at < options.processes.count; at++) printf("%s%.6f", at ? ", " : "", process_seconds[at]);
+    printf("], \"cpu_seconds\": %.3f}\n", (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) +
                                           (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6);
     if (errors_total) fprintf(stderr, "%lu errors, the first: %s\n", errors_total, first_error);
     return errors_total != 0;

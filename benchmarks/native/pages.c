@@ -5,6 +5,8 @@
  *   open                        All pages connect and subscribe.
  *   publish COUNT RATE SECONDS  The backend sends the next events: RATE a second, or one after the other on each connection
  *                               if it is 0. It ends at COUNT or, if that is 0, after SECONDS; then all pages get all of it.
+ *   expect                      Another process sends event 0, and each page must get it once. `last_ns`: when the last did.
+ *   ping                        Each page sends `pusher:ping`, and waits for the answer.
  *   return COUNT PORTS          So many pages will lose their node. They come back to these ports.
  *   watch SECONDS               The pages do nothing; what they are told is counted.
  * An event is due at its time whatever happened to those before it, and its latency counts from then. A request is bytes of
@@ -30,6 +32,7 @@
 #define AGAIN_NS 1000000000u     /* a page whose try has failed waits so long, as pusher-js does */
 #define PING_NS 1000000u
 #define PINGS_MAX (1u << 16) /* in flight, at most */
+#define PAGE_PINGS_MAX 16    /* in flight: those of real pages are spread over time */
 #define MARK_SIZE 10         /* #00000000# */
 #define NAP_NS 500000u       /* real pages are elsewhere: a server should not have to wake this process for each of them */
 
@@ -37,8 +40,10 @@ static struct {
     bool centrifugo, presence; /* presence: each page is a user of its own */
     struct ports pages_at, post, ping;
     long pages, channels, first, posters; /* first: the first page's number, which is its user's id */
+    long opening_max;                     /* pages that connect at one time; 0: all */
     size_t size;                          /* of a request */
     const char *key, *secret, *channel, *requests;
+    const char *source; /* the pages' own address: one has only some 28,000 ports */
 } options = {.channels = 1, .posters = 1, .key = "app-key", .secret = "app-secret", .channel = "bench"};
 
 enum stage { AWAY, DIALING, UPGRADING, GREETING, SUBSCRIBING, LIVE };
@@ -48,7 +53,7 @@ struct page {
     enum stage stage;
     char *rest; /* what was read and is not a whole frame yet */
     size_t rest_size;
-    uint64_t back_at;
+    uint64_t back_at, events;
 };
 
 struct poster {
@@ -69,7 +74,7 @@ static struct page *pages;
 static struct poster *posters;
 static struct line soon, later;
 static int poller, pinger = -1;
-static long live, dialed, lost, tries, member_events, busy;
+static long live, opening, dialed, lost, tries, member_events, busy, ponged;
 static uint64_t now, first_lost_ns, pinged_from, ping_due, pings, pongs, ping_times[PINGS_MAX];
 static char *requests;
 static uint64_t request_count, next_request, delivered, *event_due;
@@ -92,6 +97,11 @@ static int dial(const struct ports *ports, long turn, enum kind kind, long numbe
     int fd = socket(AF_INET, SOCK_STREAM | (kind == PAGE ? SOCK_NONBLOCK : 0), 0), one = 1;
     if (fd < 0) die("socket: %m");
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+    if (kind == PAGE && options.source != NULL) {
+        struct sockaddr_in source = {.sin_family = AF_INET, .sin_addr.s_addr = inet_addr(options.source)};
+        setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &one, sizeof one);
+        if (bind(fd, (struct sockaddr *)&source, sizeof source) != 0) die("bind to %s: %m", options.source);
+    }
     if (connect(fd, (struct sockaddr *)&address, sizeof address) != 0 && errno != EINPROGRESS) die("connect: %m");
     watch(fd, kind, number, EPOLL_CTL_ADD, kind == PAGE ? EPOLLIN | EPOLLOUT : EPOLLIN);
     return fd;
@@ -111,6 +121,8 @@ static void lose(struct page *page) {
     if (was_live) {
         live--;
         if (lost++ == 0) first_lost_ns = now;
+    } else {
+        opening--;
     }
     wait_in(was_live ? &soon : &later, page, was_live ? 0 : AGAIN_NS);
 }
@@ -120,9 +132,10 @@ static uint64_t dial_due(struct line *line) {
     for (; line->head < line->tail; line->head++) {
         uint32_t number = line->numbers[line->head % (size_t)options.pages];
         if (pages[number].back_at > now) return pages[number].back_at;
+        if (options.opening_max && opening == options.opening_max) break;
         pages[number].fd = dial(&options.pages_at, dialed++, PAGE, number);
         pages[number].stage = DIALING;
-        tries++;
+        tries++, opening++;
     }
     return now + PATIENCE_NS;
 }
@@ -178,14 +191,14 @@ static void subscribe(struct page *page, const char *greeting, size_t size) {
     page->stage = SUBSCRIBING;
 }
 
-static void on_event(const char *text, size_t size) {
+static void on_event(struct page *page, const char *text, size_t size) {
     const char *end = text + size;
     for (const char *at = text; (at = memchr(at, '#', (size_t)(end - at))) != NULL; at += MARK_SIZE) {
         uint64_t number = 0;
         if (end - at < MARK_SIZE || at[MARK_SIZE - 1] != '#') die("not an event that was sent: %.*s", (int)size, text);
         for (int digit = 1; digit < MARK_SIZE - 1; digit++) number = 10 * number + (uint64_t)(at[digit] - '0');
         if (number >= next_request) die("an event that was not sent: %.*s", (int)size, text);
-        delivered++;
+        delivered++, page->events++;
         add_sample(&deliver_times, event_due[number], now);
         if (++event_pages[number] == options.pages) add_sample(&last_times, event_due[number], now);
     }
@@ -193,7 +206,7 @@ static void on_event(const char *text, size_t size) {
 
 static void on_text(struct page *page, const char *text, size_t size) {
     if (page->stage == LIVE && memchr(text, '#', size) != NULL) {
-        on_event(text, size);
+        on_event(page, text, size);
     } else if (has(text, size, "\"code\":4100")) {
         return; /* this node can't take it now: the connection ends, and the page comes back */
     } else if (has(text, size, "error")) {
@@ -202,13 +215,15 @@ static void on_text(struct page *page, const char *text, size_t size) {
         say(page, 1, "{}", 2); /* it asks whether the page is there */
     } else if (has(text, size, "\"pusher:ping\"")) {
         say(page, 1, "{\"event\":\"pusher:pong\"}", 23);
+    } else if (has(text, size, "\"pusher:pong\"")) {
+        ponged++;
     } else if (has(text, size, "pusher_internal:member_")) {
         member_events++;
     } else if (page->stage == GREETING && has(text, size, options.centrifugo ? "\"connect\"" : "connection_established")) {
         subscribe(page, text, size);
     } else if (page->stage == SUBSCRIBING && has(text, size, options.centrifugo ? "\"subscribe\"" : "subscription_succeeded")) {
         page->stage = LIVE;
-        live++;
+        live++, opening--;
         if (first_lost_ns) add_sample(&return_times, first_lost_ns, now);
     }
 }
@@ -356,6 +371,27 @@ static void publish(uint64_t count, double rate, double seconds) {
     printf("\"sent\": %lu, \"undelivered\": %lu, ", sent, wanted - delivered);
 }
 
+static void expect(void) {
+    static uint64_t due;
+    static uint32_t reached;
+    if (options.requests != NULL || next_request) die("only pages without a backend expect an event, and only one");
+    event_due = &due, event_pages = &reached;
+    event_due[next_request++] = now;
+    for (uint64_t until = now + PATIENCE_NS; reached < options.pages && now < until;) turn(until);
+    long missed = 0;
+    for (long number = 0; number < options.pages; number++) missed += pages[number].events != 1;
+    printf("\"undelivered\": %ld, \"last_ns\": %lu, ", missed, now);
+}
+
+static void ping_from_all(void) {
+    static const char text[] = "{\"event\":\"pusher:ping\",\"data\":{}}";
+    long sent = ponged = 0;
+    for (uint64_t until = now + PATIENCE_NS; ponged < options.pages; turn(until)) {
+        if (now > until) die("%ld of %ld pings have an answer", ponged, options.pages);
+        while (sent < options.pages && sent - ponged < PAGE_PINGS_MAX) say(&pages[sent++], 1, text, sizeof text - 1);
+    }
+}
+
 static void carry_out(const char *command) {
     char ports[200];
     long count;
@@ -366,6 +402,8 @@ static void carry_out(const char *command) {
     pinged_from = ping_due = now;
     printf("{");
     if (strcmp(command, "open\n") == 0) gather(0);
+    else if (strcmp(command, "expect\n") == 0) expect();
+    else if (strcmp(command, "ping\n") == 0) ping_from_all();
     else if (sscanf(command, "publish %ld %lf %lf", &count, &rate, &seconds) == 3) publish((uint64_t)count, rate, seconds);
     else if (sscanf(command, "return %ld %199s", &count, ports) == 2) options.pages_at = parse_ports(ports), gather(count);
     else if (sscanf(command, "watch %lf", &seconds) == 1)
@@ -393,6 +431,8 @@ static void parse(const char *argument) {
     else if (KEY("channels")) options.channels = atol(value);
     else if (KEY("first")) options.first = atol(value);
     else if (KEY("posters")) options.posters = atol(value);
+    else if (KEY("opening")) options.opening_max = atol(value);
+    else if (KEY("source")) options.source = value;
     else if (KEY("size")) options.size = (size_t)atol(value);
     else if (KEY("requests")) options.requests = value;
     else if (KEY("channel")) options.channel = value;

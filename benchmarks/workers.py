@@ -1,0 +1,192 @@
+"""`python -m benchmarks.workers [ROW ...]`: how much of a node's work do workers take over, and what does that cost?
+
+Few cores can't show many workers at work, so the figure is each process' CPU time for a message. One node with workers
+takes turns with one without, or with Centrifugo, under the same load. The loads are in worker_loads.py.
+
+This command writes no files; `benchmarks.run workers` does. Exit code 1: a row has an error or is below its floor.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import statistics
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from rich.console import Console
+
+from benchmarks import application_loads, applications, pages, peers, report
+from benchmarks import worker_loads as loads
+from benchmarks.harness import FULL, QUICK, Budget, Pairs, Row, Samples, interleave
+from benchmarks.peers import CENTRIFUGO
+from benchmarks.worker_loads import ALL, CROWD_WORKERS, KIB, NODE, Figures, Load, Server
+
+BUDGET = applications.BUDGET
+WORKERS = 2
+ROW = "row"  # the detail by which model.py finds a row
+_ALONE, _ONE_WORKER = "without workers", "with 1 worker"
+_PEER_WORKERS = {_ALONE: 0, _ONE_WORKER: 1}
+_DELIVERIES = "deliveries a CPU second"
+
+
+@dataclass(slots=True)
+class Run:
+    """How the rows are measured. `workers` holds for those that name no number."""
+
+    budget: Budget
+    workers: int = WORKERS
+    shows_profile: bool = False
+    _profiled: set[tuple[Load, int]] = field(default_factory=set)
+
+    def compare(self, load: Load, peer: str, workers: int | None = None) -> Pairs:
+        ours = partial(self.sample, load, self.workers if workers is None else workers)
+        return interleave(ours, partial(self._sample_peer, load), [peer], self.budget)
+
+    def sample(self, load: Load, workers: int, config: str = "") -> Figures:
+        is_profiled = self.shows_profile and (load, workers) not in self._profiled
+        self._profiled.add((load, workers))
+        with loads.riverbus(workers, config, is_profiled) as server:
+            return load(server, self.budget)
+
+    def _sample_peer(self, load: Load, name: str) -> Figures:
+        if name != CENTRIFUGO:
+            return self.sample(load, _PEER_WORKERS[name])
+        with peers.centrifugo() as server:
+            return load(Server(server, [server.pid]), self.budget)
+
+
+def _share(pairs: Pairs, figure: str, text: str, floor: float | None, aim: float | None, unit: str = "us") -> Row:
+    [peer] = pairs.peers
+    row = Row("workers", text, unit, peer, judged="share", is_more_better=False, floor=floor, aim=aim)
+    return pairs.fill(row, figure)
+
+
+def _with_details(row: Row, pairs: Pairs, *shown_elsewhere: str) -> Row:
+    """Adds the medians of the figures that no row shows."""
+    for prefix, samples in (("", pairs.ours), *(("peer's ", each) for each in pairs.peers.values())):
+        kept = {name: values for name, values in samples.items() if name not in shown_elsewhere and any(values)}
+        row.details |= {prefix + name: statistics.median(values) for name, values in kept.items()}
+    return row
+
+
+def _offloaded(text: str, load: Load, floor: float, aim: float, run: Run) -> list[Row]:
+    pairs, text = run.compare(load, _ALONE), f"{text}, {run.workers} workers"
+    node = _share(pairs, NODE, f"{text}: the node's CPU time a message", floor, aim)
+    together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", 1.4, 1.1)
+    return [_with_details(node, pairs, NODE, ALL), together]
+
+
+def _more_workers(text: str, load: Load, workers: int, floor: float | None, aim: float | None, run: Run) -> list[Row]:
+    pairs = run.compare(load, _ONE_WORKER, workers)
+    row = _share(pairs, NODE, f"{text}, {workers} workers: the node's CPU time a message", floor, aim)
+    return [_with_details(row, pairs, NODE, ALL)]
+
+
+def _deliveries(pairs: Pairs, text: str, run: Run) -> Row:
+    for samples in (pairs.ours, *pairs.peers.values()):
+        samples[_DELIVERIES] = [1e6 / each for each in samples.get(ALL, [])]
+    row = Row("workers", f"{text}, {run.workers} workers", _DELIVERIES, CENTRIFUGO, floor=1, aim=1.5)
+    return _with_details(pairs.fill(row, _DELIVERIES), pairs, _DELIVERIES, ALL, KIB, loads.RATE)
+
+
+def _broadcast(run: Run) -> list[Row]:
+    pairs, count = run.compare(loads.broadcast, CENTRIFUGO), run.budget.scaled(loads.IDLE)
+    memory = _share(
+        pairs, KIB, f"memory that each of {count:,} idle WebSockets adds, {run.workers} workers", 1, 0.3, KIB
+    )
+    return [_deliveries(pairs, f"single events to {count:,} WebSockets", run), memory]
+
+
+def _stream(run: Run) -> list[Row]:
+    text = f"{pages.RATE:,} events/s to {run.budget.scaled(pages.SOME):,} WebSockets"
+    return [_deliveries(run.compare(loads.stream, CENTRIFUGO), text, run)]
+
+
+def _crowd(run: Run) -> list[Row]:
+    """It has no floor, but an error unless all connect, stay and get the event once."""
+    once = replace(run.budget, pairs=1, steal_max=100)
+    pairs = interleave(partial(run.sample, loads.crowd, CROWD_WORKERS, loads.CROWD_CONFIG), lambda _: {}, [], once)
+    pairs.peers[""] = Samples()
+    text = f"{run.budget.scaled(loads.CROWD):,} WebSockets, {CROWD_WORKERS} workers"
+    shown = {
+        loads.LAST_MS: ("the last has an event", "ms"),
+        loads.CONNECT_S: ("all are connected and subscribed", "s"),
+        loads.TOTAL_MIB: ("memory of all processes", "MiB"),
+    }
+    rows = [
+        pairs.fill(Row("workers", f"{text}: {what}", unit, judged="ours", is_more_better=False), figure)
+        for figure, (what, unit) in shown.items()
+    ]
+    _with_details(rows[0], pairs, *shown)
+    return rows
+
+
+_rooms = loads.application(application_loads.ROOMS)
+CASES: dict[str, Callable[[Run], list[Row]]] = {
+    "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.1, 0.02),
+    "rooms": partial(_offloaded, "rooms", _rooms, 0.4, 0.2),
+    "events": partial(_offloaded, "POST /events", loads.application(application_loads.events), 0.4, 0.15),
+    "rooms-4": partial(_more_workers, "rooms", _rooms, 4, 1.4, 1.1),
+    "frames": partial(_more_workers, "lone messages for every worker", loads.lone, CROWD_WORKERS, None, None),
+    "broadcast": _broadcast,
+    "stream": _stream,
+    "crowd": _crowd,
+}
+
+
+def rows_of(name: str, run: Run) -> list[Row]:
+    rows = CASES[name](run)
+    rows[0].details[ROW] = name
+    return rows
+
+
+def measure(budget: Budget) -> list[Row]:
+    run = Run(BUDGET if budget is FULL else budget)
+    return [row for name in CASES for row in rows_of(name, run)]
+
+
+def _show_details(rows: Sequence[Row], console: Console) -> None:
+    console.print()
+    for row in rows:
+        if figures := [f"{name}: {value:,.4g}" for name, value in row.details.items() if name != ROW]:
+            console.print(f"{row.details[ROW]}: " + "; ".join(figures), highlight=False)
+
+
+def _parse(arguments: list[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="benchmarks.workers", description=__doc__)
+    parser.add_argument("rows", nargs="*", metavar="ROW", default=list(CASES), help=", ".join(CASES))
+    parser.add_argument("--workers", type=int, default=WORKERS, help="unless the row has its own number (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=BUDGET.seconds, help="of each sample (%(default)s)")
+    parser.add_argument("--pairs", type=int, default=BUDGET.pairs, help="samples of each system (%(default)s)")
+    parser.add_argument("--profile", action="store_true", help="print the profiles of the node and of its workers")
+    parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
+    options = parser.parse_intermixed_args(arguments)
+    if unknown := [name for name in options.rows if name not in CASES]:
+        parser.error(f"no row is called {', '.join(unknown)}; there are {', '.join(CASES)}")
+    if options.pairs < 1 or not 0 < options.seconds <= 60 or not 0 <= options.workers <= CROWD_WORKERS:
+        parser.error(f"--pairs must be at least 1, --seconds above 0 and at most 60, --workers 0 to {CROWD_WORKERS}")
+    return options
+
+
+def main(arguments: list[str] | None = None) -> int:
+    options = _parse(arguments)
+    budget = QUICK if options.quick else replace(BUDGET, pairs=options.pairs, seconds=options.seconds)
+    run = Run(budget, options.workers, options.profile)
+    console = Console(width=None if sys.stdout.isatty() else 180)
+    rows: list[Row] = []
+    try:
+        for name in options.rows:
+            console.print(f"measuring {name}")
+            rows += rows_of(name, run)
+    finally:
+        report.show(rows, console)
+        _show_details(rows, console)
+    return 1 if any(row.fails(budget) for row in rows) else 0
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave every `with`: the servers stop
+    sys.exit(main())
