@@ -277,6 +277,7 @@ class Driver(Turning):
         """Once a second: count the channels' traffic anew, set the pace of snapshots, and see if the disk is full."""
         self._look_at = self.loop.time() + _LOOK_S
         engine.fanout.traffic.look(self.loop.time())
+        engine.registry.gateways.ask_for_reports()
         is_idle = engine.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
         self._applied_entries = engine.applied_entries
         if (store := self._snapshot_store) is not None:

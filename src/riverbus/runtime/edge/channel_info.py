@@ -19,6 +19,7 @@ from riverbus.core.delivery.topics import Told
 from riverbus.core.edge.members import members_of
 from riverbus.core.edge.traffic import AppTraffic
 from riverbus.core.glob import literal
+from riverbus.core.health import tell_apps
 from riverbus.core.roster import name_of
 from riverbus.core.steps import Task, slices
 from riverbus.edge_messages import CHANNEL_NAME, App
@@ -39,10 +40,10 @@ class ChannelInfo:
     def __init__(self, core: Core, turn: Turn) -> None:
         self._core = core
         self._turn = turn
-        core.registry.topics.add(_TOPIC, lambda _: core.edge.status())
+        core.registry.topics.add(_TOPIC, partial(tell_apps, core.edge))
 
     async def connections(self, app: App) -> Attributes:
-        """The app's connections in the cluster. `uncounted_nodes` names the nodes that gave no count, if any."""
+        """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
         core = self._core
         told: list[Told] = await self._turn.told(core.registry.ask_all, _TOPIC, {})
         counts = {}
@@ -50,7 +51,9 @@ class ChannelInfo:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
                 counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
         found: Attributes = {"connections": sum(counts.values())}
-        if uncounted := [name_of(peer) for peer in core.peer_nodes() if peer not in counts]:
+        uncounted = [name_of(peer) for peer in core.peer_nodes() if peer not in counts]
+        uncounted += [f"{name_of(each.node)}/{gateway}" for each in told for gateway in each.unheard]
+        if uncounted:
             found["uncounted_nodes"] = uncounted
         return found
 
