@@ -86,6 +86,7 @@ class SimGateway(SimProcess):
         self._lanes: dict[int, tuple[Lane, Lane]] = {}
         self._next_home = random.randrange(len(nodes))
         self._held_up_at = 0.0  # when its link was last seen to be absent or unwell
+        self._unready_at = 0.0
 
     @property
     def core(self) -> Gateway | None:
@@ -139,6 +140,10 @@ class SimGateway(SimProcess):
         if is_forwarded and (self.home is None or self._held_up_at >= since or self.home.resumed_at >= since):
             return False
         return self.resumed_at < since
+
+    def was_served(self, since: float) -> bool:
+        """It could act on all that its clients asked from then on."""
+        return not self.is_paused and self._unready_at < since and self.was_prompt(since, is_forwarded=True)
 
     def on_sent_away(self, who: str, code: int = 0) -> None:
         self._judge.on_sent_away(self, who, code)
@@ -248,7 +253,10 @@ class SimGateway(SimProcess):
     def _on_tick(self) -> None:
         if self.troubles or self.live_home is None:
             self._held_up_at = self.clock.now
-        self.input().on_tick()
+        gateway = self.input()
+        if gateway.unready():
+            self._unready_at = self.clock.now
+        gateway.on_tick()
 
 
 def _takes_gateways(node: SimNode) -> bool:

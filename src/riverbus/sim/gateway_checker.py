@@ -81,7 +81,7 @@ class GatewayChecker:
         if FOR_VISITORS in frame and gateway.link is end.other:
             since = self._clock.now - UNWANTED_S
             until = self._visited_until.get((gateway.id, gateway.life))
-            if until is None or (until < since and gateway.was_prompt(since, is_forwarded=True)):
+            if until is None or (until < since and gateway.was_served(since)):
                 left = "that it never had a subscriber of" if until is None else f"whose subscriber left at {until:.3f}"
                 self.say("G4", gateway, f"{end.process} sends it a channel {left}")
 
