@@ -49,6 +49,27 @@ def test_a_client_gets_its_own_message_after_the_reply_and_none_from_before_it_s
     assert replies == [1, [b"subscribe", b"a", 1], 2, [b"message", b"a", b"2"]]
 
 
+@pytest.mark.parametrize("command", ["PING", "UNSUBSCRIBE", "RESET"])
+def test_a_subscribers_reply_follows_what_another_gateway_has_acknowledged(home, linked, command):
+    subscriber = linked.connect()
+    subscriber.do("SUBSCRIBE a")
+    linked.down.is_stalled = True
+    assert home.add_gateway().connect().do("PUBLISH a 1") == 1
+    assert subscriber.do(command) == []
+    linked.down.is_stalled = False
+    message, _ = subscriber.do()
+    assert message == [b"message", b"a", b"1"]
+
+
+def test_a_subscribers_ping_is_answered_while_the_home_is_silent(home, linked):
+    subscriber = linked.connect()
+    subscriber.do("SUBSCRIBE a")
+    linked.down.is_stalled = True
+    subscriber.send("PING")
+    home.advance(limits.GATEWAY_ANSWER_S + 0.1)
+    assert subscriber.read() == [[b"pong", b""]]
+
+
 def test_ids_and_keys_of_publishes(home, linked):
     client = linked.connect()
     first, second, keyed, again = client.do("BUS.PUBLISH a 1", "BUS.PUBLISH a 2", *["BUS.PUBLISH a 3 KEY k"] * 2)

@@ -8,8 +8,9 @@ from riverbus.core.delivery.durable.names import PREFIX
 from riverbus.messages import XADD
 
 SUBSCRIBING = frozenset((commands.Subscribe, commands.BusSubscribe))
-# A proxy that ran one of these would keep the connection, or end it.
-STAYING = SUBSCRIBING | {commands.Unsubscribe, commands.BusUnsubscribe, commands.Reset, commands.Quit}
+_LEAVING = frozenset((commands.Unsubscribe, commands.BusUnsubscribe, commands.Reset, commands.Quit))
+STAYING = SUBSCRIBING | _LEAVING  # a proxy that ran one of these would keep the connection, or end it
+AFTER_MESSAGES = _LEAVING | {commands.Ping}  # a subscriber expects the reply behind all acknowledged messages
 _ALWAYS = STAYING | {
     commands.PublishOnce,
     commands.PublishRun,

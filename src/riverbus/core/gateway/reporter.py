@@ -13,7 +13,7 @@ import msgspec
 
 from riverbus.core.counters import Totals, growth
 from riverbus.core.delivery.topics import Given
-from riverbus.core.sessions.gateways import REPORT_NOW, Present, Report
+from riverbus.core.sessions.gateways import REPORT_NOW, Gauges, Report
 from riverbus.core.status import Usage
 from riverbus.feed_messages import Reported
 
@@ -45,7 +45,7 @@ class Reporter:
     def _report(self) -> Report:
         registry, counters, now = self._registry, self._registry.counters, self._registry.backend.time()
         counted, apps = counters.totals(), self._edge.status()
-        present = Present(
+        gauges = Gauges(
             connected=len(registry.by_id),
             subscribers=self._count_subscribers(),
             browsers=len(registry.pages),
@@ -55,7 +55,7 @@ class Reporter:
             apps={app: traffic.pop("connected") for app, traffic in apps.items()},
             usage=self.usage(),
         )
-        report = Report(present, growth(counted, self._counted), growth(apps, self._apps))
+        report = Report(gauges, growth(counted, self._counted), growth(apps, self._apps))
         report.rejected = registry.rejected - self._rejected
         dropped = report.counted.get("dropped", {})
         report.last_dropped = {reason: client for reason, client in counters.last_dropped.items() if reason in dropped}

@@ -2,19 +2,28 @@
 
 Only one of the two works at a time, so replies keep their order. Commands wait in a line meanwhile. A subscription
 also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
+A subscriber's PING or UNSUBSCRIBE waits for the feed too, so it follows what another gateway has acknowledged.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import takewhile
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
 from riverbus.commands import FACTS, Answered, BusSubscribe, Command, Hello, Malformed, Publish, Subscribe, name_of
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.gateway.home import NO_HOME, Name
-from riverbus.core.gateway.placement import STAYING, SUBSCRIBING, bare, leaves_subscriptions, runs_at_gateway
+from riverbus.core.gateway.placement import (
+    AFTER_MESSAGES,
+    STAYING,
+    SUBSCRIBING,
+    bare,
+    leaves_subscriptions,
+    runs_at_gateway,
+)
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.feed_messages import Denied, Sync
@@ -74,17 +83,27 @@ class GatewaySession(Session):
             if forwarder is not None and forwarder.is_busy:
                 return
             is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
-            if not is_pinned and _starts_at_once(command):
-                self._run_here(len(list(takewhile(_starts_at_once, map(bare, self._line)))))
+            if not is_pinned and self._starts_at_once(command):
+                self._run_here(self._count_of(self._starts_at_once))
             elif not (self.pipeline.is_idle and self.outbox.is_settled):
                 self.pipeline.is_awaited = True
                 return
             elif not is_pinned and type(command) in SUBSCRIBING:
                 self._watch()
+            elif not is_pinned and runs_at_gateway(command):
+                self._run_when_fed(self._count_of(_needs_no_names), self.backend.time() + limits.GATEWAY_ANSWER_S)
             elif not is_pinned and self._refuses(command):
                 self._run_here(1)
             elif not self._forward(is_pinned):
                 return
+
+    def _starts_at_once(self, command: Command) -> bool:
+        is_barrier = type(command) in AFTER_MESSAGES and self.is_subscriber and self.home.is_attached
+        return not is_barrier and _needs_no_names(command)
+
+    def _count_of(self, test: Callable[[Command], bool]) -> int:
+        """How many commands at the head of the line pass the test."""
+        return len(list(takewhile(test, map(bare, self._line))))
 
     def _take(self, count: int) -> list[Command]:
         taken = self._line[:count]
@@ -111,19 +130,21 @@ class GatewaySession(Session):
             names |= dict.fromkeys(self._new_names(command))
             if len(names) >= _NAMES_AT_ONCE:
                 break
-        if not names:
-            self._run_here(count)
-            return
+        self._held = list(names)
+        self.home.hold(names)
+        self._run_when_fed(count) if names else self._run_here(count)
 
-        def on_fed(_: None) -> None:
+    def _run_when_fed(self, count: int, deadline: float = inf) -> None:
+        """Runs so many commands once the feed has brought all that the home has now, or at the deadline."""
+
+        def go_on(_: object) -> None:
             self._is_syncing = False
             if not self.is_closed and not self.is_closing:
                 self._run_here(count)
                 self.go_on()
 
-        self._held, self._is_syncing = list(names), True
-        self.home.hold(names)
-        self.home.request(Sync(0), None, on_fed)
+        self._is_syncing = True
+        self.home.request(Sync(0), None, go_on, go_on, deadline)
 
     def _new_names(self, command: Command) -> list[Name]:
         assert isinstance(command, Subscribe | BusSubscribe)
@@ -242,7 +263,7 @@ class GatewaySession(Session):
         return self._line_bytes + super().held_bytes
 
 
-def _starts_at_once(command: Command) -> bool:
+def _needs_no_names(command: Command) -> bool:
     return runs_at_gateway(command) and type(command) not in SUBSCRIBING
 
 
