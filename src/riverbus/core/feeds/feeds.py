@@ -45,6 +45,7 @@ from riverbus.peer_messages import Forward
 if TYPE_CHECKING:
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.shard import Shard
+    from riverbus.core.delivery.questions import Questions
     from riverbus.core.edge.edge import Edge
     from riverbus.core.ports import FeedLink, Links, ReplyEncoder
     from riverbus.core.results import AppliedEntry, BatchResult
@@ -62,6 +63,7 @@ class HomeNode(Protocol):
     links: Links
     shards: list[Shard]
     intake: Intake
+    questions: Questions
 
     def is_unfit(self) -> bool: ...
 
@@ -84,7 +86,7 @@ class Feeds:
         self.linked: dict[int, Feed] = {}  # by origin
         self._open: dict[int, Feed] = {}  # by number, also those that have not attached yet
         self._numbers = count(1)
-        self.lives = Lives(node.registry, self.linked.keys())
+        self.lives = Lives(node.registry, self.linked.keys(), self._tell_nodes)
         self._views = Views(node.edge)
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
@@ -154,6 +156,12 @@ class Feeds:
     def on_rejected(self, shard: int, ticket: int, code: str, reason: str) -> None:
         if (feed := self._open.get(feed_of(ticket))) is not None:
             feed.frame.add(Unproposed(shard, ticket & SEQ_MASK, code, reason))
+
+    def _tell_nodes(self, question: bytes) -> None:
+        """A node that is being removed is no peer any more, and may still lead a shard."""
+        leaders = {shard.replica.leader for shard in self._node.shards if not shard.replica.is_leader}
+        nodes = sorted(leaders.union(self._backend.peer_nodes()) - {0})
+        self._node.questions.ask(nodes, question, self._backend.time() + limits.COMMAND_DEADLINE_S, lambda _: None)
 
     def _led_term(self, replica: Replica) -> int:
         return replica.term if replica.is_leader or (replica.leader and self._node.links.is_up(replica.leader)) else 0

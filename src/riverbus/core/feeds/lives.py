@@ -5,7 +5,7 @@ A home tells the other nodes the origins of its gateways once a second.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from riverbus.core.delivery import census
@@ -19,8 +19,9 @@ _TELL_S, _BELIEVED_S = 1.0, 2.5
 
 
 class Lives:
-    def __init__(self, node: Delivery, own: Collection[int]) -> None:
-        """`own` are the origins of this node's gateways, at any time."""
+    def __init__(self, node: Delivery, own: Collection[int], tell: Callable[[bytes], None]) -> None:
+        """`own` are the origins of this node's gateways, at any time. `tell` asks the other nodes a question."""
+        self._tell = tell
         self._backend = node.backend
         self._own = own
         self._heard: dict[int, float] = {}
@@ -35,7 +36,7 @@ class Lives:
         if self._own and (now := self._backend.time()) >= self._tell_at:
             self._tell_at = now + _TELL_S
             told = census.About(_TOPIC, {"origins": " ".join(map(str, self._own))})
-            self._backend.ask_peers(census.encode(told), lambda _: None)
+            self._tell(census.encode(told))
 
     def _on_told(self, given: Given) -> None:
         self._forget()
