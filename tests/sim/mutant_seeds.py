@@ -19,6 +19,7 @@ from tests.sim.backup_mutants import BACKUP_MUTANTS
 from tests.sim.collection_mutants import COLLECTION_MUTANTS
 from tests.sim.durable_mutants import DURABLE_MUTANTS
 from tests.sim.edge_mutants import EDGE_MUTANTS
+from tests.sim.gateway_mutants import GATEWAY_MUTANTS
 from tests.sim.group_mutants import GROUP_MUTANTS
 from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
@@ -37,6 +38,7 @@ ALL = {
     **COLLECTION_MUTANTS,
     **DURABLE_MUTANTS,
     **EDGE_MUTANTS,
+    **GATEWAY_MUTANTS,
     **GROUP_MUTANTS,
     **HISTORY_MUTANTS,
     **MEMORY_MUTANTS,

@@ -82,7 +82,7 @@ def test_damaged_and_wiped_nodes_stay_out_and_the_others_go_on() -> None:
 def traces_in_a_process(hash_seed: str, seeds: int) -> list[str]:
     program = (
         "from riverbus.sim.world import *\n"
-        f"for seed in range({seeds}): print(World(Options(seed, chaos_s=5.0, gateways=(seed % 2, seed % 2))).run().trace)"
+        f"for seed in range({seeds}): print(World(Options(seed, chaos_s=5.0, gateways=(seed % 2,) * 2)).run().trace)"
     )
     done = subprocess.run(
         [sys.executable, "-c", program],

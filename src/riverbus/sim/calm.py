@@ -1,8 +1,9 @@
 """Knows since when a gateway could have served its clients: the ground truth for "a leader is back in time".
 
 A gateway has calm while every shard has the same leader with a majority, the network and all disks are well, no process
-is paused, the nodes that run are linked, and a node is there to be its home. Nodes may be dead. It looks only at the
-world and at Raft, never at what the gateway or its home believe: a gateway that fails to move has no excuse.
+is paused, the nodes that run are linked, and a node is there to be its home. Nodes may be dead. Its route must carry
+the traffic, and a home that vanished without a word must have been silent for long enough. Whether the gateway has a
+home does not matter: one that fails to move has no excuse.
 """
 
 from __future__ import annotations
@@ -71,7 +72,8 @@ class Calm:
         self._clock.after(_LOOK_S, self.look)
 
     def _has_calm(self, gateway: SimGateway) -> bool:
-        return gateway.is_running and gateway.can_have_home and not (gateway.troubles or gateway.may_be_deceived)
+        is_hindered = gateway.troubles or gateway.may_be_deceived or self._clock.now <= gateway.lags_until
+        return gateway.is_running and gateway.can_have_home and not is_hindered
 
     def _terms_if_well(self) -> list[int] | None:
         if not self._network.is_fair:

@@ -60,7 +60,7 @@ class SimCluster:
             self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
         self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
         if options.crowd:
-            self.swarm = replace(self.swarm, crowd=options.crowd)
+            self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]
         self.clock = Clock() if clock is None else clock
         self.era = ""  # what the names of clients begin with

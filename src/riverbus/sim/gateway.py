@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Protocol
 
@@ -74,6 +75,7 @@ class SimGateway(SimProcess):
         self.home: SimNode | None = None
         self.link: LinkEnd | None = None
         self.troubles = 0  # the faults of its routes that last now
+        self.lags_until = 0.0  # its feed is congested, or has just skipped entries
         self.moves = 0  # how often it has lost a home that had answered
         self.fallbacks = 0  # how often its subscribers had to read on from history
         self.crowd: Subscriber | None = None  # the session that stands for many
@@ -168,6 +170,7 @@ class SimGateway(SimProcess):
 
         def fall_back(shard: int, missed: Mapping[bytes, MessageId]) -> None:
             self.fallbacks += 1
+            self.lags_until = self.clock.now + limits.COMMAND_DEADLINE_S / 2  # outcomes may have been skipped
             on_state_replaced(shard, missed)
 
         def count_with_crowd(space: str, name: bytes) -> int:
@@ -207,10 +210,15 @@ class SimGateway(SimProcess):
         self.home, self.link = node, near
         feed = node.input().feeds.open(far, f"gateway-{self.id}", self.parent is not None)
         far.on_frame, far.on_closed = feed.on_frame, feed.on_closed
-        far.on_sent = lambda frame: self._judge.on_fed(self, far, frame)
+        far.on_sent = partial(self._on_fed, far)
         gateway = self.input()
         near.on_frame, near.on_closed = gateway.on_frame, self._on_link_lost
         gateway.on_link_up(near)
+
+    def _on_fed(self, end: LinkEnd, frame: bytes) -> None:
+        if end.backlog_bytes() >= limits.FEED_BACKLOG_BYTES:
+            self.lags_until = max(self.lags_until, self.clock.now + limits.TICK_S)
+        self._judge.on_fed(self, end, frame)
 
     def _on_link_lost(self) -> None:
         self.home = self.link = None

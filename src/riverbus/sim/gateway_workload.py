@@ -24,6 +24,7 @@ from riverbus.wire.redis.parsing import GAP_CHANNEL
 COUNTED = b"counted"  # every watcher subscribes to it
 _VISITED = b"visited"
 _MIXED_PER_S = 5.0
+_STAYS_S = ((3.0, 30.0), (0.3, 1.5))  # of watchers: one lives through faults, and one subscribes often
 
 
 class AtGateway(Reconnecting):
@@ -34,11 +35,14 @@ class AtGateway(Reconnecting):
 class Watcher(AtGateway):
     """Subscribes to all channels, by their names or by a pattern. It must get whatever is applied after that."""
 
-    def __init__(self, world: SimCluster, name: str, seeds: Random, own: SimGateway | None = None) -> None:
-        """With a gateway of its `own` it stays there, and stands for its crowd."""
+    def __init__(
+        self, world: SimCluster, name: str, seeds: Random, stay_s: tuple[float, float], own: SimGateway | None = None
+    ) -> None:
+        """It moves after `stay_s`. With a gateway of its `own` it stays there, and stands for its crowd."""
         super().__init__(world, name, seeds)
         self.is_confirmed = False
         self._own = own
+        self._stay_s = stay_s
         self._has_pattern = self.random.random() < 0.3
         self._checker = world.gateway_checker
         self._due: dict[str, MessageId] = {}  # by channel: it needs no message up to here
@@ -46,7 +50,7 @@ class Watcher(AtGateway):
         self._places: dict[int, tuple[int, str]] = {}  # by shard: the last value, behind its place in the log
         self._fallbacks = 0  # of its gateway, when it connected
         if own is None:
-            world.clock.after(self.random.uniform(1.0, 15.0), self._wander)
+            world.clock.after(self.random.uniform(*self._stay_s), self._wander)
 
     @property
     def must_stay(self) -> bool:
@@ -58,7 +62,7 @@ class Watcher(AtGateway):
     def _wander(self) -> None:
         if not self.is_stopped:
             self.leave()
-            self.world.clock.after(self.random.uniform(1.0, 15.0), self._wander)
+            self.world.clock.after(self.random.uniform(*self._stay_s), self._wander)
 
     def _gateway(self) -> SimGateway:
         assert self.connection is not None
@@ -213,9 +217,9 @@ def gateway_clients(world: SimCluster, seeds: Random) -> list[Reconnecting]:
         return []
     clients: list[Reconnecting] = [Visitor(world, "visitor", seeds), Host(world, "host", seeds)]
     if swarm.crowd:
-        clients += [Watcher(world, f"crowd{gateway.id}", seeds, gateway) for gateway in world.gateways]
+        clients += [Watcher(world, f"crowd{gateway.id}", seeds, _STAYS_S[0], gateway) for gateway in world.gateways]
     else:
-        clients += [Watcher(world, f"w{number}", seeds) for number in range(2)]
+        clients += [Watcher(world, f"w{number}", seeds, stay_s) for number, stay_s in enumerate(_STAYS_S)]
     # A transaction is refused as a whole where memory is short, and has no keys for retries.
     if not (swarm.has_upgrade or swarm.window.is_memory_short or (swarm.has_keys and swarm.retries)):
         clients.append(Mixer(world, "mixer1", world.channels, _MIXED_PER_S, seeds=seeds))

@@ -1,0 +1,171 @@
+"""Seeded bugs of gateways and their feeds. Most of them show only when a home is lost, or a link is slow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from riverbus import limits
+from riverbus.core.feeds.cursor import FeedCursor
+from riverbus.core.feeds.feed import Feed
+from riverbus.core.feeds.intake import Intake
+from riverbus.core.feeds.lives import Lives
+from riverbus.core.feeds.watches import Watches
+from riverbus.core.gateway.follower import Follower
+from riverbus.core.gateway.gateway import Gateway
+from riverbus.core.gateway.home import HomeLink
+from riverbus.core.gateway.route import GatewayRoute
+from riverbus.core.gateway.window import Window as GatewayWindow
+from riverbus.feed_messages import Sync
+from riverbus.sim.swarm import Weather, Window
+from tests.sim.mutants import Mutant
+
+# Nothing happens but what a test adds. Small worlds with much traffic find a bug at almost any seed.
+QUIET: dict[str, object] = {
+    "nodes": 3, "shards": 1, "gateways": 2, "channels": 3, "streams": 0, "members": 0, "browsers": 0, "producers": 0,
+    "transactors": 0, "durable_subscribers": 0, "publishers": 2, "publishes_per_s": 100.0, "in_flight": 64, "burst": 4,
+    "payload_bytes": 16, "retries": False, "has_operator": False, "has_upgrade": False, "window": Window(),
+    "weather": Weather(), "fault_kinds": ("reset",), "fault_pace_s": 1e6, "snapshot_log_bytes": 10**9,
+    "snapshot_log_s": 600.0, "heals_all_at_once": True, "strays": 0, "drift": 0.0,
+}  # fmt: skip
+
+
+def _with(*kinds: str, pace_s: float, **more: object) -> dict[str, object]:
+    return {**QUIET, "gateway_fault_kinds": kinds, "gateway_fault_pace_s": pace_s, **more}
+
+
+_MOVES = _with("reset_feed", pace_s=0.03)
+LAG = _with("pause_gateway", pace_s=0.7, has_tight_feeds=True, payload_bytes=4000)
+
+
+@contextmanager
+def feed_resumes_off_by_one() -> Iterator[None]:
+    """The new home begins with the entry that the gateway has had last."""
+    is_new = FeedCursor._is_new
+
+    def early(cursor: FeedCursor, entry: Any) -> bool:
+        at = entry.position
+        return (at is not None and at.index == cursor.positions[at.shard].index) | is_new(cursor, entry)
+
+    with patch.object(FeedCursor, "_is_new", early):
+        yield
+
+
+@contextmanager
+def number_taken_twice() -> Iterator[None]:
+    """The leader takes a batch again that comes by another home."""
+    with patch.object(Intake, "_is_next", lambda *_: True):
+        yield
+
+
+@contextmanager
+def confirmed_before_the_home_watches() -> Iterator[None]:
+    request = HomeLink.request
+
+    def hasty(home: HomeLink, asked: Any, kind: Any, done: Any, *more: Any) -> None:
+        done(None) if type(asked) is Sync else request(home, asked, kind, done, *more)
+
+    with patch.object(HomeLink, "request", hasty):
+        yield
+
+
+@contextmanager
+def stale_page_passes_for_the_end() -> Iterator[None]:
+    """What the feed has brought since the home read a page of history is left out."""
+    read_after = GatewayWindow.read_after
+
+    def stale(window: GatewayWindow, channel: bytes, after: Any, bytes_max: int, kinds: int) -> Any:
+        page = read_after(window, channel, after, bytes_max, kinds)
+        return page._replace(more=page.more and page.cursor < window.known[channel].start)
+
+    with patch.object(GatewayWindow, "read_after", stale):
+        yield
+
+
+@contextmanager
+def skipped_entries_are_forgotten() -> Iterator[None]:
+    """Subscribers don't read from history what the ring has dropped."""
+    on_skipped = Follower.on_skipped
+    with patch.object(Follower, "on_skipped", lambda self, skipped: on_skipped(self, replace(skipped, last_ids=[]))):
+        yield
+
+
+@contextmanager
+def clients_go_with_the_home() -> Iterator[None]:
+    on_link_down = Gateway.on_link_down
+
+    def closing(gateway: Gateway) -> None:
+        for session in list(gateway.registry.by_id.values()) if gateway.home else ():
+            session.disconnect(None)
+        on_link_down(gateway)
+
+    with patch.object(Gateway, "on_link_down", closing):
+        yield
+
+
+@contextmanager
+def batches_are_sent_once() -> Iterator[None]:
+    """What was on its way to a lost home runs out of time."""
+    with patch.object(GatewayRoute, "_resend", lambda _: None):
+        yield
+
+
+@contextmanager
+def fed_channel_by_channel() -> Iterator[None]:
+    select = Watches.select
+    with patch.object(Watches, "select", lambda self, runs: sorted(select(self, runs), key=lambda run: run[0])):
+        yield
+
+
+@contextmanager
+def watched_for_ever() -> Iterator[None]:
+    """A channel without subscribers is still fed."""
+    with patch.object(Watches, "_remove", lambda watches, space, name: watches._counts[space].pop(name)):
+        yield
+
+
+@contextmanager
+def backlog_ignored() -> Iterator[None]:
+    with patch.object(Feed, "room_bytes", property(lambda _: limits.FEED_BACKLOG_BYTES)):
+        yield
+
+
+@contextmanager
+def former_home_still_counts() -> Iterator[None]:
+    with patch.object(Watches, "clear", lambda _: (cost for cost in [1])):
+        yield
+
+
+@contextmanager
+def gateways_taken_for_dead() -> Iterator[None]:
+    """A leader knows of no gateway's life, and ends its members."""
+    with patch.object(Lives, "origins", lambda _: set()):
+        yield
+
+
+GATEWAY_MUTANTS: dict[str, Mutant] = {
+    "feed resumes off by one": Mutant(feed_resumes_off_by_one, ("C5",), _MOVES),
+    "gateway's number taken twice": Mutant(number_taken_twice, ("C3",), _MOVES),
+    "confirmed before the home watches": Mutant(
+        confirmed_before_the_home_watches,
+        ("C7",),
+        _with("cut_feed", pace_s=0.4, gateways=4, publishes_per_s=50.0),
+    ),
+    "stale page passes for the end": Mutant(stale_page_passes_for_the_end, ("C6", "C7"), LAG),
+    "skipped entries are forgotten": Mutant(skipped_entries_are_forgotten, ("C6", "C7"), LAG),
+    "clients go with the home": Mutant(clients_go_with_the_home, ("G1",), _with("kill_home", pace_s=1.0)),
+    "batches are sent once": Mutant(
+        batches_are_sent_once, ("G2",), _with("reset_feed", pace_s=0.7, gateways=1, publishers=3, turn_s=0.004)
+    ),
+    "fed channel by channel": Mutant(fed_channel_by_channel, ("G3",), QUIET),
+    "watched for ever": Mutant(watched_for_ever, ("G4",), {**QUIET, "publishes_per_s": 5.0}),
+    "backlog ignored": Mutant(backlog_ignored, ("G5",), LAG),
+    "former home still counts": Mutant(former_home_still_counts, ("G6",), {**_MOVES, "publishes_per_s": 5.0}),
+    "gateways taken for dead": Mutant(
+        gateways_taken_for_dead, ("E3",), {**QUIET, "browsers": 6, "publishes_per_s": 5.0}
+    ),
+}
