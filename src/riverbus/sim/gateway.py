@@ -24,7 +24,7 @@ from riverbus.sim.feed_link import Lane, LinkEnd, connect
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
 from riverbus.sim.swarm import Swarm
-from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
+from riverbus.wire.redis.protocol import GatewayProtocol
 
 FIRST_ID = 101  # above all nodes'
 _REFUSED_S = (0.001, 0.02)  # until the next node is tried, after one that is down
@@ -135,7 +135,7 @@ class SimGateway(SimProcess):
             lanes = self._lanes[node.id] = Lane(delay_s, buffer_bytes), Lane(delay_s, buffer_bytes)
         return lanes
 
-    def new_protocol(self) -> RedisProtocol:
+    def new_protocol(self) -> GatewayProtocol:
         return GatewayProtocol()
 
     def was_prompt(self, since: float, is_forwarded: bool) -> bool:

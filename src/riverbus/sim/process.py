@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.sim.clock import Clock
-from riverbus.wire.redis.protocol import RedisProtocol
+from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
@@ -105,7 +105,7 @@ class SimProcess:
     def _on_fault(self, error: Exception) -> None:
         raise error
 
-    def new_protocol(self) -> RedisProtocol:
+    def new_protocol(self) -> RedisProtocol | GatewayProtocol:
         return RedisProtocol()
 
     def was_prompt(self, since: float, is_forwarded: bool) -> bool:

@@ -67,6 +67,8 @@ class HomeNode(Protocol):
 
     def is_unfit(self) -> bool: ...
 
+    def peer_nodes(self) -> Sequence[int]: ...
+
 
 class _Question(msgspec.Struct):
     waiting: set[Feed]
@@ -160,7 +162,7 @@ class Feeds:
     def _tell_nodes(self, question: bytes) -> None:
         """A node that is being removed is no peer any more, and may still lead a shard."""
         leaders = {shard.replica.leader for shard in self._node.shards if not shard.replica.is_leader}
-        nodes = sorted(leaders.union(self._backend.peer_nodes()) - {0})
+        nodes = sorted(leaders.union(self._node.peer_nodes()) - {0})
         self._node.questions.ask(nodes, question, self._backend.time() + limits.COMMAND_DEADLINE_S, lambda _: None)
 
     def _led_term(self, replica: Replica) -> int:
