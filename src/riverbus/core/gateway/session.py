@@ -139,6 +139,7 @@ class GatewaySession(Session):
 
         def go_on(_: object) -> None:
             self._is_syncing = False
+            self.registry.fanout.spill()
             if not self.is_closed and not self.is_closing:
                 self._run_here(count)
                 self.go_on()
