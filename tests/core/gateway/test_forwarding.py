@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from riverbus import limits
 from tests.core.gateway.rig import Home
 
 COMMANDS = (
@@ -141,3 +142,16 @@ def test_a_client_that_does_not_read_holds_up_its_proxy(home, linked):
     assert client.do("GET k") == []
     client.session.on_writable()
     assert client.do() == b"v"
+
+
+def test_a_gateway_refuses_what_its_home_would_end_the_link_for(monkeypatch, home, linked):
+    monkeypatch.setattr(limits, "FEED_PROXIES_MAX", 1)
+    monkeypatch.setattr(limits, "GATEWAY_SUBSCRIPTIONS_BYTES_MAX", 100)
+    first, second, subscriber = linked.connect(), linked.connect(), linked.connect(3)
+    first.do("MULTI")
+    second.send("GET k")
+    home.advance(0.9)
+    assert str(second.read()[0]).startswith("CLUSTERDOWN")
+    subscriber.do("SUBSCRIBE a")
+    assert "subscriptions" in str(subscriber.do("SUBSCRIBE b"))
+    assert (first.do("EXEC"), len(linked.feed.watches)) == ([], 1)

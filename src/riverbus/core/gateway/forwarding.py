@@ -25,8 +25,10 @@ _IDLE_S = 2.0
 
 
 class Waiter(Protocol):
+    id: int
+
     def on_homeless(self) -> None:
-        """Its command has found no home within the deadline."""
+        """Its command has found no home, or no room there, within the deadline."""
 
     def want_turn(self) -> None: ...
 
@@ -59,7 +61,8 @@ class Forwarding:
 
     def may_send(self, waiter: Waiter, now: float) -> bool:
         """If not, the waiter gets a turn when there is a home."""
-        if self._home.is_attached and not self.is_held:
+        has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
+        if self._home.is_attached and not self.is_held and has_room:
             return True
         self._homeless.setdefault(waiter, now + limits.COMMAND_DEADLINE_S)
         return False

@@ -52,6 +52,7 @@ _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
 _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False)
 _BEAT_TICKS = 10  # the home hears from the gateway at least so often
 _LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
+_NAMES_PER_TICK = 2000  # a busy home learns at least so many of a new gateway's interests
 _LEAVE_TICKS = 5  # a gateway that leaves its home waits so long for forwarded commands
 _STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
 
@@ -132,10 +133,11 @@ class Gateway:
         self._silent_ticks += 1
         is_led = self._home.is_attached and all(route.term for route in self.routes)
         self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
+        names = 0 if self._home.is_attached else sum(self.registry.fanout.sizes().values())
         most_s = limits.HOME_SILENT_S if self.has_other_homes else limits.GATEWAY_SILENT_S
         if self._silent_ticks * limits.TICK_S > most_s and not self.is_worker:
             self._leave(f"the home was silent for {most_s:g} s")
-        elif self.has_other_homes and self._leaderless_ticks > _LEADERLESS_TICKS:
+        elif self.has_other_homes and self._leaderless_ticks > _LEADERLESS_TICKS + names // _NAMES_PER_TICK:
             self._leave("the home is behind, or reaches no leader")
         elif self._leaving_ticks or (
             self.has_other_homes and self._pulse.is_unfit and self._linked_ticks > _STAY_TICKS

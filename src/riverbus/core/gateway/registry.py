@@ -54,6 +54,10 @@ class GatewayRegistry(Registry):
         session.home, session.forwarding = self.home, self.forwarding
         return session
 
+    @property
+    def has_room_for_subscriptions(self) -> bool:
+        return self.fanout.held_bytes <= min(self.holdings.budget_bytes, limits.GATEWAY_SUBSCRIPTIONS_BYTES_MAX)
+
     def look(self) -> None:
         self.reads.on_tick()
         self.forwarding.on_tick(self.backend.time())

@@ -75,7 +75,7 @@ def subscribe(session: Session, command: Subscribe) -> Reply:
         return NOTHING
     if len(held) + len(names) > SUBSCRIPTIONS_PER_SESSION_MAX:
         return TOO_MANY_SUBSCRIPTIONS
-    if _is_full(session):
+    if not session.registry.has_room_for_subscriptions:
         return SUBSCRIPTIONS_FULL
     if session.durable is not None:
         return _subscribe_durably(session, session.durable, space, names)
@@ -132,11 +132,6 @@ def _is_ready(session: Session) -> bool:
     return not session.is_closed
 
 
-def _is_full(session: Session) -> bool:
-    registry = session.registry
-    return registry.fanout.held_bytes > registry.holdings.budget_bytes
-
-
 def unsubscribe(session: Session, command: Unsubscribe) -> Reply:
     space, names = command
     held = session.subscribed[space]
@@ -167,7 +162,7 @@ def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
         return NOTHING
     if len(held) >= SUBSCRIPTIONS_PER_SESSION_MAX:
         return TOO_MANY_SUBSCRIPTIONS
-    if _is_full(session):
+    if not session.registry.has_room_for_subscriptions:
         return SUBSCRIPTIONS_FULL
     if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
         return NO_HISTORY if since is not None else _bus_subscribe_ephemeral(session, channel)

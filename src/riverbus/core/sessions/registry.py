@@ -106,6 +106,10 @@ class Registry(Delivery):
         return self._last_id
 
     @property
+    def has_room_for_subscriptions(self) -> bool:
+        return self.fanout.held_bytes <= self.holdings.budget_bytes
+
+    @property
     def uptime_s(self) -> int:
         return 0 if self._started_at is None else int(self.backend.time() - self._started_at)
 
