@@ -14,6 +14,7 @@ Proofs are made as between nodes (peers/handshake.py). A later version may chang
 from __future__ import annotations
 
 import hmac
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Annotated
 
@@ -87,7 +88,7 @@ def encode(frame: Frame) -> bytes:
     return MAGIC + msgspec.json.encode(frame) + b"\r\n"
 
 
-class Login:
+class Login(ABC):
     """One side of a login, without I/O. It calls `send` with each line."""
 
     other = ""  # "edge" or "home"
@@ -105,7 +106,13 @@ class Login:
         return self._expected is None
 
     def start(self) -> None:
-        """The connection is there."""
+        """The connection is there. The edge speaks first."""
+        if self.other == "home":
+            self._greet("edge")
+
+    def _greet(self, side: str) -> None:
+        self._hellos[side] = encode(self.mine)
+        self._send(self._hellos[side])
 
     def receive(self, data: bytes) -> None:
         """Raises LoginError. The other side has been told the reason by then."""
@@ -118,9 +125,9 @@ class Login:
                 self._send(encode(Refused(str(error))))
             raise
 
+    @abstractmethod
     def _on_frame(self, frame: Frame) -> type[Frame] | None:
         """Returns what has to come next."""
-        raise NotImplementedError
 
     def _next(self) -> Frame | None:
         if TLS_RECORD.match(self.rest):
@@ -166,10 +173,6 @@ class EdgeLogin(Login):
         self.cluster_id = ""
         self._secret = secret
 
-    def start(self) -> None:
-        self._hellos["edge"] = encode(self.mine)
-        self._send(self._hellos["edge"])
-
     def accept(self) -> None:
         self._send(encode(Accepted()))
 
@@ -207,8 +210,7 @@ class HomeLogin(Login):
 
     def _on_frame(self, frame: Frame) -> type[Frame] | None:
         if isinstance(frame, Hello):
-            self._hellos["home"] = encode(self.mine)
-            self._send(self._hellos["home"])
+            self._greet("home")
             return Proof
         if isinstance(frame, Proof):
             self._on_proof(frame.digest)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import structlog
 
+from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.checks import client_exposures
 from riverbus.runtime.config.config import Config
@@ -30,8 +31,7 @@ from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
 
 log = structlog.get_logger("riverbus.edges")
 
-EDGES_MAX = 1024  # of one node: each has a send buffer, and takes a part of every turn
-NEWCOMERS_MAX = 256  # the edges of a dead node come at once, and one that is pushed out tries again
+NEWCOMERS_MAX = limits.GATEWAYS_MAX  # the edges of a dead node come at once, and one that is pushed out tries again
 MOVE_S = 3.0  # for edges to find another home before this one stops. One that knows no other stays to the end
 _SAID_S = 10.0
 _SAID_MAX = 32  # different refusals that are logged in _SAID_S
@@ -81,7 +81,7 @@ class FeedPort:
         self._cluster_id = cluster_id
         self._gate = None if certificates is None else Gate(certificates, self._on_tls_failure)
         try:
-            self._listener = await self._node.loop.create_server(self._accept, *address, backlog=EDGES_MAX)
+            self._listener = await self._node.loop.create_server(self._accept, *address, backlog=NEWCOMERS_MAX)
         except OSError as error:
             raise cannot_listen(address, error) from error
         if certificates is None and not address.is_loopback:
@@ -117,15 +117,12 @@ class FeedPort:
         return greeting if self._gate is None else self._gate.behind(greeting)
 
     def _new_login(self, send: Callable[[bytes], None]) -> HomeLogin:
-        return HomeLogin(secrets.token_bytes(NONCE_BYTES), self._secrets, self._cluster_id, self._judge, send)
+        return HomeLogin(secrets.token_bytes(NONCE_BYTES), self._secrets, self._cluster_id, self._danger, send)
 
     def _on_connected(self, greeting: Greeting) -> None:
         if len(self._newcomers) >= newcomers_max(NEWCOMERS_MAX):
             self._newcomers.give_up().drop("too many connections have not logged in")
         self._newcomers.enter(greeting, host_of(greeting.address))
-
-    def _judge(self, doors: Doors) -> str:
-        return f"the home has {EDGES_MAX} edges" if len(self._linked) >= EDGES_MAX else self._danger(doors)
 
     def _danger(self, doors: Doors) -> str:
         problems = client_exposures(self._node.config, doors.resp, doors.asks_for_certificates, doors.http)
@@ -140,7 +137,7 @@ class FeedPort:
                 self._say_refused(greeting.address, login.theirs.name, str(error))
             return
         assert login.theirs.doors is not None
-        if self._node.engine is None or self._judge(login.theirs.doors):  # things may have changed since the proof
+        if self._node.engine is None or self._danger(login.theirs.doors):  # things may have changed since the proof
             greeting.transport.abort()
             return
         edge = _Linked(login.theirs.name, greeting.address, login.secret, login.theirs.doors)
