@@ -16,7 +16,7 @@ import msgspec
 from riverbus.core.delivery.topics import Given, from_given
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import Followed, Portion, RefusedTo, Trip, Who
-from riverbus.core.explain.outcomes import Standing, Stretch, Subscription, Subscriptions
+from riverbus.core.explain.outcomes import OutcomeRange, Standing, Subscription, Subscriptions
 from riverbus.core.explain.witness import Witness
 from riverbus.core.journal.journal import moment_at, ms_of, published_in
 from riverbus.core.journal.pages import RunOf
@@ -44,7 +44,7 @@ class Asked(msgspec.Struct, omit_defaults=True):
     ids: list[MessageId] = []
 
 
-class Share(msgspec.Struct, omit_defaults=True):
+class GatewayShare(msgspec.Struct, omit_defaults=True):
     """A gateway's answer. The portions of `followed` cover only what its subscriber was there for, without counts."""
 
     position: int  # it has been fed the channel's shard up to this entry
@@ -58,7 +58,7 @@ class Share(msgspec.Struct, omit_defaults=True):
 def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
     """`position` takes a shard."""
 
-    def tell(given: Given) -> Task[Share]:
+    def tell(given: Given) -> Task[GatewayShare]:
         if not registry.journal.is_on:
             raise ValueError("it keeps no journal: journal.size is 0")
         asked = from_given(given, Asked)
@@ -73,12 +73,12 @@ class _AtGateway(Witness):
         self._asked = asked
         self._shard = self._backend.shard_of(asked.channel)
         self._offset_ms = asked.now_ms - int(self._backend.time() * 1000)
-        self._share = Share(position)
+        self._share = GatewayShare(position)
 
     def _wall_ms(self, moment: int) -> int:
         return ms_of(moment) + self._offset_ms
 
-    def share(self) -> Task[Share]:
+    def share(self) -> Task[GatewayShare]:
         asked, share = self._asked, self._share
         if asked.id is not None:
             share.trip = yield from self._trip(asked.id)
@@ -145,7 +145,7 @@ class _AtGateway(Witness):
                 portions.append(Portion(str(first), str(end.previous()), 0, min(found, key=answers.OUTCOMES.index)))
         return portions
 
-    def _fed(self, subscriptions: Subscriptions, noted: list[Stretch]) -> Task[list[Stretch]]:
+    def _fed(self, subscriptions: Subscriptions, noted: list[OutcomeRange]) -> Task[list[OutcomeRange]]:
         """The outcomes of the messages that came by the feed.
 
         Between two of them there may be others that did not, if a subscription began or a cursor was used.
@@ -153,14 +153,14 @@ class _AtGateway(Witness):
         beginnings = sorted(each.since for each in subscriptions.all)
         bounds = sorted(bound.previous() for each in noted for bound in (each.first, each.end))
         runs = yield from subscriptions.runs()
-        found: list[Stretch] = []
+        found: list[OutcomeRange] = []
         before: object = None
         for run, entry in runs:
             yield subscriptions.take_cost()
             for first, last, what in subscriptions.outcomes(run, entry.moment):
                 alike = what, bisect_left(beginnings, entry.moment), bisect_left(bounds, first)
                 if what not in answers.AWAY:
-                    found.append(Stretch(found.pop().first if alike == before else first, last.next(), what))
+                    found.append(OutcomeRange(found.pop().first if alike == before else first, last.next(), what))
                 before = alike
         return found
 

@@ -15,7 +15,7 @@ from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.topics import Given, as_given, ask_gateways, name_of_text, text_of
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import Brief, Followed, Newest, Portion, SeenEntry, Trip
-from riverbus.core.explain.at_gateway import TOPIC, Asked, Share
+from riverbus.core.explain.at_gateway import TOPIC, Asked, GatewayShare
 from riverbus.core.explain.old_entries import in_log
 from riverbus.core.explain.outcomes import Standing, Subscriptions
 from riverbus.core.explain.shares import Elsewhere, Shares, add_to_followed, add_to_newest, add_to_trip
@@ -169,7 +169,7 @@ class Explain(Witness):
 
     def _ask(self, asked: Asked) -> Task[Shares]:
         asked.now_ms = self._wall_ms(self._journal.moment)
-        return (yield from ask_gateways(TOPIC, as_given(asked), Share))
+        return (yield from ask_gateways(TOPIC, as_given(asked), GatewayShare))
 
     def _ended_since(self, moment: int) -> dict[int, str]:
         """The names of the gateways, by origin, that were linked at that moment and are not now."""

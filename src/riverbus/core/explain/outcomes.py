@@ -43,7 +43,7 @@ class Standing(NamedTuple):
     moment: int
 
 
-class Stretch(NamedTuple):
+class OutcomeRange(NamedTuple):
     """The messages from `first` up to, and without, `end` had the outcome `what`."""
 
     first: MessageId
@@ -120,18 +120,18 @@ class Subscriptions:
         cost, self._cost_us = self._cost_us, 0
         return cost
 
-    def noted(self) -> Iterator[Stretch]:
+    def noted(self) -> Iterator[OutcomeRange]:
         """What the notes and cursors alone say."""
         for party, key, _, until, session in self.all:
             for read in self._reads.get((id(party), key), ()):
                 kept = max(read.after, read.gap_until or ID_MIN)
                 if read.after < kept:
-                    yield Stretch(read.after.next(), kept.next(), answers.GAP)
+                    yield OutcomeRange(read.after.next(), kept.next(), answers.GAP)
                 if kept < read.until:
-                    yield Stretch(kept.next(), read.until.next(), answers.LATER)
+                    yield OutcomeRange(kept.next(), read.until.next(), answers.LATER)
             catch_up = session.catch_up if until is None and session is not None else None
             if catch_up is not None and (behind := catch_up.place_in(key)) is not None:
-                yield Stretch(behind.next(), ID_MAX, answers.WAITING)
+                yield OutcomeRange(behind.next(), ID_MAX, answers.WAITING)
 
     def runs(self) -> Task[list[tuple[RunOf, EntryOf]]]:
         """All runs of the channel in the journal, ready to be judged."""

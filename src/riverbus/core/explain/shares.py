@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from riverbus.core.explain import answers
 from riverbus.core.explain.answers import Followed, Newest, Trip, Who
-from riverbus.core.explain.at_gateway import Share
-from riverbus.core.explain.outcomes import Stretch
+from riverbus.core.explain.at_gateway import GatewayShare
+from riverbus.core.explain.outcomes import OutcomeRange
 from riverbus.core.explain.witness import NEWEST, id_of, keep_nearest
 from riverbus.core.status import summed
 from riverbus.messages import ID_MAX, MessageId
 
-Shares = Sequence[tuple[int, str, Share]]  # with the origin and the name of each gateway
+Shares = Sequence[tuple[int, str, GatewayShare]]  # with the origin and the name of each gateway
 
 
 def _at(who: Who, gateway: str) -> Who:
@@ -64,7 +64,7 @@ def add_to_followed(followed: Followed, shares: Shares) -> None:
 
 class _OfOne(NamedTuple):
     firsts: list[MessageId]
-    stretches: list[Stretch]
+    stretches: list[OutcomeRange]
     waits_after: int | None  # the subscriber is there, and waits for the entries after this one
 
 
@@ -76,7 +76,7 @@ class Elsewhere:
         cuts = {ID_MAX}
         for _, _, share in shares:
             if (part := share.followed) is not None and part.connections:
-                some = [Stretch(id_of(it.first), id_of(it.last).next(), it.what) for it in part.portions]
+                some = [OutcomeRange(id_of(it.first), id_of(it.last).next(), it.what) for it in part.portions]
                 is_there = any(each.until_ms is None for each in part.connections)
                 self._gateways.append(_OfOne([it.first for it in some], some, share.position if is_there else None))
                 cuts.update(cut for each in some for cut in (each.first, each.end))

@@ -35,7 +35,7 @@ Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by origin
 Ask = Callable[[bytes, Collection[int], float, Answered], None]  # takes a question, origins and a deadline
 
 
-class Present(msgspec.Struct):
+class Gauges(msgspec.Struct):
     """What a gateway has now."""
 
     connected: int = 0
@@ -49,9 +49,9 @@ class Present(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """All but `present` is what has been added since the last report."""
+    """All but `gauges` is what has been added since the last report."""
 
-    present: Present
+    gauges: Gauges
     counted: Totals = {}
     apps: Totals = {}
     rejected: int = 0
@@ -80,7 +80,7 @@ class Linked(msgspec.Struct):
     feed: Fed
     since: float
     round: int  # the last one in which it has reported
-    present: Present
+    gauges: Gauges
 
 
 class Ended(NamedTuple):
@@ -115,7 +115,7 @@ class Gateways:
     # --- feeds tell ---------------------------------------------------------------------------------------------------
 
     def on_linked(self, feed: Fed) -> None:
-        self.linked[feed.origin] = Linked(feed, self._backend.time(), self._round, Present())
+        self.linked[feed.origin] = Linked(feed, self._backend.time(), self._round, Gauges())
         if not feed.is_worker and self.at_edges is None:
             self.at_edges = Counters()
 
@@ -143,10 +143,10 @@ class Gateways:
         if feed.is_worker:
             for app, more in report.apps.items():
                 self._apps[app] = summed(self._apps.get(app, {}), more)
-            used, before = report.present.usage, linked.present.usage
+            used, before = report.gauges.usage, linked.gauges.usage
             self._totals.workers_user_s += used.user_s - before.user_s
             self._totals.workers_system_s += used.system_s - before.system_s
-        linked.present, linked.round = report.present, max(linked.round, min(round_, self._round))
+        linked.gauges, linked.round = report.gauges, max(linked.round, min(round_, self._round))
         if feed.is_worker:
             self._totals.workers_peak_bytes = max(self._totals.workers_peak_bytes, self._workers_memory_bytes())
 
@@ -213,8 +213,8 @@ class Gateways:
     def _origins(self, is_worker: bool) -> list[int]:
         return [origin for origin, each in self.linked.items() if each.feed.is_worker == is_worker]
 
-    def _present(self, is_worker: bool) -> list[Present]:
-        return [self.linked[origin].present for origin in self._origins(is_worker)]
+    def _gauges(self, is_worker: bool) -> list[Gauges]:
+        return [self.linked[origin].gauges for origin in self._origins(is_worker)]
 
     def _silent_s(self, linked: Linked) -> float:
         """It counts rounds: a gateway is not to blame if this node has stood still."""
@@ -222,24 +222,24 @@ class Gateways:
 
     @property
     def subscribers(self) -> int:
-        return sum(each.present.subscribers for each in self.linked.values())
+        return sum(each.gauges.subscribers for each in self.linked.values())
 
     def sessions(self, is_worker: bool) -> SessionsStatus:
         """The figures of workers or edges that are in no `Counters`."""
-        present = self._present(is_worker)
+        gauges = self._gauges(is_worker)
         return SessionsStatus(
-            connected=sum(each.connected for each in present),
-            browsers=sum(each.browsers for each in present),
+            connected=sum(each.connected for each in gauges),
+            browsers=sum(each.browsers for each in gauges),
             rejected=self._rejected[is_worker],
-            memory_bytes=sum(each.memory_bytes for each in present),
-            held_back=sum(each.held_back for each in present),
+            memory_bytes=sum(each.memory_bytes for each in gauges),
+            held_back=sum(each.held_back for each in gauges),
         )
 
     def with_apps(self, own: Totals) -> Totals:
         """Adds the workers' traffic to the node's own."""
-        present = self._present(is_worker=True)
+        gauges = self._gauges(is_worker=True)
         return {
-            app: summed(traffic, {**self._apps.get(app, {}), "connected": sum(it.apps.get(app, 0) for it in present)})
+            app: summed(traffic, {**self._apps.get(app, {}), "connected": sum(it.apps.get(app, 0) for it in gauges)})
             for app, traffic in own.items()
         }
 
@@ -251,21 +251,21 @@ class Gateways:
         return msgspec.structs.replace(self._totals, linked=linked, workers_memory_bytes=self._workers_memory_bytes())
 
     def _workers_memory_bytes(self) -> int:
-        return sum(each.usage.memory_bytes for each in self._present(is_worker=True))
+        return sum(each.usage.memory_bytes for each in self._gauges(is_worker=True))
 
     def _status(self, linked: Linked) -> GatewayStatus:
-        feed, present = linked.feed, linked.present
+        feed, gauges = linked.feed, linked.gauges
         return GatewayStatus(
             name=feed.name,
             is_worker=feed.is_worker,
             up_s=int(self._backend.time() - linked.since),
-            clients=present.connected,
-            browsers=present.browsers,
-            watched=present.watched,
+            clients=gauges.connected,
+            browsers=gauges.browsers,
+            watched=gauges.watched,
             behind_s=round(feed.behind_s, 1),
             silent_s=round(self._silent_s(linked), 1),
             backlog_bytes=feed.link.backlog_bytes(),
-            usage=present.usage,
+            usage=gauges.usage,
         )
 
 
