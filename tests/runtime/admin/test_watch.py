@@ -49,6 +49,14 @@ def test_changes_of_a_node_are_lines_of_its_log() -> None:
     assert said() == []
 
 
+def test_an_edge_does_not_call_itself_a_node() -> None:
+    watch = Watch(lambda: 0)
+    with structlog.testing.capture_logs() as lines:
+        for reasons in (["no home"], []):
+            watch.look(Status(is_gateway=True, reasons=reasons), 0.0, DenialLog(), {})
+    assert [line["event"] for line in lines] == ["this edge cannot take writes", "this edge takes writes again"]
+
+
 def test_an_attack_on_a_password_is_a_line_a_second_with_the_number_of_attempts() -> None:
     refused = DenialLog()
     watch = Watch(lambda: 0)

@@ -30,6 +30,7 @@ GIVEN_UP = {
     counters.EPHEMERAL_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
     counters.DURABLE_UNAVAILABLE: "a durable subscriber found no leader: it was disconnected, to try another node",
     counters.MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
+    counters.HOME_LOST: "clients were disconnected: they had a command or state at a home that was lost",
     counters.API_UNSIGNED: "a backend's request was refused: its signature is wrong, or too old",
     counters.PAGES_FULL: "pages were sent away: their app, or this node, has as many as it may",
     counters.EVENTS_FAST: "a backend's events were refused: its app has published too many in a second",
@@ -58,11 +59,7 @@ class Watch:
             log.error("the disk is full: publishes are refused", reason=reason, free_bytes=self._free_bytes())
         elif before.disk_full and not status.disk_full:
             log.info("the disk has room again: publishes are taken")
-        if status.reasons and not before.reasons:
-            self._unready_since = now
-            log.warning("this node cannot take writes", reasons=status.reasons)
-        elif before.reasons and not status.reasons:
-            log.info("this node takes writes again", after_s=round(now - self._unready_since, 1))
+        self._log_readiness(status, before, now)
         if not self._has_forgotten and str(status.last_bad_message).endswith(_FORGOTTEN):
             self._has_forgotten = True
             log.error("this node has forgotten what it had confirmed: is its data directory an old copy?")
@@ -75,6 +72,20 @@ class Watch:
         for reason, event in GIVEN_UP.items():
             if more := status.sessions.dropped.get(reason, 0) - before.sessions.dropped.get(reason, 0):
                 log.warning(event, count=more, client=last_dropped.get(reason), reason=reason)
+
+    def _log_readiness(self, status: Status, before: Status, now: float) -> None:
+        if status.reasons and not before.reasons:
+            self._unready_since = now
+            if status.is_gateway:
+                log.warning("this edge cannot take writes", reasons=status.reasons)
+            else:
+                log.warning("this node cannot take writes", reasons=status.reasons)
+        elif before.reasons and not status.reasons:
+            after_s = round(now - self._unready_since, 1)
+            if status.is_gateway:
+                log.info("this edge takes writes again", after_s=after_s)
+            else:
+                log.info("this node takes writes again", after_s=after_s)
 
     def _log_refusals(self, denials: DenialLog) -> None:
         """ACL LOG adds what is refused again to the entry of the first time."""
