@@ -191,6 +191,7 @@ class Node(Driver):
         self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, place.facts)
         self._add_topics()
         self._note_guards()
+        self._open_edge()  # before the feeds, whose first view must have the apps
         self._start_feeds(identity.cluster_id)
         if not members.peers:
             self.campaign()
@@ -220,7 +221,7 @@ class Node(Driver):
             await self.workers.listen(config.resp.listen)
         if self.engine is not None:
             await self._open_sentinel(self.engine)
-            await self._open_edge(self.engine)
+            await self._listen_for_pages()
         self._opened.callback(self._edges.close)
         await self._edges.start(cluster_id, self.certificates.get("gateway.tls"))
         self._takes_clients = True
@@ -235,15 +236,19 @@ class Node(Driver):
             self._opened.push_async_callback(self._sentinel.close)
             await self._sentinel.clients.listen(address, self.certificates.get("tls"))
 
-    async def _open_edge(self, engine: Engine) -> None:
+    def _open_edge(self) -> None:
+        config, http = self.config, self.config.http
+        self.edge = EdgeServer(self._ready_engine(), self.turn, self._sessions_max(), http.proxies)
+        self._opened.push_async_callback(self.edge.close)
+        self.edge.configure(apps_of(config.app, http.listen.is_loopback))
+
+    async def _listen_for_pages(self) -> None:
         """Opens the browsers' port. Failing is fatal only if the configuration both names the port and uses it."""
         config, http = self.config, self.config.http
-        edge = self.edge = EdgeServer(engine, self.turn, self._sessions_max(), http.proxies)
-        self._opened.push_async_callback(edge.close)
-        edge.configure(apps_of(config.app, http.listen.is_loopback))
+        assert self.edge is not None
         try:
             if self.workers is None:
-                await edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
+                await self.edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
             else:
                 await self.workers.listen_for_http(http.listen, http.shared)
         except OSError as error:
@@ -374,7 +379,7 @@ class Node(Driver):
         self.turn.enter()
         self.storage.stored_setting, self.storage.stored_bytes = config.limits.stored, fitting_bytes(config.node.data)
         self.engine.configure(rules_of(config, self._shards), stated_of(config, self._secret), capacity_of(config))
-        self.engine.registry.users.is_stale = True
+        self.engine.registry.users.is_stale = self.engine.feeds.has_news = True
         self._configure_clients(self.engine, self.clients)
         if self._sentinel is not None:
             self._sentinel.configure(config)
