@@ -8,14 +8,14 @@ from riverbus.core.edge.tally import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Tally
 
 class Worker:
     def __init__(self, pool: Pool) -> None:
-        self.pool, self.share, self.tally = pool, pool.join(), Tally()
+        self.pool, self.account, self.tally = pool, pool.join(), Tally()
         self.tally.is_shared = True
 
     def report(self) -> None:
-        self.pool.tell(self.share, self.tally.news.take())
+        self.pool.tell(self.account, self.tally.news.take())
 
     def learn(self, now: float = 10.0) -> Tally:
-        self.tally.learn(self.share.news.take(), now)
+        self.tally.learn(self.account.news.take(), now)
         return self.tally
 
 
@@ -32,7 +32,7 @@ def test_what_a_worker_holds_counts_at_the_others_until_it_ends() -> None:
     first.report()
     late = Worker(pool)
     assert [each.learn().of_others(HOST_CLIENTS, "a") for each in (first, second, late)] == [0, 2, 2]
-    pool.leave(first.share)
+    pool.leave(first.account)
     assert [each.learn().of_others(HOST_CLIENTS, "a") for each in (second, late)] == [0, 0]
 
 
@@ -43,9 +43,9 @@ def test_nothing_piles_up_for_a_worker_that_does_not_listen() -> None:
         for what, more in ((HOST_CLIENTS, 1), (EVENTS, 1), (HOST_CLIENTS, -1)):
             busy.tally.note(what, host, more)
             busy.report()
-    stalled.share.forget_spent()
-    assert not stalled.share.news
-    assert not busy.share.held
+    stalled.account.forget_spent()
+    assert not stalled.account.news
+    assert not busy.account.held
 
 
 def test_a_rate_counts_what_other_workers_have_let_pass() -> None:

@@ -28,7 +28,7 @@ USER_BYTES = 8
 Row: TypeAlias = tuple[int, str, int]  # what, by whom, and how much more
 
 
-class Counts(dict[tuple[int, str], int]):
+class Amounts(dict[tuple[int, str], int]):
     """It has no zeros."""
 
     def add(self, what: int, who: str, more: int) -> None:
@@ -44,9 +44,9 @@ class Counts(dict[tuple[int, str], int]):
 class Tally:
     def __init__(self) -> None:
         self.is_shared = False
-        self.news = Counts()  # what the others don't know yet
+        self.news = Amounts()  # what the others don't know yet
         self.spenders: dict[int, Callable[[str, int, float], object]] = {}  # they get who, how much, and the time
-        self._others = Counts()
+        self._others = Amounts()
         self._memory_bytes = 0
 
     def note(self, what: int, who: str, more: int) -> None:
@@ -70,39 +70,39 @@ class Tally:
         return max(budget_bytes - self.of_others(MEMORY), budget_bytes // processes)
 
 
-class Share:
+class Account:
     """What the node keeps for one tally."""
 
     def __init__(self) -> None:
-        self.held = Counts()
-        self.news = Counts()  # what it doesn't know yet
+        self.held = Amounts()
+        self.news = Amounts()  # what it doesn't know yet
 
     def forget_spent(self) -> None:
         """For a worker that does not listen: old rates are of no use, and would pile up."""
-        self.news = Counts({key: count for key, count in self.news.items() if key[0] <= MEMORY})
+        self.news = Amounts({key: count for key, count in self.news.items() if key[0] <= MEMORY})
 
 
 class Pool:
     def __init__(self) -> None:
-        self._shares: list[Share] = []
+        self._accounts: list[Account] = []
 
-    def join(self) -> Share:
-        share = Share()
-        for other in self._shares:
+    def join(self) -> Account:
+        account = Account()
+        for other in self._accounts:
             for (what, who), count in other.held.items():
-                share.news.add(what, who, count)
-        self._shares.append(share)
-        return share
+                account.news.add(what, who, count)
+        self._accounts.append(account)
+        return account
 
-    def leave(self, share: Share) -> None:
-        self.tell(share, [(what, who, -count) for (what, who), count in share.held.items()])
-        self._shares.remove(share)
+    def leave(self, account: Account) -> None:
+        self.tell(account, [(what, who, -count) for (what, who), count in account.held.items()])
+        self._accounts.remove(account)
 
-    def tell(self, share: Share, rows: Iterable[Row]) -> None:
-        """The news of this share's tally."""
+    def tell(self, account: Account, rows: Iterable[Row]) -> None:
+        """The news of this account's tally."""
         for what, who, more in rows:
             if what <= MEMORY:
-                share.held.add(what, who, more)
-            for other in self._shares:
-                if other is not share:
+                account.held.add(what, who, more)
+            for other in self._accounts:
+                if other is not account:
                     other.news.add(what, who, more)

@@ -30,7 +30,7 @@ from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.tls import Certificates, FailureLog, Gate
 from riverbus.runtime.turn import Turn
-from riverbus.wire.redis.protocol import RedisProtocol
+from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
 # Why a connection was closed:
 SESSIONS_FULL = "sessions_full"  # the node has `sessions_max` connections
@@ -64,7 +64,7 @@ class ClientConnection(ClientSocket):
         "is_throttled",
         "session",
     )
-    protocol_type = RedisProtocol
+    protocol_type: type[RedisProtocol | GatewayProtocol] = RedisProtocol
 
     def __init__(self, clients: ClientServer) -> None:
         super().__init__()

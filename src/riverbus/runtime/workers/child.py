@@ -25,7 +25,7 @@ HUNG_S = 30.0  # then it is killed
 START_S = 120.0  # for a worker to get ready, while many others load their modules
 _EXIT_S = 2.0
 _READS_MAX = 16
-_PROGRAM = "riverbus.runtime.workers"
+_PROGRAM = "riverbus.runtime.workers.process"
 _UNHEEDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -48,7 +48,7 @@ class Child:
         self.control = Control(pairs[0][0], self._on_message, self.end, _READS_MAX)
         self.feed_socket = pairs[1][0]
         self._pool = pool
-        self._share = pool.join()
+        self._account = pool.join()
 
     def end(self, reason: str = "") -> None:
         """Idempotent. With a reason it kills the process; without one, that ends by itself."""
@@ -57,7 +57,7 @@ class Child:
             self.control.close()
             if reason:
                 self.process.kill()
-            self._pool.leave(self._share)
+            self._pool.leave(self._account)
 
     async def wait(self) -> str:
         """Waits until the process is gone, and returns why."""
@@ -98,23 +98,23 @@ class Child:
         assert isinstance(report, Report)
         self.report = report
         self._silent_ticks = self._waited_ticks = 0
-        self._pool.tell(self._share, report.rows)
+        self._pool.tell(self._account, report.rows)
         self._on_report()
 
     @property
     def has_news(self) -> bool:
-        return bool(self._share.news) and self.is_serving and not self.control.has_backlog
+        return bool(self._account.news) and self.is_serving and not self.control.has_backlog
 
     def relay(self) -> None:
         """Tell it what the other workers have counted."""
         if self.has_news:
-            self.control.send(News(self._share.news.take()))
+            self.control.send(News(self._account.news.take()))
 
     def on_tick(self) -> None:
         self._silent_ticks += 1
         self._waited_ticks += self._dealt > self.report.taken
         if not self.is_serving:
-            self._share.forget_spent()
+            self._account.forget_spent()
         patience_s = HUNG_S if self.report.is_ready else START_S
         if self._silent_ticks * limits.TICK_S >= patience_s:
             self.end(f"it was silent for {patience_s:.0f} s")

@@ -58,7 +58,7 @@ class Workers:
         self._dealers: list[Dealer] = []
         self._deaths: deque[float] = deque()
         self._pool = Pool()
-        self._tally, self._share = Tally(), self._pool.join()  # the node's own, for the memory of forwarded commands
+        self._tally, self._account = Tally(), self._pool.join()  # the node's own, for the memory of forwarded commands
         self._tally.is_shared = True
         self._relaying: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()
@@ -171,9 +171,9 @@ class Workers:
 
     def on_tick(self) -> None:
         holdings, tally = self._engine.registry.holdings, self._tally
-        tally.learn(self._share.news.take(), self._node.loop.time())
+        tally.learn(self._account.news.take(), self._node.loop.time())
         holdings.budget_bytes = tally.share_memory(holdings.bytes, self._memory_bytes, self.count + 1)
-        self._pool.tell(self._share, tally.news.take())
+        self._pool.tell(self._account, tally.news.take())
         for child in self._children.values():
             child.on_tick()
         self._on_report()
