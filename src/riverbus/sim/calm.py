@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import combinations
 
-from riverbus.core.levels import PAGES
+from riverbus.core.levels import RESENDS
 from riverbus.sim.clock import Clock
 from riverbus.sim.disk import FAST_S
 from riverbus.sim.gateway import SimGateway
@@ -59,10 +59,7 @@ class Calm:
         """Call it once. It goes on by itself."""
         now, terms = self._clock.now, self._terms_if_well()
         is_well, self._terms = terms is not None and terms == self._terms, terms
-        takes_no_members = any(node and node.engine and node.engine.view.level < PAGES for node in self._leaders())
         for gateway in self._gateways:
-            if takes_no_members:  # in an upgrade; nodes send away pages that wait for a presence channel, too
-                self._long_troubled_at[gateway.id] = now
             if is_well and self._has_calm(gateway):
                 self._calm_at[gateway.id] = now
                 continue
@@ -91,6 +88,8 @@ class Calm:
                 return None
             replica = leader.engine.shards[shard].replica
             if not replica.electorate.is_majority(ids):
+                return None
+            if replica.machine.level < RESENDS:  # until an upgrade is finished, gateways send a batch only once
                 return None
             terms.append(replica.term)
         return terms

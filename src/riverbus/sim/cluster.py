@@ -120,7 +120,7 @@ class SimCluster:
     def servers(self) -> list[SimProcess]:
         """Where a client may connect now. Gateways are named so often that they get about half of the clients."""
         nodes = [node for node in self.nodes if node.takes_clients]
-        gateways = [gateway for gateway in self.gateways if gateway.takes_clients]
+        gateways = [gateway for gateway in self.gateways if gateway.takes_clients and gateway.can_have_home]
         return [*nodes, *gateways * max(1, round(len(nodes) / max(1, len(gateways))))]
 
     def shard_of(self, channel: str) -> int:

@@ -20,6 +20,7 @@ from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Event, Operation, Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
+from riverbus.sim.gateway import SimGateway
 from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
@@ -90,6 +91,9 @@ class Publisher(Reconnecting):
     def urge(self, since: float) -> None:
         """Publish now and then, whatever the rate is, until a publish that was sent after `since` is acknowledged."""
         if self.last_ok < since and not self.is_stopped:
+            server = self.connection and self.connection.node
+            if isinstance(server, SimGateway) and not server.can_have_home:  # all nodes that run are of an old release
+                self.leave()
             if self.connection is not None and not self._waiting:
                 self._count += 1
                 channel = self._stream or self.random.choice(self._channels)
