@@ -81,7 +81,8 @@ def dev(
 ) -> None:
     """Run a cluster on this machine until Ctrl-C. A node that is killed comes back."""
     stride = max(STRIDE_MIN, nodes, edges)
-    last, of_edges = base_port + 3 * stride, range(base_port + 4 * stride, base_port + 8 * stride) if edges else ()
+    last = base_port + 3 * stride
+    of_edges = range(last + stride, last + 5 * stride) if edges else range(0)
     if (highest := max([last + 1, *of_edges])) > 65_535:
         output.fail(f"--base-port {base_port}: {nodes} nodes need the ports up to {highest}", code=output.USAGE)
     configured_by = [] if config is None else ["--config", str(config)]

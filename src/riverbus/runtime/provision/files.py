@@ -100,7 +100,7 @@ def add(directory: Path, layout: Layout, new: Sequence[Member], edges: Sequence[
     for member in new:
         folder = shared | _node_files(member, layout, settings, authority, days)
         folders[member.folder] = folder | _admitting(member, folder, admitted)
-    changed = {}
+    changed: dict[Path, bytes] = {}
     for member in old if edges else ():
         place = directory / member.folder
         folder = {"riverbus.toml": read_text(place / "riverbus.toml").encode()} | _read_texts(place, _EDGE_SECRETS)
