@@ -31,7 +31,6 @@ CROWD_CONFIG = f"[limits]\nsessions = {CROWD * 6 // 5}\n"
 CONNECT_S, LAST_MS, KERNEL_KIB, TOTAL_MIB = "s to connect", "ms to the last", "kernel's KiB", "MiB in all"
 CONNECT_US, PING_US, EMPTY_MIB = "us a connection", "us a ping", "MiB of an empty worker"
 _OPENING = 128  # of each client at one time. More would overflow the backlog, and wait for TCP's retries
-_LONE_RATE = 500  # messages a second, at which each has a turn of its own
 _PROFILE_SECONDS = 1.0
 
 Figures = dict[str, float]
@@ -119,7 +118,7 @@ def fan_out(server: Server, budget: Budget) -> Figures:
 
 def lone(server: Server, budget: Budget) -> Figures:
     """Messages that come one at a time, for a subscriber at each worker. So each is a frame on each link."""
-    return _published(server, budget, CROWD_WORKERS, rate=_LONE_RATE)
+    return _published(server, budget, CROWD_WORKERS, window=1)
 
 
 def _published(server: Server, budget: Budget, subscribers: int, **options: Option) -> Figures:

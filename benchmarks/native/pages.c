@@ -27,7 +27,7 @@
 #include "hmac.h"
 #include "samples.h"
 
-#define PATIENCE_NS 60000000000u /* for a command to be done */
+#define PATIENCE_NS 60000000000u /* for a command to be done, or for one more page to subscribe */
 #define DRAIN_NS 10000000000u    /* for the last events to arrive */
 #define AGAIN_NS 1000000000u     /* a page whose try has failed waits so long, as pusher-js does */
 #define PING_NS 1000000u
@@ -339,7 +339,8 @@ static void turn(uint64_t wake_ns) {
 /* Until all pages are subscribed, and `count` of them were not meanwhile. */
 static void gather(long count) {
     uint64_t until = now + PATIENCE_NS;
-    while (live < options.pages || lost < count) {
+    for (long most = live; live < options.pages || lost < count;) {
+        if (live > most) most = live, until = now + PATIENCE_NS;
         if (now > until) die("%ld of %ld pages are subscribed, %ld were lost", live, options.pages, lost);
         turn(now + 100000000u);
     }
