@@ -425,6 +425,7 @@ GATEWAY_ANSWER_S = 0.4  # a home waits so long for its gateways' answers: half o
 GATEWAY_SILENT_S = 10.0  # either end gives up a silent link after so long
 WORKER_SILENT_S = 60.0  # ... but a worker's clients end with its link
 HOME_SILENT_S = 1.5  # an edge that has other homes waits only about as long as followers wait for their leader
+HOME_SILENT_WRITING_S = 0.4  # ... or so long, if writes wait and no client would lose its connection by a move
 GATEWAY_LEASE_S = 3.0  # a channel whose history or members a gateway has read stays watched for so long
 GATEWAY_STREAMS_S = 0.5  # a gateway believes for up to twice as long that a channel is no stream
 GATEWAY_FETCHES_MAX = 128  # pages of history that a gateway asks for at a time; further readers wait in line

@@ -175,6 +175,19 @@ def test_a_subscriber_with_an_id_reads_history_and_then_goes_on_live(home, linke
     assert not len(linked.feed.watches)
 
 
+@pytest.mark.parametrize("is_pinned", [False, True])
+def test_a_silent_home_is_left_within_a_publishs_deadline_unless_that_ends_a_connection(home, linked, is_pinned):
+    linked.gateway.has_other_homes = True
+    client = linked.connect()
+    linked.connect().do("MULTI" if is_pinned else "GET k")
+    linked.down.is_stalled = True
+    client.do("PUBLISH a 1")
+    home.advance(0.6)
+    assert (linked.feed is not None) == is_pinned
+    linked.link()
+    assert client.do("BUS.LEN a") == [0, 1]
+
+
 def test_a_publish_without_a_home_fails_in_time_and_has_no_effect(home, linked):
     client = linked.connect()
     linked.cut()

@@ -42,6 +42,14 @@ def test_a_page_gets_what_it_has_missed_and_the_cached_event(home, linked):
     assert [data for _, data in browser.take()] == ["2", "3", "new", "4"]
 
 
+def test_a_client_event_follows_the_subscription_before_it(home, linked):
+    browser = linked.browser()
+    browser.subscribe("private-a")
+    browser.say(ClientEvent("client-large", "private-a", msgspec.Raw(b'"%b"' % (b"x" * (APP.data_max + 1)))))
+    home.settle()
+    assert [event for event, _ in told(browser)] == ["subscription_succeeded", "error"]
+
+
 @pytest.mark.parametrize("ring_bytes", [limits.FEED_RING_BYTES, 0])
 def test_members_are_the_same_everywhere_also_after_a_lost_link(monkeypatch, home, linked, ring_bytes):
     monkeypatch.setattr(limits, "FEED_RING_BYTES", ring_bytes)

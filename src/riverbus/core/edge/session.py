@@ -14,13 +14,15 @@ from riverbus.core.counters import PAGE_SILENT
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.edge.rates import NOTHING
 from riverbus.core.journal.notes import Party
-from riverbus.edge_messages import App, Failure, Join, Said, SparingFrames, Told
+from riverbus.edge_messages import App, ClientEvent, Failure, Join, Said, SparingFrames, Told
 from riverbus.messages import Message
 
 if TYPE_CHECKING:
     from riverbus.core.edge.ports import EdgeEncoder, EdgeSessions
     from riverbus.core.ports import Output
     from riverbus.messages import MessageId
+
+_POSTPONED_MAX = 4  # further client events don't wait for a subscription
 
 
 class EdgeSession(Subscriber):
@@ -39,6 +41,7 @@ class EdgeSession(Subscriber):
         "joining",
         "member_of",
         "missed_members",
+        "postponed",
         "second",
         "signed_in",
         "socket_id",
@@ -73,6 +76,7 @@ class EdgeSession(Subscriber):
             bytes, tuple[Join, Callable[[list[Message]], None]]
         ] = {}  # these wait for the disk, in order
         self.is_joining = False  # a task works on them
+        self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute
         self.is_pinged = False  # it was pinged, and has not answered yet
         self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
@@ -111,7 +115,19 @@ class EdgeSession(Subscriber):
         for message in messages:
             if self.is_closed or self.is_closing:
                 return
+            if self.is_joining and type(message) is ClientEvent and len(self.postponed) < _POSTPONED_MAX:
+                self.postponed += (message,)
+                continue
+            if self.postponed:
+                self.handle_postponed()
             self.edge.handlers[type(message)](self, message)
+
+    def handle_postponed(self) -> None:
+        """Client events follow the subscriptions that were sent before them."""
+        events, self.postponed = self.postponed, ()
+        for event in events:
+            if not self.is_closed and not self.is_closing:
+                self.edge.handlers[ClientEvent](self, event)
 
     def give_ids(self) -> None:
         """From now on events carry their ids."""

@@ -114,6 +114,7 @@ def _join_all(session: EdgeSession) -> Task[None]:
         session.on_unreadable(reads.report(error))
     joining.clear()
     session.is_joining = False
+    session.handle_postponed()
 
 
 def _recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message]:

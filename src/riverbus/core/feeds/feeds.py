@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
 
-_PULSE_TICKS = 3  # several pulses fit into HOME_SILENT_S
+_PULSE_TICKS = 2  # two pulses fit into HOME_SILENT_WRITING_S
 
 
 class HomeNode(Protocol):

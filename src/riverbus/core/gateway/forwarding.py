@@ -59,6 +59,11 @@ class Forwarding:
     def is_busy(self) -> bool:
         return any(each.is_busy for each in self.by_client.values())
 
+    @property
+    def needs_home(self) -> bool:
+        """Some connection would end with the link."""
+        return any(each.is_busy or each.is_pinned for each in self.by_client.values())
+
     def may_send(self, waiter: Waiter, now: float) -> bool:
         """If not, the waiter gets a turn when there is a home."""
         has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX

@@ -134,8 +134,7 @@ class Gateway:
         is_led = self._home.is_attached and all(route.term for route in self.routes)
         self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
         names = 0 if self._home.is_attached else sum(self.registry.fanout.sizes().values())
-        most_s = limits.HOME_SILENT_S if self.has_other_homes else limits.GATEWAY_SILENT_S
-        if self._silent_ticks * limits.TICK_S > most_s and not self.is_worker:
+        if not self.is_worker and self._silent_ticks * limits.TICK_S > (most_s := self._patience_s()):
             self._leave(f"the home was silent for {most_s:g} s")
         elif self.has_other_homes and self._leaderless_ticks > _LEADERLESS_TICKS + names // _NAMES_PER_TICK:
             self._leave("the home is behind, or reaches no leader")
@@ -145,6 +144,13 @@ class Gateway:
             self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1
             if self._leaving_ticks > _LEAVE_TICKS or not self._forwarding.is_busy:
                 self._leave("the home stops, or is cut off from its cluster")
+
+    def _patience_s(self) -> float:
+        if not self.has_other_homes:
+            return limits.GATEWAY_SILENT_S
+        is_writing = self._home.is_attached and any(route.flying_bytes for route in self.routes)
+        is_urgent = is_writing and self._silent_ticks > 1 and not self._forwarding.needs_home
+        return limits.HOME_SILENT_WRITING_S if is_urgent else limits.HOME_SILENT_S
 
     def on_link_up(self, link: FeedLink) -> None:
         self.on_link_down()
