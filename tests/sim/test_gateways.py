@@ -17,7 +17,7 @@ from tests.sim.test_world import run
 
 
 def test_a_seed_draws_up_to_four_gateways_and_nothing_else_changes_with_them() -> None:
-    swarms = [World(Options(seed, gateways=GATEWAYS)).swarm for seed in range(60)]
+    swarms = [World(Options(seed, gateways=GATEWAYS)).swarm for seed in range(100)]
     assert {swarm.gateways for swarm in swarms} == {0, 1, 2, 3, 4}
     assert {kind for swarm in swarms for kind in swarm.gateway_fault_kinds} == {*FEED_KINDS, *HOME_KINDS}
     for seed, swarm in enumerate(swarms):

@@ -234,8 +234,8 @@ def _with_disk(swarm: Swarm, random: Random) -> Swarm:
 
 
 def with_gateways(swarm: Swarm, random: Random, least: int, most: int) -> Swarm:
-    """If none is allowed, half of the seeds have none: gateways make a run longer."""
-    is_without = random.random() < 0.5
+    """If none is allowed, only one seed in four has some: they make a run some 70% longer."""
+    is_without = random.random() < 0.75
     if not most or (is_without and not least):
         return swarm
     count = random.randint(max(1, least), most)
