@@ -491,6 +491,8 @@ class Node(Driver):
         status.reasons = self.unready()
         status.stalls, status.backup_at = self.stalls.count, self._backup_at
         status.replicas_differ = REPLICAS in engine.noticed
+        if self.workers is not None:  # the engine knows only what they leave of it
+            status.sessions.memory_bytes_max = self.workers.memory_bytes
         if self._sentinel is not None:
             status.sessions.sentinel_connected = len(self._sentinel.registry.by_id)
             status.sessions.sentinel_rejected = self._sentinel.registry.rejected

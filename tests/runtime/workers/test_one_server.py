@@ -134,3 +134,22 @@ async def test_a_user_waits_at_one_worker_for_what_it_has_sent_to_another(client
     second = clients.redis()
     assert [second("PING"), second("PING")] == ["PONG", "PONG"]
     assert time.monotonic() - began >= 0.45, "the budget lacked 50 commands"
+
+
+async def test_the_memory_of_clients_is_the_servers_and_the_node_warns_of_it(clients: Clients) -> None:
+    await reload(clients.node, f'{app(1)}[limits]\nclient_memory = "64MiB"\n')
+    writers = [(await asyncio.open_connection("127.0.0.1", clients.node.resp_port))[1] for _ in range(20)]
+    try:
+        for writer in writers:
+            writer.write(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$6000000\r\n" + bytes(5_000_000))
+
+        async def is_short() -> bool:
+            status = await clients.node.status()
+            assert status["sessions"]["memory_bytes_max"] == 64 << 20
+            is_kept = 0 < status["sessions"]["memory_bytes"] <= 64 << 20 and status["sessions"]["held_back"] > 0
+            return is_kept and any("limits.client_memory" in text for text in status["warnings"])
+
+        await until(is_short, "clients are held back")
+    finally:
+        for writer in writers:
+            writer.transport.abort()

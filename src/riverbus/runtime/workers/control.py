@@ -63,6 +63,7 @@ class Report(_Message):
     taken: int  # of all sockets that it was dealt
     connections: int
     rows: list[Row]
+    shortage: str = ""  # the warning about its clients' memory
 
 
 Message = Configure | Deal | News | Drain | Stop | Report

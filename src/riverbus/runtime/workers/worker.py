@@ -159,7 +159,8 @@ class Worker(GatewayDriver):
             or self._is_drained != last.is_drained
         )
         if is_due and not self._control.has_backlog:
-            self._reported = Report(is_ready, self._is_drained, self._taken, connections, self._tally.news.take())
+            rows, shortage = self._tally.news.take(), self.gateway.registry.holdings.shortage(self.gateway.time())
+            self._reported = Report(is_ready, self._is_drained, self._taken, connections, rows, shortage or "")
             self._quiet_ticks = 0
             self._control.send(self._reported)
 

@@ -36,6 +36,7 @@ DEATHS_MAX, DEATHS_S = 5, 60.0  # so many deaths of any workers within this time
 AGAIN_S = 0.1  # before a worker is started again; twice as long for each recent death
 RELAY_S = 0.01  # the workers' counts are gathered for so long, unless a socket is dealt
 STOP_S = 5.0  # for workers to say goodbye to their clients, and to save durable names
+_MEMORY = "workers' client memory"  # the subject of a warning
 _STOPS = "the node stops"
 _SECTIONS = ("node", "resp", "http", "limits", "tls", "journal", "log")  # the others have secrets, or come by the feed
 
@@ -70,7 +71,7 @@ class Workers:
         """The workers take these limits, and read their certificates again."""
         unused = {name: field.default for name, field in Config.model_fields.items() if name not in _SECTIONS}
         self._configure = Configure(riverbus.__version__, self.count, pickle.dumps(config.model_copy(update=unused)))
-        self._memory_bytes = client_memory_of(config)
+        self.memory_bytes = client_memory_of(config)
         self.read_certificates()
 
     def read_certificates(self) -> None:
@@ -172,10 +173,14 @@ class Workers:
     def on_tick(self) -> None:
         holdings, tally = self._engine.registry.holdings, self._tally
         tally.learn(self._account.news.take(), self._node.loop.time())
-        holdings.budget_bytes = tally.share_memory(holdings.bytes, self._memory_bytes, self.count + 1)
+        holdings.budget_bytes = tally.share_memory(holdings.bytes, self.memory_bytes, self.count + 1)
         self._pool.tell(self._account, tally.news.take())
+        warnings = self._engine.registry.front_warnings
+        warnings.pop(_MEMORY, None)
         for child in self._children.values():
             child.on_tick()
+            if child.report.shortage:
+                warnings.setdefault(_MEMORY, f"at worker {child.number}, {child.report.shortage}")
         self._on_report()
 
     # --- the end ------------------------------------------------------------------------------------------------------
