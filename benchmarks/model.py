@@ -141,7 +141,8 @@ def _rounded(value: float) -> str:
 
 
 def _column(fleet: Fleet) -> dict[str, str]:
-    is_full = max(fleet.shares.values()) > 1
+    is_full = fleet.applying_cores > BUSY or fleet.shares["a home's links"] > 1
+    fits = "yes" if max(fleet.shares.values()) <= 1 else "if frames are shared"
     return {
         "messages a second": _rounded(fleet.messages),
         "edges": f"{fleet.edges:,}",
@@ -152,7 +153,7 @@ def _column(fleet: Fleet) -> dict[str, str]:
         "a home's cores to apply": _rounded(fleet.applying_cores),
         "... and to feed, at most": _rounded(fleet.feeding_cores),
         "its watched names, GiB": _rounded(fleet.watch_bytes / _GIB),
-        "one cluster is enough": "**no**" if is_full else "yes",
+        "one cluster is enough": "**no**" if is_full else fits,
     }
 
 
@@ -165,7 +166,7 @@ def render(costs: Costs, connections: tuple[int, ...] = CONNECTIONS, seconds: fl
     lines = ["| | " + " | ".join(columns) + " |", "|---|" + "---:|" * len(columns)]
     for figure in next(iter(columns.values())):
         lines.append(f"| {figure} | " + " | ".join(column[figure] for column in columns.values()) + " |")
-    lines += ["", "| audience | what saturates first | at, million connections |", "|---|---|---:|"]
+    lines += ["", "| audience | what saturates first | at the earliest, million connections |", "|---|---|---:|"]
     for name, audience in AUDIENCES.items():
         what, count = saturation(costs, audience, seconds)
         lines.append(f"| {name} | {what} | {_rounded(count / 1e6)} |")

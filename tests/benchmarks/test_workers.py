@@ -1,0 +1,84 @@
+"""The benchmark of workers runs against real servers, and the model follows from what it records."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+import pytest
+
+from benchmarks import model, pages, report, worker_loads, workers
+from benchmarks.harness import QUICK, BenchmarkError, Row
+from benchmarks.load import pages as browsers
+from benchmarks.model import Costs, Fleet
+from riverbus.limits import GATEWAYS_MAX
+from tests.benchmarks.test_quick import missing
+
+COSTS = Costs(10, 30, 300, 20, 10, 10, connection_bytes=10_000, process_bytes=50e6)
+
+
+@pytest.mark.full
+@pytest.mark.needs("cc")
+def test_a_row_is_printed_with_the_profiles_of_the_node_and_its_workers(capsys):
+    assert workers.main(["--quick", "--profile", "--workers", "1", "fanout"]) == 0
+    shown = capsys.readouterr().out
+    for text in ("the node's CPU time", "all processes' CPU time", "without workers", "core/feeds/", "core/gateway/"):
+        assert text in shown
+
+
+@pytest.mark.full
+@pytest.mark.needs("cc")
+def test_a_crowd_from_several_addresses_gets_an_event_and_a_stray_event_voids_the_run():
+    with worker_loads.riverbus(2) as server:
+        assert worker_loads.crowd(server, QUICK)[worker_loads.LAST_MS] > 0
+        ports = [server.cluster.pages]
+        with browsers(pages=2, channels=2, ports=ports) as two, pages.backends_of(server.cluster, ports) as backend:
+            two.do("open")
+            two.begin("expect")
+            backend.do("publish", 1, 0, 0)  # to the first page's channel
+            backend.do("publish", 1, 0, 0)
+            with pytest.raises(BenchmarkError, match="an event that was not sent"):
+                two.end()
+
+
+@pytest.mark.long
+@pytest.mark.needs("cc")
+def test_every_row_is_measured_and_the_model_reads_them(tmp_path):
+    rows = workers.measure(QUICK)
+    assert all(row.ours and (not row.error or row.error.startswith(tuple(missing("centrifugo")))) for row in rows)
+    report.save(rows, tmp_path)
+    page = tmp_path / "sizing.md"
+    page.write_text("before\n<!-- benchmarks.model -->\nold\n<!-- end -->\nafter\n")
+    model.update(tmp_path, page)
+    assert ("10 million" in page.read_text()) != bool(missing("centrifugo"))
+
+
+@pytest.mark.parametrize(("ours", "code"), [(0.1, 0), (4.0, 0), (4.1, 1)])
+def test_a_share_above_its_floor_fails_the_run(monkeypatch, ours, code):
+    row = Row("workers", "a share", "us", judged="share", is_more_better=False, floor=0.4, aim=0.2).take([ours], [10])
+    monkeypatch.setitem(workers.CASES, "rooms", lambda _: [row])
+    assert workers.main(["rooms"]) == code
+    assert (row.verdict == "aim") == (ours < 2)
+
+
+@pytest.mark.parametrize("arguments", [["room"], ["--pairs", "0"], ["--seconds", "nan"], ["--workers", "-1"]])
+def test_bad_arguments_are_refused(arguments):
+    with pytest.raises(SystemExit, match="2"):
+        workers.main(arguments)
+
+
+def test_the_model_multiplies_the_costs():
+    alone = Fleet(COSTS, 1_000_000, audience=1)
+    assert (alone.messages, alone.edges, alone.edge_bytes) == (100_000, 20, 11e9)
+    assert (alone.edge_cores, alone.applying_cores, alone.feeding_cores) == pytest.approx((4, 1, 0.5))
+    assert replace(alone, audience=math.inf).reach == 20
+    assert replace(alone, seconds=1).edges == 52
+
+
+def test_the_model_names_what_saturates_first():
+    assert model.saturation(COSTS, 1) == ("a home's thread", pytest.approx(400_000, abs=1))
+    assert model.saturation(COSTS, math.inf) == ("a home's links", model.HOMES * GATEWAYS_MAX * model.PER_EDGE)
+
+
+def test_the_page_on_sizing_has_the_model_of_the_recorded_costs():
+    assert model.render(Costs.recorded()) in model.PAGE.read_text(), "run `python -m benchmarks.model --write`"
