@@ -51,6 +51,9 @@ PLANTED: dict[str, Series] = {
         f'riverbus_shard_applied_index{AT}, shard="0"}}': "50000x60",
         'riverbus_shard_applied_index{job="riverbus", instance="b", shard="0"}': "10000x60",
     },
+    "RiverbusGatewayBehind": {f"riverbus_gateways_lagging{AT}}}": "1x60"},
+    "RiverbusWorkersRestart": {f"riverbus_workers_restarts_total{AT}}}": "0+1x60"},
+    "RiverbusEdgeNotReady": {f"riverbus_edge_ready{AT}}}": "0x60"},
     "RiverbusLoopHeld": {
         f'riverbus_loop_lag_seconds_bucket{AT}, le="0.25"}}': "0+90x60",
         f'riverbus_loop_lag_seconds_bucket{AT}, le="0.5"}}': "0+100x60",

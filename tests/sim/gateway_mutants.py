@@ -17,18 +17,18 @@ from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.watches import Watches
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway
+from riverbus.core.gateway.history import RemoteHistory as GatewayWindow
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.route import GatewayRoute
-from riverbus.core.gateway.window import Window as GatewayWindow
 from riverbus.feed_messages import Sync
-from riverbus.sim.swarm import Weather, Window
+from riverbus.sim.swarm import RemoteHistory, Weather
 from tests.sim.mutants import Mutant
 
 # Nothing happens but what a test adds. Small worlds with much traffic find a bug at almost any seed.
 QUIET: dict[str, object] = {
     "nodes": 3, "shards": 1, "gateways": 2, "channels": 3, "streams": 0, "members": 0, "browsers": 0, "producers": 0,
     "transactors": 0, "durable_subscribers": 0, "publishers": 2, "publishes_per_s": 100.0, "in_flight": 64, "burst": 4,
-    "payload_bytes": 16, "retries": False, "has_operator": False, "has_upgrade": False, "window": Window(),
+    "payload_bytes": 16, "retries": False, "has_operator": False, "has_upgrade": False, "window": RemoteHistory(),
     "weather": Weather(), "fault_kinds": ("reset",), "fault_pace_s": 1e6, "snapshot_log_bytes": 10**9,
     "snapshot_log_s": 600.0, "heals_all_at_once": True, "strays": 0, "drift": 0.0,
 }  # fmt: skip

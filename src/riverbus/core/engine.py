@@ -111,12 +111,7 @@ class Engine:
         self.edge = Edge(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
-        for number in range(settings.shards):
-            if not settings.is_joining and not Raft.is_bootstrapped(log, number):
-                Raft.bootstrap(log, number, list(settings.members.voters))
-        self.flushed_batch = log.flush()
-        log.sync()
-        self.completed_batch = log.completed()
+        self.flushed_batch, self.completed_batch = _bootstrap(settings, log)
         next_seq, counters = count(1).__next__, self.registry.counters
         self.shards: list[Shard] = [
             open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout, counters, self._journal)
@@ -371,7 +366,7 @@ class Engine:
             term = replica.term if is_early else replica.applied_term
             self._journal.add(shard.number, index, term, applied, origin, is_early)
         if is_fed := self.feeds.is_on:
-            self.feeds.begin_entry(shard.number, applied.results)
+            self.feeds.begin_entry(shard.number)
         for batch in applied.results:
             if Transaction in map(type, batch.ops):
                 self._reservations.on_batch(batch, applied.time_ms)
@@ -587,3 +582,13 @@ class Engine:
         assert self.local.machines == self.machines
         self.local.invariants()
         self.feeds.invariants()
+
+
+def _bootstrap(settings: Settings, log: Log) -> tuple[int, int]:
+    """Founds the shards of a new log. Returns the log's last batch, and its last one on disk."""
+    for number in range(settings.shards):
+        if not settings.is_joining and not Raft.is_bootstrapped(log, number):
+            Raft.bootstrap(log, number, list(settings.members.voters))
+    flushed = log.flush()
+    log.sync()
+    return flushed, log.completed()

@@ -114,7 +114,8 @@ class LinkEnd:
         """The lane is fast again."""
         now = self._clock.now
         self._flying = deque((min(at, now), frame) for at, frame in self._flying)
-        self._clock.at(now, self._deliver)
+        self._is_pumping = False  # the pump is set for the slow lane
+        self._pump_at(now)
 
     def _pump_at(self, at: float) -> None:
         if not self._is_pumping:

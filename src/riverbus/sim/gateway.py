@@ -123,7 +123,7 @@ class SimGateway(SimProcess):
         """Its home's machine is gone without a word, and it may not have noticed the silence yet."""
         if self.link is None or self.gateway is None:
             return False
-        silent_s = limits.HOME_SILENT_S if self.gateway.has_other_homes else limits.GATEWAY_SILENT_S
+        silent_s = limits.HOME_SILENT_S if self.gateway.has_other_homes else limits.ONLY_HOME_SILENT_S
         since = max(self.link.other.vanished_at, self.resumed_at if self.link.other.vanished_at > 0 else -math.inf)
         return self.clock.now < since + (silent_s / limits.TICK_S + 2) * self._tick_s
 
@@ -259,9 +259,9 @@ class SimGateway(SimProcess):
             self._on_link_lost()
 
     def _on_tick(self) -> None:
-        if self.troubles or self.live_home is None:
-            self._held_up_at = self.clock.now
         gateway = self.input()
+        if self.troubles or self.live_home is None or not gateway.registry.home.is_attached:
+            self._held_up_at = self.clock.now
         if gateway.unready():
             self._unready_at = self.clock.now
         gateway.on_tick()

@@ -1,4 +1,4 @@
-"""A real engine and real gateways in one process. Frames wait in their links until `settle`, or while one is stalled."""
+"""A real engine and real gateways in one process. Frames wait in their links until `settle`, or while stalled."""
 
 from __future__ import annotations
 

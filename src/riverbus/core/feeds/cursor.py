@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
-from riverbus._native import Run, Runs
+from riverbus._native import Run
 from riverbus.commands import PageOpen, PublishOnce, PublishRun
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.cold_reads import fetching
@@ -74,8 +74,12 @@ class FeedCursor:
                 return True
             entry = ring.entries[self.number]
             if self._is_new(entry):
+                shard = 0 if entry.position is None else entry.position.shard
+                for batch in entry.batches:  # first: a publisher that also subscribes gets its message after the reply
+                    if batch.origin == self._origin:
+                        self._frame.add(Outcome(shard, batch.seq, _results(batch, self._registry.fanout.receivers)))
                 for item in entry.items:
-                    self._add(entry, item)
+                    self._add(shard, item)
                 work += entry.work
             work += 1
             self.number += 1
@@ -108,15 +112,11 @@ class FeedCursor:
             self.positions[position.shard] = position
             self._moved.add(position.shard)
 
-    def _add(self, entry: RingEntry, item: Item) -> None:
+    def _add(self, shard: int, item: Item) -> None:
         watches, add = self._watches, self._frame.add
-        shard = 0 if entry.position is None else entry.position.shard
-        if type(item) is Runs:
+        if isinstance(item, list):
             if runs := watches.select(item):
                 add(Fed(shard, runs))
-        elif isinstance(item, BatchResult):
-            if item.origin == self._origin:
-                add(Outcome(shard, item.seq, _results(item, self._registry.fanout.receivers)))
         elif isinstance(item, Ephemeral):
             if watches.has(item.channel):
                 add(item)

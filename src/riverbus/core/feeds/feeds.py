@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.questions import Questions
     from riverbus.core.edge.edge import Edge
     from riverbus.core.ports import FeedLink, Links, ReplyEncoder
-    from riverbus.core.results import AppliedEntry, BatchResult
+    from riverbus.core.results import AppliedEntry
     from riverbus.core.sessions.registry import Registry
 
 
@@ -195,20 +195,21 @@ class Feeds:
 
     # --- what the node applies and delivers -------------------------------------------------------------------------
 
-    def begin_entry(self, shard: int, batches: Sequence[BatchResult]) -> None:
-        """Outcomes come first: a publisher that also subscribes gets its message after the reply."""
-        self._shard, self._items = shard, [batch for batch in batches if batch.seq & OF_GATEWAY]
+    def begin_entry(self, shard: int) -> None:
+        self._shard, self._items = shard, []
 
     def on_runs(self, runs: Runs) -> None:
-        if self._items is not None:
-            self._items.append(runs)
+        if self._items and isinstance(last := self._items[-1], list):
+            last.append(runs)
+        elif self._items is not None:
+            self._items.append([runs])
 
     def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes], is_event: bool) -> None:
         item = Ephemeral(channel, kind, list(payloads), is_event)
         if is_event and self._items is not None:
             self._items.append(item)
         elif self.linked:
-            self.ring.add(None, [item], len(channel) + sum(map(len, payloads)), len(payloads), self._backend.time())
+            self.ring.add(None, [], [item], len(channel) + sum(map(len, payloads)), len(payloads), self._backend.time())
 
     def on_write(self, command: Command, outcome: object) -> None:
         assert self._items is not None
@@ -226,7 +227,8 @@ class Feeds:
     def end_entry(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         items, self._items = self._items or [], None
         position = Position(replica.shard, index, applied.time_ms, replica.applied_term)
-        self.ring.add(position, items, applied.size_bytes, applied.work, self._backend.time())
+        batches = [batch for batch in applied.results if batch.seq & OF_GATEWAY]
+        self.ring.add(position, batches, items, applied.size_bytes, applied.work, self._backend.time())
 
     def on_state_replaced(self, replica: Replica, is_rewound: bool) -> None:
         if not self.is_on:

@@ -16,14 +16,14 @@ from riverbus._native import Runs
 from riverbus.core.results import BatchResult
 from riverbus.feed_messages import Attended, Ephemeral, PlacesLost, Position, UserDismissed
 
-# A `BatchResult` is there for its outcomes, which go to the gateway that has submitted it.
-Item: TypeAlias = Runs | BatchResult | Ephemeral | Attended | UserDismissed | PlacesLost
+Item: TypeAlias = list[Runs] | Ephemeral | Attended | UserDismissed | PlacesLost
 
 _ENTRY_COST, _OPERATION_COST = 1000, 400  # memory beside an entry's bytes
 
 
 class RingEntry(msgspec.Struct, gc=False):
     position: Position | None  # None: it has ephemeral messages only
+    batches: list[BatchResult]  # of gateways, which wait for their outcomes
     items: list[Item]
     work: int
     held_bytes: int
@@ -41,9 +41,11 @@ class Ring:
         self._keeps_s = keeps_s
         self._newest: list[list[int]] = [[] for _ in ends]  # by shard: the entries of its last millisecond
 
-    def add(self, position: Position | None, items: list[Item], size: int, work: int, now: float) -> None:
+    def add(
+        self, position: Position | None, batches: list[BatchResult], items: list[Item], size: int, work: int, now: float
+    ) -> None:
         size += _ENTRY_COST + _OPERATION_COST * work
-        self.entries[self.next] = RingEntry(position, items, work, size, now)
+        self.entries[self.next] = RingEntry(position, batches, items, work, size, now)
         if position is not None:
             newest = self._newest[position.shard]
             if position.time_ms != self.ends[position.shard].time_ms or (newest and newest[-1] < self.first):
@@ -55,11 +57,11 @@ class Ring:
         self.next += 1
         self.held_bytes += size
 
-    def newest_runs(self, shard: int) -> Iterator[Runs]:
+    def newest_runs(self, shard: int) -> Iterator[list[Runs]]:
         """What the shard has appended in the millisecond of its last entry."""
         for number in self._newest[shard]:
             if (entry := self.entries.get(number)) is not None:
-                yield from (item for item in entry.items if type(item) is Runs)
+                yield from (item for item in entry.items if type(item) is list)
 
     def trim(self, unread: int, now: float) -> None:
         """`unread` is the lowest cursor."""

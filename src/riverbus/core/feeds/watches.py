@@ -73,7 +73,9 @@ class Watches:
     def has(self, channel: bytes) -> bool:
         return channel in self.channels or bool(self.globs and self._patterns.matching(channel))
 
-    def select(self, runs: Runs) -> list[FedRun]:
-        if not self.globs:
-            return runs.select((self.channels,), DELIVERED)
-        return [run for run in runs.select(None, DELIVERED) if self.has(run[0])]
+    def select(self, appended: list[Runs]) -> list[FedRun]:
+        found: list[FedRun] = []
+        tables = None if self.globs else (self.channels,)
+        for runs in appended:
+            found += runs.select(tables, DELIVERED)
+        return [run for run in found if self.has(run[0])] if self.globs else found

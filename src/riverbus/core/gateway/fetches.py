@@ -95,7 +95,7 @@ class Remote:
             done()
 
 
-class _Job:
+class _RemoteJob:
     """What `ColdReads` needs of a native `Job`."""
 
     bytes_done = 0
@@ -119,7 +119,7 @@ class HomeReads(ColdReads):
 
     def miss(self, remote: Remote) -> Exception:
         """What a read has to raise."""
-        return DiskStuck(NO_HOME) if self.volume.may_block else NotYet(_Job(remote))
+        return DiskStuck(NO_HOME) if self.volume.may_block else NotYet(_RemoteJob(remote))
 
     def report(self, error: OSError) -> ErrorReply:
         return ErrorReply(str(NotAccepted(NO_HOME) if isinstance(error, DiskStuck) else error))

@@ -10,15 +10,15 @@ from riverbus.feed_messages import Ephemeral, Fed, FedRun, Passed, Position, Ski
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
+    from riverbus.core.gateway.history import RemoteHistory
     from riverbus.core.gateway.rooms import Rooms
-    from riverbus.core.gateway.window import Window
     from riverbus.core.sessions.registry import Registry
 
 
 class Follower:
-    def __init__(self, registry: Registry, window: Window, rooms: Rooms) -> None:
+    def __init__(self, registry: Registry, history: RemoteHistory, rooms: Rooms) -> None:
         self._registry = registry
-        self._window = window
+        self._history = history
         self._rooms = rooms
         self.positions: dict[int, Position] = {}  # by shard; empty until the first home has told them
         # By shard and channel: the last run, at least where it is not older than the position's millisecond.
@@ -28,8 +28,8 @@ class Follower:
         self._last_runs.setdefault(fed.shard, {}).update({run[0]: run for run in fed.runs})
         if (journal := self._registry.journal).is_on:
             journal.add_fed(fed.shard, fed.runs)
-        if self._window.known:
-            self._window.on_runs(fed.runs)
+        if self._history.known:
+            self._history.on_runs(fed.runs)
         self._registry.fanout.on_selected(fed.runs)
 
     def on_passed(self, passed: Passed) -> None:
@@ -45,7 +45,7 @@ class Follower:
         shard, registry = skipped.position.shard, self._registry
         known, last_runs = before(self.positions[shard]), self._last_runs.pop(shard, {})
         self.positions[shard] = skipped.position
-        self._window.on_skipped(shard)
+        self._history.on_skipped(shard)
         self._rooms.on_skipped(skipped.rooms)
         if skipped.forgotten_until > known:
             registry.on_channels_forgotten(shard, known, skipped.forgotten_until)

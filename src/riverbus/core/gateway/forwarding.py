@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _IDLE_S = 2.0
 
 
-class Waiter(Protocol):
+class WaitingClient(Protocol):
     id: int
 
     def on_homeless(self) -> None:
@@ -51,7 +51,7 @@ class Forwarding:
         self._home = home
         self.by_client: dict[int, Forwarder] = {}
         self._unconfirmed: dict[Forwarder, None] = {}  # pinned, with bytes that may not have reached the client
-        self._homeless: dict[Waiter, float] = {}  # with their deadlines
+        self._homeless: dict[WaitingClient, float] = {}  # with their deadlines
         self.is_held = False  # the gateway is about to leave its home
         self._look_at = 0.0
 
@@ -64,7 +64,7 @@ class Forwarding:
         """Some connection would end with the link."""
         return any(each.is_busy or each.is_pinned for each in self.by_client.values())
 
-    def may_send(self, waiter: Waiter, now: float) -> bool:
+    def may_send(self, waiter: WaitingClient, now: float) -> bool:
         """If not, the waiter gets a turn when there is a home."""
         has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
         if self._home.is_attached and not self.is_held and has_room:

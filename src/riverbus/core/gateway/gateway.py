@@ -26,13 +26,13 @@ from riverbus.core.feeds.frames import answer_of
 from riverbus.core.gateway.access import HomeAccess
 from riverbus.core.gateway.fetches import HomeReads
 from riverbus.core.gateway.follower import Follower
+from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.gateway.registry import GatewayRegistry
 from riverbus.core.gateway.reporter import Reporter
 from riverbus.core.gateway.rooms import Rooms
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.gateway.streams import KnownStreams
-from riverbus.core.gateway.window import Window
 from riverbus.core.handlers import client_list
 from riverbus.core.health import gateway_status
 from riverbus.core.ports import Done, FeedLink, NodeAddress, Topology
@@ -74,12 +74,12 @@ class Gateway:
         self._reads = HomeReads()
         self._home = HomeLink(origin, touch)
         self._streams = KnownStreams(self._home)
-        self.history = self._window = Window(self, self._home, self._reads, self._streams)
+        self.history = RemoteHistory(self, self._home, self._reads, self._streams)
         self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
         self._forwarding, registry.warming = registry.forwarding, self._streams
         self.edge = Edge(registry, origin)
         self.rooms = Rooms(self.edge, self._home, self._reads, origin)
-        self.follower = Follower(registry, self._window, self.rooms)
+        self.follower = Follower(registry, self.history, self.rooms)
         registry.journal.open(journal_bytes, {})
         self.reporter = Reporter(self.edge, self._home)
         add_explain(registry, lambda shard: self.follower.positions[shard].index)
@@ -117,7 +117,7 @@ class Gateway:
         self._dirty.update(self.routes)
         self._home.on_tick(now)
         self._streams.on_tick(now)
-        self._window.leases.on_tick()
+        self.history.leases.on_tick()
         self.rooms.leases.on_tick()
         self.follower.on_tick()
         self.registry.look()
@@ -147,7 +147,7 @@ class Gateway:
 
     def _patience_s(self) -> float:
         if not self.has_other_homes:
-            return limits.GATEWAY_SILENT_S
+            return limits.ONLY_HOME_SILENT_S
         is_writing = self._home.is_attached and any(route.flying_bytes for route in self.routes)
         is_urgent = is_writing and self._silent_ticks > 1 and not self._forwarding.needs_home
         return limits.HOME_SILENT_WRITING_S if is_urgent else limits.HOME_SILENT_S
@@ -406,6 +406,6 @@ class Gateway:
 
     def invariants(self) -> None:
         self.registry.invariants()
-        self._window.invariants()
+        self.history.invariants()
         for route in self.routes:
             route.invariants()

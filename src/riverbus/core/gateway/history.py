@@ -39,7 +39,7 @@ class _Known(msgspec.Struct):
     tail_bytes: int = 0
 
 
-class Window:
+class RemoteHistory:
     def __init__(self, backend: Backend, home: HomeLink, reads: HomeReads, streams: KnownStreams) -> None:
         self._backend = backend
         self._reads = reads
