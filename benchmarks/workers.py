@@ -72,8 +72,9 @@ def _with_details(row: Row, pairs: Pairs, *shown_elsewhere: str) -> Row:
     return row
 
 
-def _offloaded(text: str, load: Load, floor: float, aim: float, run: Run) -> list[Row]:
-    pairs, text = run.compare(load, _ALONE), f"{text}, {run.workers} workers"
+def _offloaded(text: str, load: Load, floor: float, aim: float, run: Run, workers: int | None = None) -> list[Row]:
+    workers = run.workers if workers is None else workers
+    pairs, text = run.compare(load, _ALONE, workers), f"{text}, {workers} worker{'s' * (workers != 1)}"
     node = _share(pairs, NODE, f"{text}: the node's CPU time a message", floor, aim)
     together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", 1.4, 1.1)
     return [_with_details(node, pairs, NODE, ALL), together]
@@ -125,10 +126,13 @@ def _crowd(run: Run) -> list[Row]:
 
 
 _rooms = loads.application(application_loads.ROOMS)
+_events = loads.application(application_loads.events)
 CASES: dict[str, Callable[[Run], list[Row]]] = {
     "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.1, 0.02),
     "rooms": partial(_offloaded, "rooms", _rooms, 0.4, 0.2),
-    "events": partial(_offloaded, "POST /events", loads.application(application_loads.events), 0.4, 0.15),
+    "events": partial(_offloaded, "POST /events", _events, 0.4, 0.15),
+    "rooms-1": partial(_offloaded, "rooms", _rooms, 0.4, 0.2, workers=1),
+    "events-1": partial(_offloaded, "POST /events", _events, 0.4, 0.15, workers=1),
     "rooms-4": partial(_more_workers, "rooms", _rooms, 4, 1.4, 1.1),
     "frames": partial(_more_workers, "lone messages for every worker", loads.lone, CROWD_WORKERS, None, None),
     "broadcast": _broadcast,
