@@ -17,18 +17,18 @@ from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.watches import Watches
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.gateway.history import RemoteHistory as GatewayWindow
+from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.feed_messages import Sync
-from riverbus.sim.swarm import RemoteHistory, Weather
+from riverbus.sim.swarm import Weather, Window
 from tests.sim.mutants import Mutant
 
 # Nothing happens but what a test adds. Small worlds with much traffic find a bug at almost any seed.
 QUIET: dict[str, object] = {
     "nodes": 3, "shards": 1, "gateways": 2, "channels": 3, "streams": 0, "members": 0, "browsers": 0, "producers": 0,
     "transactors": 0, "durable_subscribers": 0, "publishers": 2, "publishes_per_s": 100.0, "in_flight": 64, "burst": 4,
-    "payload_bytes": 16, "retries": False, "has_operator": False, "has_upgrade": False, "window": RemoteHistory(),
+    "payload_bytes": 16, "retries": False, "has_operator": False, "has_upgrade": False, "window": Window(),
     "weather": Weather(), "fault_kinds": ("reset",), "fault_pace_s": 1e6, "snapshot_log_bytes": 10**9,
     "snapshot_log_s": 600.0, "heals_all_at_once": True, "strays": 0, "drift": 0.0,
 }  # fmt: skip
@@ -76,13 +76,13 @@ def confirmed_before_the_home_watches() -> Iterator[None]:
 @contextmanager
 def stale_page_passes_for_the_end() -> Iterator[None]:
     """What the feed has brought since the home read a page of history is left out."""
-    read_after = GatewayWindow.read_after
+    read_after = RemoteHistory.read_after
 
-    def stale(window: GatewayWindow, channel: bytes, after: Any, bytes_max: int, kinds: int) -> Any:
+    def stale(window: RemoteHistory, channel: bytes, after: Any, bytes_max: int, kinds: int) -> Any:
         page = read_after(window, channel, after, bytes_max, kinds)
         return page._replace(more=page.more and page.cursor < window.known[channel].start)
 
-    with patch.object(GatewayWindow, "read_after", stale):
+    with patch.object(RemoteHistory, "read_after", stale):
         yield
 
 
