@@ -32,6 +32,7 @@ from riverbus.core.gateway.registry import GatewayRegistry
 from riverbus.core.gateway.reporter import Reporter
 from riverbus.core.gateway.rooms import Rooms
 from riverbus.core.gateway.route import GatewayRoute
+from riverbus.core.gateway.stay import Stay
 from riverbus.core.gateway.streams import KnownStreams
 from riverbus.core.handlers import client_list
 from riverbus.core.health import gateway_status
@@ -51,10 +52,6 @@ if TYPE_CHECKING:
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
 _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False)
 _BEAT_TICKS = 10  # the home hears from the gateway at least so often
-_LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
-_NAMES_PER_TICK = 2000  # a busy home learns at least so many of a new gateway's interests
-_LEAVE_TICKS = 5  # a gateway that leaves its home waits so long for forwarded commands
-_STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
 
 
 class Gateway:
@@ -94,7 +91,8 @@ class Gateway:
         self._cluster_id: str | None = None
         self._apps: list[App] | None = None
         self._pulse, self._pulse_at = _NO_PULSE, 0.0
-        self._ticks = self._linked_ticks = self._silent_ticks = self._leaderless_ticks = self._leaving_ticks = 0
+        self._ticks = 0
+        self._stay = Stay(self._forwarding)
         self._handlers = self._record_handlers()
 
     def _set_shards(self, shards: int) -> None:
@@ -122,39 +120,25 @@ class Gateway:
         self.follower.on_tick()
         self.registry.look()
         self._ticks += 1
-        if self._home.link is not None:
-            self._judge_home()
+        if self._home.link is not None and not self.is_worker and (why := self._reason_to_leave()):
+            self._leave(why)
         self._home.flush(even_empty=not self._ticks % _BEAT_TICKS)
         self._touch()
 
-    def _judge_home(self) -> None:
-        """It counts ticks, not seconds: a gateway that was stopped has heard nothing, and its home is not to blame."""
-        self._linked_ticks += 1
-        self._silent_ticks += 1
-        is_led = self._home.is_attached and all(route.term for route in self.routes)
-        self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
-        names = 0 if self._home.is_attached else sum(self.registry.fanout.sizes().values())
-        if not self.is_worker and self._silent_ticks * limits.TICK_S > (most_s := self._patience_s()):
-            self._leave(f"the home was silent for {most_s:g} s")
-        elif self.has_other_homes and self._leaderless_ticks > _LEADERLESS_TICKS + names // _NAMES_PER_TICK:
-            self._leave("the home is behind, or reaches no leader")
-        elif self._leaving_ticks or (
-            self.has_other_homes and self._pulse.is_unfit and self._linked_ticks > _STAY_TICKS
-        ):
-            self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1
-            if self._leaving_ticks > _LEAVE_TICKS or not self._forwarding.is_busy:
-                self._leave("the home stops, or is cut off from its cluster")
-
-    def _patience_s(self) -> float:
+    def _reason_to_leave(self) -> str | None:
         if not self.has_other_homes:
-            return limits.ONLY_HOME_SILENT_S
-        is_writing = self._home.is_attached and any(route.flying_bytes for route in self.routes)
-        is_urgent = is_writing and self._silent_ticks > 1 and not self._forwarding.needs_home
-        return limits.HOME_SILENT_WRITING_S if is_urgent else limits.HOME_SILENT_S
+            return self._stay.look_at_only_home()
+        is_attached = self._home.is_attached
+        return self._stay.look(
+            is_led=is_attached and all(route.term for route in self.routes),
+            is_unfit=self._pulse.is_unfit,
+            is_writing=is_attached and any(route.flying_bytes for route in self.routes),
+            untold_names=0 if is_attached else sum(self.registry.fanout.sizes().values()),
+        )
 
     def on_link_up(self, link: FeedLink) -> None:
         self.on_link_down()
-        self._linked_ticks = self._silent_ticks = self._leaderless_ticks = self._leaving_ticks = 0
+        self._stay = Stay(self._forwarding)
         positions = self.follower.positions
         self._home.on_up(link, [positions[shard] for shard in sorted(positions)] if self.is_started else [])
 
@@ -172,7 +156,7 @@ class Gateway:
             link.close(reason)
 
     def on_frame(self, frame: bytes) -> None:
-        self._silent_ticks, link = 0, self._home.link
+        self._stay.silent_ticks, link = 0, self._home.link
         try:
             for record in _decode(frame):
                 if link is None or self._home.link is not link:

@@ -1,0 +1,46 @@
+"""A gateway and its home leave no reference cycles behind, because nobody collects them (runtime/collector.py)."""
+
+import gc
+from collections import Counter
+
+from riverbus import limits
+from tests.core.edge.browser import say
+from tests.core.gateway.test_pages import enter, sign_in
+
+
+def _visit(home, linked):
+    clients = [linked.connect(3) for _ in range(5)]
+    lines = ("BUS.SUBSCRIBE a SINCE 0-0", "BLPOP k 0", "MULTI", "CLIENT SETNAME durable:x", "INFO")
+    for client, line in zip(clients, lines, strict=True):
+        client.do("PUBLISH a 1", "PSUBSCRIBE b*", line)
+    say(home.engine, "news", "1")
+    browser = linked.browser()
+    browser.subscribe("news", since=1)
+    enter(browser, "ann")
+    sign_in(browser, "ann", ["bob"])
+    home.settle()
+    for client in clients[:3]:
+        client.disconnect()
+    linked.cut()
+    linked.link()
+    for client in clients[3:]:
+        client.disconnect()
+    browser.session.on_closed()
+    home.advance(limits.PAGE_GRACE_S + 2 * limits.GATEWAY_LEASE_S + 1)
+
+
+def test_clients_and_links_that_have_gone_leave_nothing(home, linked):
+    _visit(home, linked)
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        _visit(home, linked)
+        gc.collect()
+        garbage = Counter(type(each).__qualname__ for each in gc.garbage if "riverbus" in type(each).__module__)
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    assert not garbage
+    assert (len(linked.feed.watches), linked.gateway.history.known, linked.gateway.rooms.known) == (0, {}, {})
+    assert not linked.registry.by_id
+    assert not home.registry.by_id
