@@ -15,9 +15,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from riverbus import limits
+from riverbus.core.engine import Engine
 from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.edge import health
 from riverbus.runtime.http_server import REQUEST_DEADLINE_S
 from tests.runtime.edge.edges import serving
 
@@ -111,7 +111,7 @@ async def test_a_body_with_ambiguous_framing_is_not_taken_for_a_request(port, of
 
 
 async def test_a_handler_that_raises_costs_only_its_request(monkeypatch) -> None:
-    monkeypatch.setattr(health, "_is_unfit", Mock(side_effect=KeyError))
+    monkeypatch.setattr(Engine, "is_unfit", Mock(side_effect=KeyError))
     async with asyncio.timeout(30), serving() as front:
         assert [(await front.client.get(path)).status_code for path in ("/ready", "/up")] == [500, 200]
 
