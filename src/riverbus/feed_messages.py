@@ -258,6 +258,7 @@ class Pulse(Record, tag=43):
     nodes: list[tuple[int, str, int]]
     is_majority: bool
     is_unfit: bool  # the home drains, or is cut off
+    is_catching_up: bool  # a shard has a leader, and lacks entries of earlier terms or waits for a snapshot
 
 
 class Fed(Record, tag=44):

@@ -159,7 +159,6 @@ class SimGateway(SimProcess):
         self.origin = self._random.getrandbits(64)
         self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
         gateway.is_worker = self.parent is not None
-        gateway.has_other_homes = self.parent is None and len(self._nodes) > 1
         self._observe(gateway.registry)
         self._tick(self.life, self._random.uniform(0.0, self._tick_s))
         self._dial_after(0.0)
@@ -260,6 +259,7 @@ class SimGateway(SimProcess):
 
     def _on_tick(self) -> None:
         gateway = self.input()
+        gateway.has_other_homes = len(self.possible_homes) > 1  # a cluster may grow
         if self.troubles or self.live_home is None or not gateway.registry.home.is_attached:
             self._held_up_at = self.clock.now
         if gateway.unready():

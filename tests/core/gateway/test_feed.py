@@ -5,6 +5,7 @@ import random
 import pytest
 
 from riverbus import limits
+from riverbus.core.consensus.shard import Shard
 from riverbus.core.rules import NONE, ChannelRule, Rules
 from tests.core.gateway.rig import Home
 
@@ -186,6 +187,21 @@ def test_a_silent_home_is_left_within_a_publishs_deadline_unless_that_ends_a_con
     assert (linked.feed is not None) == is_pinned
     linked.link()
     assert client.do("BUS.LEN a") == [0, 1]
+
+
+@pytest.mark.parametrize("is_catching_up", [False, True])
+def test_a_new_home_that_lacks_entries_is_left_at_once_if_it_is_catching_up(monkeypatch, linked, is_catching_up):
+    linked.gateway.has_other_homes = True
+    linked.connect().do("SUBSCRIBE a")
+    for _ in range(10):
+        linked.connect().do("PUBLISH a 1")
+    linked.cut()
+    linked.home = other = Home()
+    other.gateways.append(linked)
+    monkeypatch.setattr(Shard, "is_current", not is_catching_up)
+    linked.link()
+    other.advance(0.5)
+    assert linked.up.reason == ("the home is catching up" if is_catching_up else None)
 
 
 def test_a_publish_without_a_home_fails_in_time_and_has_no_effect(home, linked):

@@ -286,6 +286,7 @@ class Feeds:
             list(topology.nodes),
             topology.is_majority,
             self._node.is_unfit(),
+            any(shard.replica.leader and not shard.is_current for shard in shards),
         )
 
     def flush(self) -> None:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from riverbus.core.gateway.forwarding import Forwarding
 
 _LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
+_BEHIND_TICKS = 2  # longer than a pulse lasts, so the moment after an election does not count
 _NAMES_PER_TICK = 2000  # a busy home learns at least so many of a new gateway's interests
 _LEAVE_TICKS = 5  # an edge that leaves its home waits so long for forwarded commands
 _STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
@@ -24,20 +25,23 @@ class Stay:
     def __init__(self, forwarding: Forwarding) -> None:
         self._forwarding = forwarding
         self.silent_ticks = 0  # each frame resets it
-        self._ticks = self._leaderless_ticks = self._leaving_ticks = 0
+        self._ticks = self._leaderless_ticks = self._behind_ticks = self._leaving_ticks = 0
 
     def look_at_only_home(self) -> str | None:
         self.silent_ticks += 1
         return self._silence(limits.ONLY_HOME_SILENT_S)
 
-    def look(self, is_led: bool, is_unfit: bool, is_writing: bool, untold_names: int) -> str | None:
-        """`untold_names`: the interests that the home may still be learning."""
+    def look(self, is_led: bool, is_unfit: bool, is_behind: bool, is_writing: bool, untold_names: int) -> str | None:
+        """`is_behind`: a new home says that it is catching up. `untold_names`: the interests it may be learning."""
         self._ticks += 1
         self.silent_ticks += 1
         self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
+        self._behind_ticks = self._behind_ticks + 1 if is_behind else 0
         is_urgent = is_writing and self.silent_ticks > 1 and not self._forwarding.needs_home
         if reason := self._silence(limits.HOME_SILENT_WRITING_S if is_urgent else limits.HOME_SILENT_S):
             return reason
+        if self._behind_ticks > _BEHIND_TICKS:
+            return "the home is catching up"
         if self._leaderless_ticks > _LEADERLESS_TICKS + untold_names // _NAMES_PER_TICK:
             return "the home is behind, or reaches no leader"
         if self._leaving_ticks or (is_unfit and self._ticks > _STAY_TICKS):
