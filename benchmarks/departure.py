@@ -135,7 +135,7 @@ def run(members: int = MEMBERS) -> dict[str, float]:
     gc.disable()  # as in a node (runtime/collector.py)
     with (
         patch.object(clusters, "Clock", lambda: clock),
-        patch.object(nodes, "_TURNS_PER_CHECK", 10**9),
+        patch.object(nodes, "TURNS_PER_CHECK", 10**9),
         patch.object(ObservedEngine, "begin_turn", begin),
         patch.object(ObservedEngine, "end_turn", end),
     ):
