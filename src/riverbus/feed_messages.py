@@ -258,7 +258,7 @@ class Pulse(Record, tag=43):
     nodes: list[tuple[int, str, int]]
     is_majority: bool
     is_unfit: bool  # the home drains, or is cut off
-    is_catching_up: bool  # a shard has a leader, and lacks entries of earlier terms or waits for a snapshot
+    is_catching_up: bool = False  # it has yet to get entries from a leader that the gateway has seen already
 
 
 class Fed(Record, tag=44):

@@ -5,7 +5,6 @@ import random
 import pytest
 
 from riverbus import limits
-from riverbus.core.consensus.shard import Shard
 from riverbus.core.rules import NONE, ChannelRule, Rules
 from tests.core.gateway.rig import Home
 
@@ -198,7 +197,8 @@ def test_a_new_home_that_lacks_entries_is_left_at_once_if_it_is_catching_up(monk
     linked.cut()
     linked.home = other = Home()
     other.gateways.append(linked)
-    monkeypatch.setattr(Shard, "is_current", not is_catching_up)
+    if is_catching_up:  # else it has all that is committed, and the entries are lost
+        monkeypatch.setattr(type(other.registry.backend), "await_read_index", lambda *_: None)
     linked.link()
     other.advance(0.5)
     assert linked.up.reason == ("the home is catching up" if is_catching_up else None)

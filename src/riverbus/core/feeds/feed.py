@@ -8,7 +8,7 @@ added to it but answers, which the gateway has a bounded number of under way.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -69,6 +69,7 @@ class FeedHost(Protocol):
 
     registry: Registry
     ring: Ring
+    has_news: bool  # a pulse is due
     awake: dict[int, None]  # the numbers of the feeds that may have work at the end of the turn
 
     def new_proxies(self, wake: Callable[[], object]) -> Proxies: ...
@@ -99,13 +100,18 @@ class Feed:
         self._line: deque[Interest | Resume | Request] = deque()
         self._is_working = False  # a task works on `_line`
         self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live
-        self._has_new_watches = self._is_skipping = False
+        self._has_new_watches = self._is_skipping = self._is_up_to_date = False
         self._silent_ticks = self._ahead_ticks = 0
         self._fed_until = self._backend.time()  # it has been sent all that was applied before this time
 
     @property
     def is_live(self) -> bool:
         return self.cursor is not None and self.cursor.is_live
+
+    @property
+    def lacking(self) -> Collection[int]:
+        """The shards in which the gateway is ahead, unless this node is known to have all that is committed."""
+        return () if self.cursor is None or self._is_up_to_date else self.cursor.ahead
 
     @property
     def behind_s(self) -> float:
@@ -260,6 +266,12 @@ class Feed:
         self.cursor = FeedCursor(
             self._host.ring, self._registry, self.watches, self.frame, self.origin, resume.positions
         )
+        if self.cursor.ahead:
+            self._backend.await_read_index(list(self.cursor.ahead), self._on_up_to_date)
+
+    def _on_up_to_date(self, error: BusError | None) -> None:
+        if error is None:
+            self._is_up_to_date = self._host.has_news = True
 
     # --- requests ---------------------------------------------------------------------------------------------------
 

@@ -275,7 +275,8 @@ class Feeds:
             feed.cursor.tell_positions()
             feed.frame.add(view)
         if pulse is not None:
-            feed.frame.add(pulse)
+            is_catching_up = any(pulse.terms[shard] for shard in feed.lacking)
+            feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)
 
     def _pulse(self) -> Pulse:
         shards, topology = self._node.shards, self._backend.topology()
@@ -286,7 +287,6 @@ class Feeds:
             list(topology.nodes),
             topology.is_majority,
             self._node.is_unfit(),
-            any(shard.replica.leader and not shard.is_current for shard in shards),
         )
 
     def flush(self) -> None:

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from riverbus.edge_messages import App
 
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
-_NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, False)
+_NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False)
 _BEAT_TICKS = 10  # the home hears from the gateway at least so often
 
 
@@ -132,7 +132,7 @@ class Gateway:
         return self._stay.look(
             is_led=is_attached and all(route.term for route in self.routes),
             is_unfit=self._pulse.is_unfit,
-            is_behind=not is_attached and self._pulse.is_catching_up,
+            is_behind=self._pulse.is_catching_up,
             is_writing=is_attached and any(route.flying_bytes for route in self.routes),
             untold_names=0 if is_attached else sum(self.registry.fanout.sizes().values()),
         )
