@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from riverbus.runtime.admin.alerts import ALERTS, alerts_text
 from riverbus.runtime.admin.dashboard import dashboard
-from tests.kit.cluster import Cluster
+from tests.kit.edges import with_edges
 
 pytestmark = pytest.mark.needs("promtool")
 
@@ -158,14 +158,12 @@ def panels() -> dict[str, str]:
     return found
 
 
-async def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboard(
-    cluster: Cluster, tmp_path: Path, is_long
-) -> None:
+async def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboard(tmp_path: Path, is_long) -> None:
     """What two scrapes show goes on for an hour. The long form needs a fast, quiet machine."""
 
     async def scrape() -> dict[str, float]:
         found = {}
-        for node in cluster.nodes:
+        for node in (*cluster.nodes, *edges):
             for family in text_string_to_metric_families((await node.get("/metrics"))[1].decode()):
                 for sample in family.samples:
                     labels = {**sample.labels, "job": "riverbus", "instance": str(node.id)}
@@ -173,7 +171,7 @@ async def test_a_healthy_cluster_under_load_fires_nothing_and_fills_the_dashboar
                     found[f"{sample.name}{{{text}}}"] = sample.value
         return found
 
-    async with cluster.connect() as bus:
+    async with with_edges(tmp_path) as (cluster, edges), cluster.connect() as bus:
         begun, before = time.monotonic(), await scrape()
         for _ in range(20):
             await asyncio.gather(*(bus.publish(f"alerts {number}", b"x" * 100) for number in range(200)))
