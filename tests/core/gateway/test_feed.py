@@ -145,6 +145,18 @@ def test_a_skip_does_not_go_back_behind_the_start_of_a_subscription(monkeypatch,
     assert subscriber.messages() == [b"new"]
 
 
+def test_a_skip_does_not_go_back_behind_an_id_that_is_older_than_the_homes_ring(monkeypatch, home, linked):
+    monkeypatch.setattr(limits, "FEED_RING_BYTES", 0)
+    publisher, subscriber = home.connect(), linked.connect()
+    seen = publisher.do("BUS.PUBLISH a old")
+    subscriber.do([b"BUS.SUBSCRIBE", b"a", b"SINCE", seen])
+    linked.cut()
+    publisher.do("PUBLISH a new")
+    linked.link()
+    home.settle()
+    assert subscriber.messages() == [b"new"]
+
+
 def test_a_stalled_gateway_costs_its_home_bounded_memory_and_is_told_of_a_gap(monkeypatch):
     monkeypatch.setattr(limits, "FEED_RING_BYTES", 50_000)
     monkeypatch.setattr(limits, "FEED_BACKLOG_BYTES", 20_000)

@@ -23,6 +23,7 @@ class Follower:
         self.positions: dict[int, Position] = {}  # by shard; empty until the first home has told them
         # By shard and channel: the last run, at least where it is not older than the position's millisecond.
         self._last_runs: dict[int, dict[bytes, FedRun]] = {}
+        history.on_last_id = self._on_last_id
 
     def on_fed(self, fed: Fed) -> None:
         self._last_runs.setdefault(fed.shard, {}).update({run[0]: run for run in fed.runs})
@@ -35,6 +36,10 @@ class Follower:
     def on_passed(self, passed: Passed) -> None:
         last_runs = self._last_runs.setdefault(passed.shard, {})
         last_runs.update({name: (name, 0, last_id, [b""]) for name, last_id in passed.last_ids})
+
+    def _on_last_id(self, channel: bytes, last_id: MessageId) -> None:
+        """`Passed` lacks what is older than the home's ring. A client that resumes by an id may have that already."""
+        self.on_passed(Passed(self._registry.backend.shard_of(channel), [(channel, last_id)]))
 
     def on_ephemeral(self, record: Ephemeral) -> None:
         unread = EVENTS_UNREAD if record.is_event else EPHEMERAL_UNREAD

@@ -7,6 +7,7 @@ page goes on in the channel's tail, and the end of the tail is where live delive
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
@@ -48,6 +49,7 @@ class RemoteHistory:
         self.known: dict[bytes, _Known] = {}
         self._remotes = WeakValueDictionary[_Key, Remote]()  # each lives as long as a reader needs it
         self.tail_bytes = 0
+        self.on_last_id: Callable[[bytes, MessageId], None] = lambda channel, last_id: None  # at the feed's position
 
     # --- History ----------------------------------------------------------------------------------------------------
 
@@ -90,6 +92,7 @@ class RemoteHistory:
 
     def _take(self, channel: bytes, answer: _Answer) -> None:
         last, end, page, _ = answer
+        self.on_last_id(channel, last)
         known = self.known.get(channel)
         if known is None or known.tail is None:
             self.known[channel] = _Known(last, end, end, None if page is None else [])
