@@ -15,7 +15,7 @@ import typer
 import uvloop
 
 from riverbus.cli import output
-from riverbus.cli.serve import HOST_PORT, Http
+from riverbus.cli.serve import HOST_PORT, ConfigFile, Http, Resp, TlsCa, TlsCert, TlsKey
 
 if TYPE_CHECKING:
     from riverbus.runtime.config.config import Config
@@ -34,20 +34,16 @@ def edge(
     plaintext: Annotated[
         bool, typer.Option("--plaintext", help="Connect to homes without TLS, even beyond loopback.")
     ] = False,
-    resp: Annotated[
-        str | None, typer.Option(metavar=HOST_PORT, help="Address for Redis clients.", show_default="127.0.0.1:6380")
-    ] = None,
+    resp: Resp = None,
     http: Http = None,
     admin: Annotated[
         str | None,
         typer.Option(metavar=HOST_PORT, help="Address for health and metrics.", show_default="127.0.0.1:9601"),
     ] = None,
-    tls_cert: Annotated[Path | None, typer.Option(help="Certificate for TLS: clients then use rediss://.")] = None,
-    tls_key: Annotated[Path | None, typer.Option(help="The certificate's private key.")] = None,
-    tls_ca: Annotated[Path | None, typer.Option(help="Authorities from which clients need a certificate.")] = None,
-    config: Annotated[
-        Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
-    ] = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_ca: TlsCa = None,
+    config: ConfigFile = None,
 ) -> None:
     """Run an edge: it holds clients' connections and no data, and keeps them when a node dies."""
     from riverbus.runtime.admin import logs

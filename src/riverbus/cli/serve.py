@@ -29,6 +29,15 @@ if TYPE_CHECKING:
 HOST_PORT = "HOST:PORT"
 _HTTP = "Address for browsers, and for the HTTP API of their backends."
 Http = Annotated[str | None, typer.Option(metavar=HOST_PORT, help=_HTTP, show_default="127.0.0.1:6001")]
+Resp = Annotated[
+    str | None, typer.Option(metavar=HOST_PORT, help="Address for Redis clients.", show_default="127.0.0.1:6380")
+]
+TlsCert = Annotated[Path | None, typer.Option(help="Certificate for TLS: clients then use rediss://.")]
+TlsKey = Annotated[Path | None, typer.Option(help="The certificate's private key.")]
+TlsCa = Annotated[Path | None, typer.Option(help="Authorities from which clients need a certificate.")]
+ConfigFile = Annotated[
+    Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
+]
 _STOPPING = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -36,9 +45,7 @@ def serve(
     data: Annotated[
         Path | None, typer.Option(help="Directory of this node's data.", show_default="riverbus-data")
     ] = None,
-    resp: Annotated[
-        str | None, typer.Option(metavar=HOST_PORT, help="Address for Redis clients.", show_default="127.0.0.1:6380")
-    ] = None,
+    resp: Resp = None,
     http: Http = None,
     admin: Annotated[
         str | None,
@@ -60,9 +67,9 @@ def serve(
         typer.Option(metavar="HOST:PORT,...", help="Peer addresses of a running cluster's members: join them."),
     ] = None,
     secret_file: Annotated[Path | None, typer.Option(help="File with the secret that the nodes share.")] = None,
-    tls_cert: Annotated[Path | None, typer.Option(help="Certificate for TLS: clients then use rediss://.")] = None,
-    tls_key: Annotated[Path | None, typer.Option(help="The certificate's private key.")] = None,
-    tls_ca: Annotated[Path | None, typer.Option(help="Authorities from which clients need a certificate.")] = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_ca: TlsCa = None,
     shards: Annotated[
         int | None,
         typer.Option(help="Number of Raft groups. It can't be changed later.", show_default=str(SHARDS_DEFAULT)),
@@ -71,9 +78,7 @@ def serve(
         str | None,
         typer.Option(metavar="N|auto", help="Processes that serve the clients, on more cores.", show_default="0"),
     ] = None,
-    config: Annotated[
-        Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
-    ] = None,
+    config: ConfigFile = None,
 ) -> None:
     """Run a node. Without arguments it is a cluster of one that only this machine can reach."""
     from riverbus.runtime.admin import logs
