@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from riverbus.core.gateway.forwarding import Forwarding
 
 _LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
-_BEHIND_TICKS = 2  # a follower that is well catches up sooner
+_BEHIND_TICKS = 2  # a healthy follower catches up within so many ticks
 _NAMES_PER_TICK = 2000  # a busy home learns at least so many of a new gateway's interests
 _LEAVE_TICKS = 5  # an edge that leaves its home waits so long for forwarded commands
 _STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
