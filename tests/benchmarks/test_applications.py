@@ -12,7 +12,7 @@ from benchmarks.harness import QUICK, BenchmarkError
 from benchmarks.peers import CHANNEL, resp_call, riverbus_node
 from tests.benchmarks.test_quick import missing
 
-pytestmark = pytest.mark.needs("cc")
+pytestmark = [pytest.mark.variation, pytest.mark.needs("cc")]
 STREAMS = [f"{CHANNEL}.{number:04}" for number in range(QUICK.scaled(NAMES))]
 
 

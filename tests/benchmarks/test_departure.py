@@ -9,7 +9,7 @@ from benchmarks.departure import run
 MEMBERS = 400
 
 
-@pytest.mark.full
+@pytest.mark.variation
 def test_nobody_hears_of_a_dead_node_whose_pages_are_back() -> None:
     figures = run(MEMBERS)
     assert figures["member events meanwhile"] == 0

@@ -7,6 +7,7 @@ from benchmarks.harness import QUICK
 from tests.benchmarks.test_quick import missing
 
 
+@pytest.mark.variation
 @pytest.mark.needs("cc", "redis-server")
 def test_every_row_is_measured():
     *compared, late = history.measure(QUICK, 1000)

@@ -19,7 +19,7 @@ from benchmarks.load import generate
 from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay, resp_call, riverbus_node
 from tests.benchmarks.test_load import COUNTED
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.variation
 
 
 def missing(*programs: str) -> list[str]:

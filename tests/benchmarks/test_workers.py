@@ -17,7 +17,7 @@ from tests.benchmarks.test_quick import missing
 COSTS = Costs(10, 30, 300, 20, 10, 10, connection_bytes=10_000, process_bytes=50e6)
 
 
-@pytest.mark.full
+@pytest.mark.variation
 @pytest.mark.needs("cc")
 def test_a_row_is_printed_with_the_profiles_of_the_node_and_its_workers(capsys):
     assert workers.main(["--quick", "--profile", "--workers", "1", "fanout"]) == 0
@@ -26,7 +26,7 @@ def test_a_row_is_printed_with_the_profiles_of_the_node_and_its_workers(capsys):
         assert text in shown
 
 
-@pytest.mark.full
+@pytest.mark.variation
 @pytest.mark.needs("cc")
 def test_a_crowd_from_several_addresses_gets_an_event_and_a_stray_event_voids_the_run():
     with worker_loads.riverbus(2) as server:

@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.bridge.mirror import UNHEARD, Mirror
 from riverbus.client.address import Address, parse_url
 from riverbus.limits import MESSAGE_BYTES_MAX
@@ -50,7 +52,7 @@ def check_missing(heard: list[Heard], times: dict[bytes, tuple[datetime, datetim
         assert any(since <= ended and begun <= until for since, until in blind), (payload, begun, ended, blind)
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_each_message_is_heard_once_on_both_sides_whatever_its_bytes(there: Scene) -> None:
     old, new = await there.listen(there.old), await there.listen(there.new)
     async with there.bridge() as bridge:
@@ -93,7 +95,7 @@ async def test_a_refused_message_is_named_and_the_others_go_on(there: Scene) -> 
     assert not bridge.report()["is_clean"]
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_links_break_under_load_and_the_report_names_when_redis_was_not_heard(there: Scene) -> None:
     old, new = await there.listen(there.old), await there.listen(there.new)
     async with there.bridge() as bridge:
@@ -216,7 +218,7 @@ async def test_riverbus_goes_down_and_comes_back_and_nothing_is_lost(there: Scen
     assert bridge.report()["is_clean"], bridge.report()
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_a_second_bridge_waits_and_takes_over_without_a_loss(there: Scene) -> None:
     old, new = await there.listen(there.old), await there.listen(there.new)
     async with there.bridge(name="pair") as first, there.bridge(name="pair") as second:
@@ -233,7 +235,7 @@ async def test_a_second_bridge_waits_and_takes_over_without_a_loss(there: Scene)
     assert not second.results.blind
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_a_bridge_that_is_restarted_under_load_takes_no_echo_for_news(there: Scene) -> None:
     """A message from Riverbus may come twice: the one that is under way to the bridge when it leaves."""
 
@@ -252,7 +254,7 @@ async def test_a_bridge_that_is_restarted_under_load_takes_no_echo_for_news(ther
     check_missing(new.heard, times, second.report())
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_bridges_that_end_one_after_the_other_leave_nothing_to_be_repeated(there: Scene) -> None:
     old = await there.listen(there.old)
 

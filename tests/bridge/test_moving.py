@@ -14,6 +14,8 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis.asyncio as redis
 
 from tests.bridge.scene import DEADLINE_S, Listener, Scene
@@ -133,7 +135,7 @@ class Move:
                 assert all(after == before + 1 for each in heard for before, after in pairwise(each)), publisher.name
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_clients_move_one_by_one_and_lose_nothing(there: Scene, is_long: bool) -> None:
     async with bridge(there, "moving") as process:
         async with Move(there, is_long) as moving:
@@ -150,7 +152,7 @@ async def test_clients_move_one_by_one_and_lose_nothing(there: Scene, is_long: b
     )
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_a_bridge_is_killed_and_the_waiting_one_publishes_what_it_left(there: Scene, is_long: bool) -> None:
     async with bridge(there, "killed") as first, bridge(there, "killed") as second:
         async with Move(there, is_long) as moving:

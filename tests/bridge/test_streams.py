@@ -6,6 +6,8 @@ import asyncio
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis.asyncio as redis
 
 from riverbus.bridge.mirror import TRIMMED
@@ -33,7 +35,7 @@ async def until_equal(there: Scene, key: str, count: int) -> list[Any]:
     return found[0]
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_history_and_new_entries_keep_their_ids_on_both_sides(there: Scene) -> None:
     ids = [await there.old.xadd("s.a", {"n": f"{number}", b"\xff": b"\x00"}) for number in range(1000)]
     async with there.bridge(streams=(b"s.*",)) as bridge:
@@ -135,7 +137,7 @@ async def test_redis_cannot_go_while_it_has_a_stream_that_is_not_mirrored(there:
         assert not bridge.report()["redis_can_go"]
 
 
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_a_stream_that_becomes_a_string_does_not_stop_the_others(there: Scene) -> None:
     for key in ("typed.a", "typed.b"):
         await there.old.xadd(key, {"n": "1"})

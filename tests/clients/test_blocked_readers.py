@@ -21,6 +21,8 @@ from typing import Any
 import hiredis
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.conformance.redis.wire import Words, encode
 from tests.kit.cluster import running
 from tests.kit.redis_server import redis_server
@@ -264,7 +266,7 @@ class Comparison:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_who_waits_is_woken_as_by_redis(tmp_path: Path, shards: int) -> None:
     with redis_server(tmp_path, program=SERVER) as port:
         async with running(tmp_path, 1, shards) as cluster:

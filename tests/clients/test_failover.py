@@ -22,6 +22,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
 from tests.kit.cluster import Cluster, die_with_parent, running, until
 from tests.kit.haproxy import HAPROXY, haproxy
@@ -182,7 +184,7 @@ def installed(ways: Sequence[Way]) -> list[Way]:
 
 @pytest.mark.needs(GO, HAPROXY)
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize("shards", [1, 8])
+@pytest.mark.parametrize("shards", [1, variation(8)])
 async def test_clients_find_another_node(tmp_path: Path, shards: int) -> None:
     async with all_talking(tmp_path, [way for way in WAYS if way.library in QUICK], shards) as (cluster, clients):
         node = cluster.node(1)  # the one that clients of Sentinel use

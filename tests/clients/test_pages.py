@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosedError
 
@@ -176,7 +178,7 @@ async def pages_that_are_cut(
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 async def test_pages_that_are_cut_off_again_and_again_miss_nothing_and_hear_nothing_twice(
     tmp_path: Path, shards, is_long
 ) -> None:
@@ -196,7 +198,7 @@ async def test_pages_that_are_cut_off_again_and_again_miss_nothing_and_hear_noth
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 async def test_pages_with_a_name_in_their_address_miss_nothing_without_any_code(
     tmp_path: Path, shards, is_long
 ) -> None:

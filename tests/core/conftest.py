@@ -6,11 +6,13 @@ from functools import partial
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
 
 
-@pytest.fixture(params=[SHIPPED, pytest.param(SHARDED_OLD, marks=pytest.mark.full)], ids=name_of)
+@pytest.fixture(params=[SHIPPED, variation(SHARDED_OLD)], ids=name_of)
 def shape(request):
     return request.param
 

@@ -1,8 +1,8 @@
 """Seeds as parameters of a test."""
 
-import pytest
+from tests.kit.plugin import variation
 
 
 def seeds(*bounds):
-    """Those of `range(*bounds)`. `make test` runs the first two."""
-    return [pytest.param(seed, marks=pytest.mark.full if at >= 2 else ()) for at, seed in enumerate(range(*bounds))]
+    """Those of `range(*bounds)`. `make test` runs the first two, and `make test-all` the others."""
+    return [variation(seed) if at >= 2 else seed for at, seed in enumerate(range(*bounds))]

@@ -8,6 +8,8 @@ from collections import Counter
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.core.rules import Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.channels.store import Store
@@ -23,7 +25,7 @@ BOUNDED = {
 }
 
 
-@pytest.mark.parametrize("shards", [1, pytest.param(8, marks=pytest.mark.full)])
+@pytest.mark.parametrize("shards", [1, variation(8)])
 def test_what_came_and_went_leaves_nothing_behind(shards: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "TOMBSTONES_MAX", 20)
     node = Node(age_ms=1000 * LIFE_S, snapshot_log_s=1.0, shards=shards)

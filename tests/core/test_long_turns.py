@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus import limits
 from riverbus.commands import (
     Del,
@@ -63,7 +65,7 @@ TURN_LINES_MAX = {
 }
 
 
-@pytest.mark.parametrize(("shards", "level"), [(1, LEVEL), pytest.param(2, LEVEL_MIN, marks=pytest.mark.full)])
+@pytest.mark.parametrize(("shards", "level"), [(1, LEVEL), variation(2, LEVEL_MIN)])
 @pytest.mark.parametrize("name", TURNS)
 def test_no_turn_is_long(name, shards, level):
     TURNS[name](lines := Lines(), shards=shards, level=level)

@@ -36,6 +36,7 @@ def check_metadata(metadata: Message) -> None:
     assert metadata["Description-Content-Type"].startswith("text/markdown")
 
 
+@pytest.mark.variation
 @pytest.mark.needs("cargo", "git")
 def test_the_source_distribution_has_what_a_build_needs_and_nothing_else(tmp_path: Path) -> None:
     output(Path(sys.executable).with_name("maturin"), "sdist", "--out", tmp_path)

@@ -12,7 +12,7 @@ import pytest
 from tests.deploy.test_packages import NAME, ROOT, check_metadata, output
 from tests.kit import processes
 
-pytestmark = pytest.mark.needs("git")
+pytestmark = [pytest.mark.variation, pytest.mark.needs("git")]
 
 PURE = f"{NAME}-py3-none-any.whl"
 CLIENTS = """

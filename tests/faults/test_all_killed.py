@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
 from tests.kit.cluster import running
 
@@ -15,7 +17,7 @@ LOAD = 2000  # messages before a kill
 
 
 @pytest.mark.timeout(150)
-@pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.full)])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_nothing_is_lost_when_all_nodes_are_killed_at_once(shards: int, tmp_path: Path) -> None:
     history = History([f"c{i}" for i in range(4)])
     async with running(tmp_path, shards=shards) as cluster, cluster.connect() as bus, subscribing(history, bus):

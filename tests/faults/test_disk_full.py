@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.kit.plugin import variation
 from redis.exceptions import RedisError, ResponseError
 
 from tests.faults.preload import Control, built
@@ -94,7 +96,7 @@ async def test_a_node_whose_disk_is_full_refuses_and_recovers(disk: Path, tmp_pa
 
 @pytest.mark.timeout(150)
 @pytest.mark.needs("mount", "umount")
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_a_cluster_with_one_full_disk_goes_on(shards: int, disk: Path, tmp_path: Path) -> None:
     """The full node leads no shard for long: the others take what it would refuse."""
 

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis.asyncio
 
 from riverbus import MessageId
@@ -33,7 +35,7 @@ history = { count = 10000000, age = "24h", bytes = "2GiB" }
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_all_nodes_killed_quorum_keeps_every_ack_and_none_keeps_nothing(shards: int, tmp_path: Path) -> None:
     async with running(tmp_path, shards=shards) as cluster:
         async with cluster.connect() as bus:

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis
 from redis.exceptions import RedisError
 
@@ -203,7 +205,7 @@ async def read_history(port: int, node: Node) -> dict[str, list[bytes]]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 async def test_a_durable_subscriber_misses_nothing_over_disconnects_and_node_kills(
     shards: int, is_long: bool, tmp_path: Path
 ) -> None:

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis.asyncio as redis
 from redis.exceptions import RedisError
 
@@ -141,7 +143,7 @@ async def whole_stream(node: Node) -> list[Event]:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 async def test_a_group_handles_all_of_its_stream_while_nodes_are_killed(shards: int, tmp_path: Path) -> None:
     async with running(tmp_path, shards=shards) as cluster:
         work = Work(cluster)

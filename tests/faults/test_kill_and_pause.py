@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from tests.faults.workload import (
     History,
     assert_nothing_lost,
@@ -51,7 +53,7 @@ async def disturb(cluster: Cluster, until_s: float) -> int:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 async def test_nothing_is_lost_while_each_node_is_killed_and_the_leader_is_paused(shards: int, tmp_path: Path) -> None:
     history = History(CHANNELS)
     async with running(tmp_path, shards=shards) as cluster, cluster.connect() as bus, subscribing(history, bus):

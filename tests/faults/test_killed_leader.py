@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 from redis.asyncio import Redis
 
 from tests.kit.cluster import running
@@ -17,7 +19,7 @@ BEFORE, AFTER = 20, 60  # commands of each client, before the kill and since
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.full)])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_clients_of_other_nodes_see_no_error_when_a_leader_is_killed(shards: int, tmp_path: Path) -> None:
     async with running(tmp_path, shards=shards) as cluster:
         victim = await cluster.busiest_leader()

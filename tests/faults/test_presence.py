@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus.core.edge.signatures import sign
@@ -73,7 +75,7 @@ async def joined(node: Node, user: str) -> AsyncIterator[tuple[ClientConnection,
 
 
 @pytest.mark.timeout(90)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_of_the_pages_of_a_killed_node_only_those_that_stay_away_are_gone(
     is_long: bool, shards: int, tmp_path: Path
 ) -> None:

@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.plugin import variation
+
 import riverbus
 from riverbus.client.connection import encode_command
 from tests.kit.cluster import Cluster, running
@@ -157,7 +159,7 @@ async def kill_one(cluster: Cluster) -> None:
         pytest.param(980_000, 20_000, 200_000, id="long", marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
     ],
 )
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 async def test_each_publish_has_one_effect_when_acknowledgements_are_eaten(
     numbered: int, keys: int, passed_bytes: int, shards: int, tmp_path: Path
 ) -> None:

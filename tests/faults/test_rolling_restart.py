@@ -18,6 +18,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis.asyncio as redis
 
 import riverbus
@@ -122,7 +124,7 @@ async def assert_all_there(bus: riverbus.Bus, publishers: list[Publisher]) -> No
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("shards", [1, pytest.param(8, marks=pytest.mark.full)])
+@pytest.mark.parametrize("shards", [1, variation(8)])
 async def test_a_rolling_restart_costs_no_message_no_error_and_no_pause(
     shards: int, is_long: bool, tmp_path: Path
 ) -> None:

@@ -7,9 +7,18 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from tests.faults.scenarios import LONG_S, SCENARIOS, SEED, SHORT_S, Scenario, Totals, run_scenario
 
 pytestmark = pytest.mark.full
+
+# Each scenario runs on every change: one with 1 shard, the next with 4. Its other shard count is a variation.
+CASES = [
+    (scenario, shards) if at % 2 == turn else variation(scenario, shards)
+    for at, scenario in enumerate(SCENARIOS)
+    for turn, shards in enumerate((1, 4))
+]
 
 
 @pytest.fixture(scope="module")
@@ -20,8 +29,7 @@ def totals() -> Iterator[Totals]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name.replace(" ", "_"))
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize(("scenario", "shards"), CASES, ids=lambda it: getattr(it, "name", str(it)).replace(" ", "_"))
 async def test_what_was_promised_holds_under(
     shards: int, is_long: bool, scenario: Scenario, tmp_path: Path, totals: Totals
 ) -> None:

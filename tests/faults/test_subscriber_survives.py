@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.plugin import variation
+
 import riverbus
 from tests.kit.cluster import READY_S, running
 
@@ -20,7 +22,7 @@ SMALL_WINDOW = '[[channel]]\nmatch = "*"\nhistory = { count = 1000000, age = "1h
 
 
 @pytest.mark.timeout(90)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_a_subscriber_leaves_each_node_that_hangs_and_misses_nothing(shards: int, tmp_path: Path) -> None:
     async with (
         running(tmp_path, shards=shards) as cluster,

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import running
@@ -16,7 +18,7 @@ pytestmark = pytest.mark.full
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_a_wiped_follower_is_refused_and_the_others_go_on(shards: int, tmp_path: Path) -> None:
     history = History(["c0", "c1"])
     async with running(tmp_path, shards=shards) as cluster:

@@ -6,6 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.fuzz import Disagreement, assert_equivalent
 from riverbus.fuzz.printing import why_not_reproduced
 from tests.fuzz.stores import EqualIdAccepted, ListStore, NewestSinceNewest, OneOverTheLimit, Store
@@ -14,7 +16,7 @@ RUNS_MAX = 500  # to find it and to shrink it
 CALLS_MAX = 6
 
 
-@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.full)])
+@pytest.mark.parametrize("seed", [0, variation(1)])
 @pytest.mark.parametrize("planted", [OneOverTheLimit, EqualIdAccepted, NewestSinceNewest])
 def test_a_planted_bug_is_found_and_printed_as_a_short_test(planted, seed):
     counting = patch.object(ListStore, "__init__", autospec=True, side_effect=ListStore.__init__)

@@ -10,6 +10,7 @@ from tests.kit.programs import MISSING, need, need_linux
 
 MARKERS = (
     "full: runs in `make test-full`, not in `make test`",
+    "variation: repeats another test with other parameters, or tests a tool; only `make test-all` runs it",
     "long: a long form, which only `pytest -m long` runs",
     "needs(*programs, optional=False): skipped without these programs; implies `full`",
     "linux: skipped on other systems, and on the portable forms of riverbus.system",
@@ -17,6 +18,11 @@ MARKERS = (
     "virtual_time: an async test whose clock jumps to the next timer",
 )
 LOOPS = {"virtual_time": virtual_time.Loop, "uvloop": uvloop.new_event_loop}
+
+
+def variation(*values):
+    """A parameter that only `make test-all` runs."""
+    return pytest.param(*values, marks=pytest.mark.variation)
 
 
 def pytest_addoption(parser):
@@ -29,7 +35,7 @@ def pytest_configure(config):
 
 
 def pytest_itemcollected(item):
-    if item.get_closest_marker("needs"):
+    if item.get_closest_marker("needs") or item.get_closest_marker("variation"):
         item.add_marker("full")
 
 

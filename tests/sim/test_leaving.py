@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.sim.world import Options, World
 from tests.sim.member_mutants import LEAVING
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 5))])
+@pytest.mark.parametrize("seed", [1, *map(variation, range(2, 5))])
 def test_while_nodes_are_told_to_stop_no_write_fails_or_waits_for_an_election(seed: int) -> None:
     world = World(Options(seed, chaos_s=30.0, changes=LEAVING))
     report = world.run()

@@ -19,7 +19,7 @@ def test_a_seeded_bug_is_found_by_its_checker(name):
     assert findings(ALL[name], stored_run(name)) & set(ALL[name].rules), ADVICE
 
 
-@pytest.mark.full
+@pytest.mark.variation
 @pytest.mark.parametrize("name", ALL)
 def test_without_the_bug_the_stored_run_breaks_no_rule(name):
     assert problems_without(ALL[name], stored_run(name)) == []

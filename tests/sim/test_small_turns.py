@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus import limits
 from riverbus.sim.campaign import run_seed
 from riverbus.sim.world import Options
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 7))])
+@pytest.mark.parametrize("seed", [1, *map(variation, range(2, 7))])
 def test_what_waits_for_the_next_turn_is_neither_lost_nor_twice_nor_out_of_order(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.kit.plugin import variation
+
 from riverbus.sim.campaign import GATEWAYS, run_seed
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, Report, World
@@ -22,7 +24,7 @@ def run(options: Options) -> Report:
     return outcome.report
 
 
-@pytest.mark.parametrize("at", [0, *(pytest.param(at, marks=pytest.mark.full) for at in range(1, SLICES))])
+@pytest.mark.parametrize("at", [0, *map(variation, range(1, SLICES))])
 def test_no_promise_is_broken_whatever_the_seed_brings(at: int) -> None:
     for seed in range(at * SEEDS_PER_SLICE + 1, (at + 1) * SEEDS_PER_SLICE + 1):
         outcome = run_seed(Options(seed, chaos_s=SLICE_CHAOS_S, gateways=GATEWAYS if at % 2 else (0, 0)))
@@ -95,7 +97,7 @@ def traces_in_a_process(hash_seed: str, seeds: int) -> list[str]:
     return done.stdout.split()
 
 
-@pytest.mark.parametrize("seeds", [3, pytest.param(20, marks=pytest.mark.full)])
+@pytest.mark.parametrize("seeds", [3, variation(20)])
 def test_one_seed_has_one_trace_in_every_process(seeds):
     one, other = traces_in_a_process("1", seeds), traces_in_a_process("2", seeds)
     assert one == other

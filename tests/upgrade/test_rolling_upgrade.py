@@ -18,6 +18,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.kit.plugin import variation
+
 import riverbus
 from benchmarks.harness import processor_time, steal_since
 from riverbus.core.levels import LEVEL
@@ -75,7 +77,7 @@ async def upgrade(cluster: Cluster, old: Release, new: Release, refusal: str, st
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [variation(1), 2])
 async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(
     shards: int, is_long: bool, tmp_path: Path
 ) -> None:

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.kit.plugin import variation
 import redis.asyncio as redis
 from redis.exceptions import AuthenticationError, ClusterDownError, NoPermissionError, ResponseError
 
@@ -242,7 +244,7 @@ def no_secret_is_written(cluster: Cluster) -> None:
 
 @pytest.mark.timeout(120)
 @pytest.mark.full
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_the_matrix_on_three_nodes(tmp_path: Path, shards: int) -> None:
     async with supervised(make_cluster(tmp_path, 3, shards, CONFIG)) as cluster:
         await nothing_before_auth(cluster)

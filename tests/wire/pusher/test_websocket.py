@@ -57,12 +57,34 @@ def test_empty_fragments_hold_no_memory() -> None:
     websocket.release()
 
 
+NO_FRAMES = [
+    b"GET / HTTP/1.1\r\n" + bytes(100),
+    b"\x81\x01x",  # not masked
+    b"\x83\x80mask",  # a reserved opcode
+    b"\xc1\x80mask",  # a reserved bit
+    b"\x80\x80mask",  # continues nothing
+    b"\x09\x80mask",  # a ping in fragments
+]
+
+
+@given(st.sampled_from(NO_FRAMES), st.binary(max_size=300), st.lists(st.integers(0, 400)))
+def test_bytes_that_are_no_websocket_end_it(start: bytes, rest: bytes, at: list[int]) -> None:
+    page, websocket = client(), WebSocket()
+    assert [message for data in cut(start + rest, at) for message in websocket.receive(data)] == []
+    assert websocket.is_over
+    page.receive_data(websocket.take_answer())
+    assert page.close_rcvd.code == 1002
+    websocket.release()
+
+
 @given(st.lists(st.binary(max_size=300), max_size=5))
-def test_bytes_that_are_no_websocket_end_it(chunks: list[bytes]) -> None:
-    websocket = WebSocket()
+def test_random_bytes_are_answered_with_whole_frames_or_not_at_all(chunks: list[bytes]) -> None:
+    page, websocket = client(), WebSocket()
     for chunk in chunks:
         websocket.receive(chunk)
-        websocket.take_answer()
+        page.receive_data(websocket.take_answer())
+    assert page.parser_exc is None
+    assert (page.close_rcvd is not None) == websocket.is_over
     websocket.release()
 
 

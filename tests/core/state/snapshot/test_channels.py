@@ -194,8 +194,15 @@ def test_a_snapshot_that_is_given_up_while_its_channels_change_gives_all_back(sh
     writer.next_slice(600)
     writer.abort()
     shard.publish(names[0], b"y")
+    state = shard.machine.keyspace.store
+    assert state.snapshot is None
+    assert [shard.machine.length(name) for name in names] == [3, 2, 2]
     while shard.machine.release_some():  # as when a leader's snapshot takes the state's place
         pass
+    assert not state.aborted
+    assert not state.partitions
+    assert not writer._saved
+    assert not writer._chunks
 
 
 def test_an_empty_bus_is_restored_with_its_time_and_floor() -> None:
