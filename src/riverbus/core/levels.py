@@ -13,7 +13,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 # The first release that knows each level:
-RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"} | dict.fromkeys(range(6, 10), "0.2")
+RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"}
+RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
