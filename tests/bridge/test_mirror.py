@@ -12,14 +12,13 @@ from typing import Any
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.bridge.mirror import UNHEARD, Mirror
 from riverbus.client.address import Address, parse_url
 from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import BusError
 from tests.bridge.scene import Heard, Scene
 from tests.kit.cluster import until
+from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
 from tests.kit.redis_server import redis_server
 from tests.runtime.certificates import Authority

@@ -14,12 +14,11 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis.asyncio as redis
 
 from tests.bridge.scene import DEADLINE_S, Listener, Scene
 from tests.kit.cluster import die_with_parent, until
+from tests.kit.plugin import variation
 from tests.kit.processes import PROGRAM, environment
 
 pytestmark = pytest.mark.needs("redis-server")

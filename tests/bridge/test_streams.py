@@ -6,14 +6,13 @@ import asyncio
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis.asyncio as redis
 
 from riverbus.bridge.mirror import TRIMMED
 from riverbus.bridge.streams import REDIS, RIVERBUS, Stream, Streams
 from tests.bridge.scene import Scene
 from tests.kit.cluster import until
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.needs("redis-server")
 

@@ -21,10 +21,9 @@ from typing import Any
 import hiredis
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.conformance.redis.wire import Words, encode
 from tests.kit.cluster import running
+from tests.kit.plugin import variation
 from tests.kit.redis_server import redis_server
 
 VALKEY = os.environ.get("RIVERBUS_TEST_VALKEY")

@@ -22,11 +22,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
 from tests.kit.cluster import Cluster, die_with_parent, running, until
 from tests.kit.haproxy import HAPROXY, haproxy
+from tests.kit.plugin import variation
 
 KILLS = 6
 PERIOD_S, DOWN_S = 10.0, 4.0

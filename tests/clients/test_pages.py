@@ -15,14 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosedError
 
 from riverbus.edge_messages import Failure
 from tests.clients.test_applications import client_urls
 from tests.kit.cluster import Cluster, running
+from tests.kit.plugin import variation
 from tests.runtime.edge.edges import serving
 
 HERE = Path(__file__).parent

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus import limits
 from riverbus.commands import (
     Del,
@@ -27,6 +25,7 @@ from riverbus.core.levels import LEVEL, LEVEL_MIN
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from tests.core.heavy import CHANNELS, ENTRY, TURNS, many_keys
 from tests.core.meters import Lines
+from tests.kit.plugin import variation
 
 # About twice what each takes. They differ, as a line of one calls more native code than a line of another.
 TURN_LINES_MAX = {

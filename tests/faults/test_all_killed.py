@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
 from tests.kit.cluster import running
+from tests.kit.plugin import variation
 
 ROUNDS = 2
 LOAD = 2000  # messages before a kill

@@ -11,8 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-from tests.kit.plugin import variation
 from redis.exceptions import RedisError, ResponseError
 
 from tests.faults.preload import Control, built
@@ -20,6 +18,7 @@ from tests.faults.scenarios import until_alive
 from tests.faults.workload import History, assert_nothing_lost, client_of, is_refusal, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised
 from tests.kit.disks import fill, small_disk
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

@@ -13,8 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis.asyncio
 
 from riverbus import MessageId
@@ -22,6 +20,7 @@ from riverbus.limits import RAFT_INFLIGHT_MESSAGES_MAX
 from tests.faults.disks import with_disks
 from tests.faults.preload import Control
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, running
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

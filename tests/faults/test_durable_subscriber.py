@@ -17,13 +17,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis
 from redis.exceptions import RedisError
 
 import riverbus
 from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, supervised, until
+from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
 
 pytestmark = pytest.mark.full

@@ -12,8 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis.asyncio as redis
 from redis.exceptions import RedisError
 
@@ -22,6 +20,7 @@ from riverbus.sim.checkers import Event
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation, check_groups
 from tests.faults.workload import client_of, result_of
 from tests.kit.cluster import POLL_S, Cluster, Node, running, until
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

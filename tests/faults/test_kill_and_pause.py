@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from tests.faults.workload import (
     History,
     assert_nothing_lost,
@@ -21,6 +19,7 @@ from tests.faults.workload import (
     watching_hashes,
 )
 from tests.kit.cluster import Cluster, running
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

@@ -8,11 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 from redis.asyncio import Redis
 
 from tests.kit.cluster import running
+from tests.kit.plugin import variation
 
 CLIENTS = 12
 BEFORE, AFTER = 20, 60  # commands of each client, before the kill and since

@@ -11,12 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus.core.edge.signatures import sign
 from tests.kit.cluster import READY_S, Node, running, until
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

@@ -15,11 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.plugin import variation
-
 import riverbus
 from riverbus.client.connection import encode_command
 from tests.kit.cluster import Cluster, running
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

@@ -18,12 +18,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis.asyncio as redis
 
 import riverbus
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised, until
+from tests.kit.plugin import variation
 
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01

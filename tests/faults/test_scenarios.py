@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from tests.faults.scenarios import LONG_S, SCENARIOS, SEED, SHORT_S, Scenario, Totals, run_scenario
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

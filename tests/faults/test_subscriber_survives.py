@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.plugin import variation
-
 import riverbus
 from tests.kit.cluster import READY_S, running
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

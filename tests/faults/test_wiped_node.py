@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import running
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 

@@ -6,11 +6,10 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.fuzz import Disagreement, assert_equivalent
 from riverbus.fuzz.printing import why_not_reproduced
 from tests.fuzz.stores import EqualIdAccepted, ListStore, NewestSinceNewest, OneOverTheLimit, Store
+from tests.kit.plugin import variation
 
 RUNS_MAX = 500  # to find it and to shrink it
 CALLS_MAX = 6

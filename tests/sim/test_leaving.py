@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.sim.world import Options, World
+from tests.kit.plugin import variation
 from tests.sim.member_mutants import LEAVING
 
 

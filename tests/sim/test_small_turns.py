@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus import limits
 from riverbus.sim.campaign import run_seed
 from riverbus.sim.world import Options
+from tests.kit.plugin import variation
 
 
 @pytest.mark.parametrize("seed", [1, *map(variation, range(2, 7))])

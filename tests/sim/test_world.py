@@ -7,11 +7,10 @@ import sys
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.sim.campaign import GATEWAYS, run_seed
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, Report, World
+from tests.kit.plugin import variation
 
 SLICES = 10
 SEEDS_PER_SLICE = 10

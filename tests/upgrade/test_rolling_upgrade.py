@@ -18,14 +18,13 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.kit.plugin import variation
-
 import riverbus
 from benchmarks.harness import processor_time, steal_since
 from riverbus.core.levels import LEVEL
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
+from tests.kit.plugin import variation
 from tests.kit.programs import need
 from tests.upgrade import next_release
 

@@ -12,13 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from tests.kit.plugin import variation
 import redis.asyncio as redis
 from redis.exceptions import AuthenticationError, ClusterDownError, NoPermissionError, ResponseError
 
 import riverbus
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised
+from tests.kit.plugin import variation
 from tests.kit.processes import free_listeners, is_ready, read_line, serving, stop
 from tests.kit.processes import riverbus as command
 from tests.runtime.certificates import Authority
