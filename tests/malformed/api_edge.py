@@ -14,9 +14,10 @@ from riverbus.core.edge.signatures import sign
 from tests.core.fakes import START_MS
 from tests.malformed.edge_world import APP, World
 from tests.malformed.http_edge import HEADERS, MUTATIONS, statuses
+from tests.malformed.http_edge import STATUSES as ADMIN_STATUSES
 from tests.malformed.mutations import mutate, pick, splice
 
-STATUSES = frozenset({100, 101, 200, 307, 400, 401, 403, 404, 405, 408, 413, 426, 503, 504})
+STATUSES = ADMIN_STATUSES | {101, 408, 411, 413, 426, 504}
 TURNS_MAX = 24  # an answer takes a few; a request that is not whole has none
 NOW_S = START_MS // 1000 + 400  # about, by the clock of FakeNode
 

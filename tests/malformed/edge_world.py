@@ -48,6 +48,9 @@ class Transport:
 
     abort = close
 
+    def can_write_eof(self) -> bool:
+        return False
+
     def is_closing(self) -> bool:
         return self.is_closed
 

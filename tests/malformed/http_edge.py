@@ -24,7 +24,7 @@ from riverbus.runtime.reload import Reloaded
 from tests.malformed.mutations import BYTES, Mutation, mutate, pick, splice
 
 TOKEN = "token"
-STATUSES = frozenset({100, 200, 307, 400, 401, 403, 404, 405, 503})
+STATUSES = frozenset({100, 200, 307, 400, 401, 403, 404, 405, 414, 417, 431, 501, 503, 505})
 _STATUS_LINE = re.compile(rb"HTTP/1\.1 (\d\d\d) ")
 
 
@@ -80,6 +80,9 @@ class _Transport:
 
     def close(self) -> None:
         self.is_closed = True
+
+    def can_write_eof(self) -> bool:
+        return False
 
     def is_closing(self) -> bool:
         return self.is_closed

@@ -36,7 +36,7 @@ def routes() -> list[Route]:
     async def file(request: Request) -> Response:
         name = request.path_params.get("name", "index.html")
         if name not in files:
-            return Response(status_code=404, headers=HEADERS)
+            return Response("the console has no such file\n", 404, HEADERS, "text/plain")
         if name not in known:
             known[name] = files[name].read_bytes()
         headers = HEADERS | {"etag": f'"{crc32(known[name]):08x}"'}

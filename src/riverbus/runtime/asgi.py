@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
 from math import inf
 from typing import cast
 
 import uvicorn
+from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.server import ServerState
 
 from riverbus.limits import ADMIN_HEAD_BYTES_MAX
-from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
+from riverbus.runtime.http_refusals import HttpRefusal
+from riverbus.runtime.http_server import REQUEST_DEADLINE_S, HttpConnection, HttpServer, Request
 
 CONNECTIONS_MAX = 64
 _IDLE_S = 5.0
@@ -26,7 +29,9 @@ _IDLE_S = 5.0
 
 def asgi_server(app: ASGIApp) -> HttpServer:
     async def run(scope: Scope, receive: Receive, send: Send) -> None:
-        await app(scope, receive, partial(scope["state"]["connection"].send, send))
+        connection = scope["state"]["connection"]
+        with suppress(ClientDisconnect):  # the body will never be complete
+            await app(scope, partial(connection.receive, receive), partial(connection.send, send))
 
     config = uvicorn.Config(
         run,
@@ -60,9 +65,9 @@ class _Connection(HttpConnection):
         self._is_forwarding = False  # uvicorn waits for more of the body
 
     def serve(self, request: Request) -> None:
+        self.set_timeout(inf if request.is_complete else REQUEST_DEADLINE_S)
         if request is not self._request:
             self._request, self._is_forwarding = request, True
-            self.set_timeout(inf)
             self._state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
             framing = {b"content-length": None, b"transfer-encoding": b"chunked"}
             self._upstream.data_received(request.encode_head(framing))
@@ -77,10 +82,21 @@ class _Connection(HttpConnection):
             self._is_forwarding = False
             self._upstream.data_received(b"0\r\n\r\n")
 
+    def refuse(self, refusal: HttpRefusal) -> None:
+        super().refuse(refusal)
+        if self._is_forwarding:
+            self._close_upstream()
+
+    async def receive(self, receive: Receive) -> Message:
+        """Wraps the application's `receive`, in which uvicorn resumes reading."""
+        message = await receive()
+        self.restore_backpressure()
+        return message
+
     async def send(self, send: Send, message: Message) -> None:
         """Wraps the application's `send`, to learn when a response begins and ends."""
         if self.transport.is_closing():
-            self._close_upstream()  # or it would write after a 400
+            self._close_upstream()  # or it would write to a closed transport
         self.is_responding = True
         await send(message)
         if message["type"] == "http.response.body" and not message.get("more_body"):

@@ -20,17 +20,15 @@ from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import newcomers_max
+from riverbus.runtime.http_refusals import HttpRefusal, check_head, head_too_long, unparsable
 from riverbus.runtime.listening import listen_at_first
 from riverbus.runtime.peers.newcomers import Newcomers
-from riverbus.runtime.security.tls import Gate
+from riverbus.runtime.security.tls import Gate, allow_half_close, close_half_closed
 
 REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection
+_LINGER_S = 2.0  # a refused client has so long to finish sending, and to read the refusal
 _SHUTDOWN_S = 1.0  # for requests in flight when the server closes
 _LISTS = (b"x-forwarded-for", b"sec-websocket-protocol", b"upgrade", b"transfer-encoding")  # headers that may repeat
-_BAD_REQUEST = (
-    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n"
-    b"content-length: 28\r\n\r\nthis is not an HTTP request\n"
-)
 
 
 class Request(msgspec.Struct):
@@ -86,7 +84,7 @@ class HttpServer:
 
     def arrival(self, gate: Gate | None) -> Callable[[], asyncio.Protocol]:
         """Makes the protocol for each accepted socket."""
-        return lambda: self.connect(self) if gate is None else gate.behind(self.connect(self))
+        return lambda: self.connect(self) if gate is None else gate.behind(self.connect(self), may_half_close=True)
 
     async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
         loop, accept = asyncio.get_running_loop(), self.arrival(gate)
@@ -120,7 +118,8 @@ class HttpServer:
 class HttpConnection(asyncio.Protocol, ABC):
     """Parses requests, and serves them one at a time while the client reads its responses.
 
-    A client gets a 400 for a head that is too long, for too many chunks, and for too many pipelined requests.
+    While a pipelined request waits, nothing more is read or parsed. Input ends when the client closes its side, or with
+    bytes that are refused. All complete requests before that are still answered, in order.
     """
 
     head_bytes_max = limits.HTTP_HEAD_BYTES_MAX
@@ -132,6 +131,9 @@ class HttpConnection(asyncio.Protocol, ABC):
         self._loop = asyncio.get_running_loop()
         self._requests: list[Request] = []  # the first is being served
         self._parser: httptools.HttpRequestParser | None = None
+        self._unparsed = b""
+        self._refusal: HttpRefusal | None = None  # of the bytes that follow the last complete request
+        self._is_half_closed = False
         self._url = b""
         self._headers: dict[bytes, bytes] = {}
         self._head_bytes = self._chunks = 0
@@ -148,7 +150,33 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.transport.abort()
 
     def on_timeout(self) -> None:
-        self.transport.close()
+        if self._head_bytes:
+            self.refuse(HttpRefusal(408, f"the request has not arrived within {REQUEST_DEADLINE_S:g} s"))
+        else:
+            self.transport.close()
+
+    def refuse(self, refusal: HttpRefusal) -> None:
+        """Ends the connection. The incomplete request whose turn it is gets this response, unless it has one."""
+        is_answered = self.is_responding or (self._requests and self._requests[0].is_answered)
+        if not is_answered and not self.transport.is_closing():
+            self.transport.write(refusal.encode())
+        self._close(is_sending=True)
+
+    def _close(self, is_sending: bool) -> None:
+        """If the client is still sending, a plain close resets the connection, which may cost it the last response.
+
+        So its input is discarded for a while (RFC 9112, section 9.6).
+        """
+        if self._is_half_closed:
+            close_half_closed(self.transport)
+        elif is_sending and not self.transport.is_closing() and self.transport.can_write_eof():
+            self._parser, self._refusal, self._unparsed, self._head_bytes = None, None, b"", 0
+            self._requests.clear()
+            self._pause_reading(False)
+            self.set_timeout(_LINGER_S)
+            self.transport.write_eof()
+        else:
+            self.transport.close()
 
     def shutdown(self) -> None:
         """The server closes. It does not wait for a client that is still reading a long response, such as a backup."""
@@ -164,6 +192,10 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.server.connections.discard(self)
         self.server.evictable.leave(self)
         self._requests.clear()
+        if self._is_half_closed and not self.transport.is_closing():  # the next protocol would never learn of it
+            close_half_closed(self.transport)
+        self._unparsed, self._is_half_closed = b"", False
+        allow_half_close(self.transport, None)
         self._pause_reading(False)
         if self._timer is not None:
             self._timer.cancel()
@@ -175,7 +207,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         """The response is written."""
         request.is_answered = True
         if not request.keep_alive or self.transport.is_closing():
-            self.transport.close()
+            self._close(is_sending=not request.is_complete or len(self._requests) > 1 or bool(self._unparsed))
         elif request.is_complete:
             self._next()
         else:
@@ -183,21 +215,33 @@ class HttpConnection(asyncio.Protocol, ABC):
 
     def _next(self) -> None:
         del self._requests[0]
-        if self._requests:
+        if self._requests or self._refusal:
             self.set_timeout(inf)
+            self._pause_reading(True)
             self._loop.call_soon(self._advance)  # the caller may be in the middle of applying the log
             return
         self.is_idle = not self._head_bytes
         self.set_timeout(self.server.idle_s if self.is_idle else REQUEST_DEADLINE_S)
         if self._is_read_paused:
             self._pause_reading(False)
+        if self._is_half_closed:
+            self._loop.call_soon(self._end_if_starved)
 
     def _advance(self) -> None:
-        if not self._requests or self.transport.is_closing():
+        if self.transport.is_closing():
+            return
+        if self._unparsed:
+            self._parse()
+        if self._refusal and not self._has_complete_request:
+            self.refuse(self._refusal)
+            return
+        if not self._requests:
             return
         is_backed_up = self._is_write_paused or len(self._requests) > 1
         if is_backed_up or self._is_read_paused:
             self._pause_reading(is_backed_up)
+        if self._is_half_closed:
+            self._loop.call_soon(self._end_if_starved)
         request = self._requests[0]
         if request.is_answered:
             request.body.clear()
@@ -205,6 +249,24 @@ class HttpConnection(asyncio.Protocol, ABC):
                 self._next()
         elif not self._is_write_paused:
             self.serve(request)
+
+    @property
+    def _has_complete_request(self) -> bool:
+        return bool(self._requests) and self._requests[0].is_complete
+
+    def _end_if_starved(self) -> None:
+        """Ends a half-closed connection that waits for input. It is deferred, since TLS may still deliver some."""
+        if not self._is_half_closed or self._has_complete_request or self._is_read_paused:
+            return
+        if self._head_bytes:
+            self.refuse(HttpRefusal(400, "the client closed its side of the connection in the middle of a request"))
+        else:
+            self._close(is_sending=False)
+
+    def restore_backpressure(self) -> None:
+        """Call it after other code may have resumed the transport's reading."""
+        if self._is_read_paused:
+            self._pause_reading(True)
 
     def _pause_reading(self, is_paused: bool) -> None:
         if self.transport.is_closing():
@@ -244,6 +306,7 @@ class HttpConnection(asyncio.Protocol, ABC):
             server.evictable.give_up().on_evicted()
         server.evictable.enter(self, host_of(str(self.peer)))
         server.connections.add(self)
+        allow_half_close(self.transport, self.eof_received)
         self._reset_parser()
         self.set_timeout(REQUEST_DEADLINE_S)
 
@@ -258,14 +321,19 @@ class HttpConnection(asyncio.Protocol, ABC):
         self._is_write_paused = False
         self._loop.call_soon(self._advance)
 
-    def data_received(self, data: bytes) -> None:
+    def eof_received(self) -> bool:
+        """True keeps the connection open for the responses."""
         if self.transport.is_closing():
+            return False
+        self._is_half_closed = True
+        self._loop.call_soon(self._end_if_starved)
+        return True
+
+    def data_received(self, data: bytes) -> None:
+        if self._parser is None or self.transport.is_closing():
             return
-        if not self._parse(data):
-            if not self.is_responding:
-                self.transport.write(_BAD_REQUEST)
-            self.transport.close()
-            return
+        self._unparsed += data
+        self._parse()
         if self.is_idle and not self._requests:
             self.set_timeout(REQUEST_DEADLINE_S)
         self.is_idle = False
@@ -273,33 +341,41 @@ class HttpConnection(asyncio.Protocol, ABC):
 
     # --- parsing ------------------------------------------------------------------------------------------------------
 
-    def _reset_parser(self) -> None:
+    def _reset_parser(self) -> httptools.HttpRequestParser:
         self._parser = httptools.HttpRequestParser(self)
-        self._parser.set_dangerous_leniencies(lenient_data_after_close=True)  # it ignores such data
+        # It ignores data after the last request. `check_head` judges the version.
+        self._parser.set_dangerous_leniencies(lenient_data_after_close=True, lenient_version=True)
+        return self._parser
 
-    def _parse(self, data: bytes) -> bool:
-        """False if the data is not HTTP, or exceeds a limit."""
+    def _parse(self) -> None:
+        """Parses piece by piece, until a request has to wait for the one before it."""
+        data, at = self._unparsed, 0
+        while at < len(data) and len(self._requests) < 2 and self._parser is not None:
+            self._feed(self._parser, data[at : at + limits.HTTP_PIECE_BYTES])
+            at += limits.HTTP_PIECE_BYTES
+            if self._refusal:
+                self._parser = None
+        self._unparsed = b"" if self._parser is None else data[at:]
+
+    def _feed(self, parser: httptools.HttpRequestParser, data: bytes) -> None:
         self._unfinished_bytes += len(data)
         try:
-            if self._parser is not None:
-                self._parser.feed_data(data)
-        except httptools.HttpParserError:
-            return False
+            parser.feed_data(data)
+        except httptools.HttpParserError as error:
+            self._refusal = unparsable(error, data)
         except httptools.HttpParserUpgrade as upgrade:
-            return self._on_upgrade(data[upgrade.args[0] :])
-        return self._unfinished_bytes <= self.head_bytes_max  # `on_header` never sees an endless header
+            self._on_upgrade(data[upgrade.args[0] :])
+        if self._unfinished_bytes > self.head_bytes_max:  # `on_header` never sees an endless header
+            self._refusal = self._refusal or head_too_long(self._url, self.head_bytes_max)
 
-    def _on_upgrade(self, rest: bytes) -> bool:
+    def _on_upgrade(self, rest: bytes) -> None:
         request = self._requests[-1]
-        if request.method == "CONNECT":
-            return False
-        if "websocket" in map(str.lower, request.tokens(b"upgrade")):
+        if request.method == "GET" and "websocket" in map(str.lower, request.tokens(b"upgrade")):
             request.is_websocket, request.keep_alive = True, False
             self._parser = None
-            return True
+            return
         # Java's client offers HTTP/2 with each request. The parser skips the body then, so it starts over.
-        self._reset_parser()
-        return self._parse(self._requests.pop().encode_head({}) + rest)
+        self._feed(self._reset_parser(), self._requests.pop().encode_head({}) + rest)
 
     def on_url(self, part: bytes) -> None:
         self._url += part
@@ -308,24 +384,27 @@ class HttpConnection(asyncio.Protocol, ABC):
     def on_header(self, name: bytes, value: bytes) -> None:
         self._head_bytes += len(name) + len(value)
         if self._head_bytes > self.head_bytes_max:
-            raise ValueError("the head is too long")
-        name, headers = name.lower(), self._headers
+            raise head_too_long(self._url, self.head_bytes_max)
+        name, value, headers = name.lower(), value.rstrip(b" \t"), self._headers
         headers[name] = headers[name] + b"," + value if name in headers and name in _LISTS else value
 
     def on_headers_complete(self) -> None:
-        if self._head_bytes > self.head_bytes_max or len(self._requests) > limits.HTTP_PIPELINE_MAX:
-            raise ValueError("the URL is too long, or too many requests are pipelined")
+        if self._head_bytes > self.head_bytes_max:
+            raise head_too_long(self._url, self.head_bytes_max)
         parser = self._parser
         assert parser is not None
-        method, url = parser.get_method().decode(), self._url.decode("latin-1")
-        keep_alive = parser.should_keep_alive() and parser.get_http_version() != "1.0" and not self.server.is_draining
+        method, url, version = parser.get_method().decode(), self._url.decode("latin-1"), parser.get_http_version()
+        if version == "1.0":
+            self._headers.pop(b"expect", None)  # such a client would take a 100 for the final response
+        check_head(method, version, self._headers)
+        keep_alive = parser.should_keep_alive() and version != "1.0" and not self.server.is_draining
         self._requests.append(Request(self.peer, method, url, self._headers, keep_alive))
         self._url, self._headers = b"", {}
 
     def on_chunk_header(self) -> None:
         self._chunks += 1
         if self._chunks > limits.HTTP_CHUNKS_MAX:
-            raise ValueError("the body has too many chunks")
+            raise HttpRefusal(400, f"a body may have {limits.HTTP_CHUNKS_MAX} chunks")
 
     def on_body(self, part: bytes) -> None:
         self._unfinished_bytes = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -130,6 +131,8 @@ async def test_unknown_paths_and_methods_are_errors_that_say_what_there_is() -> 
         assert answer.text.startswith("no such path; there are /livez, /readyz, /status, /metrics, /reload")
         answer = await client.post("/status", content=b"x" * 1_000_000)
         assert answer.status_code == 405
+        answer = await client.put("/upgrade")
+        assert (answer.headers["allow"], answer.text) == ("GET, HEAD, POST", "this path allows only GET, HEAD, POST\n")
         assert (await client.get("/livez")).status_code == 200
 
 
@@ -148,7 +151,7 @@ async def test_a_connection_that_never_finishes_its_request_is_closed(monkeypatc
     async with admin_server() as (_, _, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"GET /livez HTTP/1.1\r\nHost:")
-        assert await reader.read() == b""
+        assert (await reader.read()).startswith(b"HTTP/1.1 408 ")
         writer.close()
 
 
@@ -168,7 +171,7 @@ async def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_reque
             await asyncio.sleep(0.007)  # virtual time passes only while somebody waits
         writer.write(b"GET /livez HTTP/1.1\r\nHost:")  # and this one never ends
         begun_at = loop.time()
-        assert await reader.read() == b""
+        assert (await reader.read()).startswith(b"HTTP/1.1 408 ")
         assert loop.time() - begun_at == pytest.approx(0.1)
         writer.close()
 
@@ -197,7 +200,7 @@ async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without
     held = [await asyncio.open_connection(*address) for _ in range(asgi.CONNECTIONS_MAX - 1)]
     try:
         for _, writer in held:
-            writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * limits.HTTP_PIPELINE_MAX)
+            writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 8)
         async with httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
             assert await held[0][0].readline() == b"HTTP/1.1 200 OK\r\n"
             assert (await client.get("/livez")).status_code == 200
@@ -235,7 +238,7 @@ async def test_headers_without_end_are_refused(begun: bytes) -> None:
     async with admin_server() as (_, _, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(begun + b"X-Header: " + b"x" * 100_000)
-        assert (await reader.read()).startswith(b"HTTP/1.1 400")
+        assert (await reader.read()).startswith(b"HTTP/1.1 431")
         writer.close()
 
 
@@ -253,7 +256,7 @@ async def test_requests_before_one_that_is_none_leave_no_traceback(caplog: pytes
     async with admin_server() as (_, client, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n" * 3 + b"nonsense\r\n\r\n")
-        assert (await reader.read()).startswith(b"HTTP/1.1 400")
+        assert re.findall(rb"HTTP/1.1 (\d+)", await reader.read()) == [b"200", b"200", b"200", b"400"]
         assert (await client.get("/status")).status_code == 200
         writer.close()
     assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []

@@ -20,6 +20,7 @@ from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.embedded.node import EmbeddedNode
+from riverbus.runtime.security.tls import Certificates
 
 
 class Front:
@@ -53,7 +54,9 @@ class Front:
 
 
 @asynccontextmanager
-async def serving(*apps: App, pages_max: int = 100, proxies: Sequence[str] = ()) -> AsyncIterator[Front]:
+async def serving(
+    *apps: App, pages_max: int = 100, proxies: Sequence[str] = (), certificates: Certificates | None = None
+) -> AsyncIterator[Front]:
     async with AsyncExitStack() as stack:
         node = EmbeddedNode(configuration(None), None)
         stack.push_async_callback(node.close)
@@ -61,7 +64,7 @@ async def serving(*apps: App, pages_max: int = 100, proxies: Sequence[str] = ())
         assert node.engine is not None
         server = EdgeServer(node.engine, node.turn, pages_max, [ip_network(each) for each in proxies])
         server.configure(apps or (BUILT_IN,))
-        address = await server.start(Address("127.0.0.1", 0), None, False)
+        address = await server.start(Address("127.0.0.1", 0), certificates, False)
         stack.push_async_callback(server.close)
         client = await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}", timeout=10))
         yield Front(node, server, address, client)

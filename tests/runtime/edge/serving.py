@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 import httpx
 from websockets.asyncio.client import ClientConnection, connect
 
+from riverbus import limits
 from riverbus.client.embedded import configuration
 from riverbus.conformance.pusher.site import Backend as SigningBackend
 from riverbus.edge_messages import App
@@ -31,7 +32,7 @@ class Backend(SigningBackend):
         head = f"POST {path}?{query} HTTP/1.1\r\nhost: {self.client.base_url.host}\r\ncontent-length: {len(content)}"
         return f"{head}\r\n\r\n".encode() + content
 
-    async def post_a_part(self, path: str, part: bytes, length: int = 9_999_999) -> int:
+    async def post_a_part(self, path: str, part: bytes, length: int = limits.EDGE_BODY_BYTES_MAX) -> int:
         """The status of a request whose body is this, and never ends unless that is its length."""
         path = f"/apps/{self.app.id}{path}"
         url = self.client.base_url

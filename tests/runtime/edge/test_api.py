@@ -206,13 +206,13 @@ async def test_bodies_that_are_slow_or_too_long_are_given_up(monkeypatch: pytest
     monkeypatch.setattr(limits, "EDGE_BODIES_BYTES_MAX", 1_500_000)
     async with http_api() as (_, backend):
         assert await backend.post_a_part("/events", b"x") == 408
-        assert await backend.post_a_part("/events", bytes(limits.EDGE_BODY_BYTES_MAX + 1)) == 413
+        assert await backend.post_a_part("/events", b"x", limits.EDGE_BODY_BYTES_MAX + 1) == 413
         two = [backend.post_a_part("/events", bytes(1_000_000)) for _ in range(2)]
         assert sorted(await asyncio.gather(*two)) == [408, 503]
         assert (await backend.post("/events", EVENT)).status_code == 200, "what they held is free again"
 
 
-async def test_one_backend_cannot_keep_others_out_or_have_many_requests_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_backend_cannot_keep_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 3)
     async with http_api() as (served, backend):
         url = backend.client.base_url
@@ -222,11 +222,6 @@ async def test_one_backend_cannot_keep_others_out_or_have_many_requests_wait(mon
         engine = served.cluster.nodes[1].engine
         assert engine is not None
         assert engine.registry.counters.dropped["api_crowded"] == 2
-        reader, writer = crowd[3]
-        writer.write(b"GET /nothing HTTP/1.1\r\nhost: a\r\n\r\n" * 100)
-        answers = await reader.read()
-        assert b"400 Bad Request" in answers
-        assert answers.count(b"HTTP/1.1 ") < 15
         for _, writer in crowd:
             writer.close()
 

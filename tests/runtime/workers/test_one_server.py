@@ -12,6 +12,8 @@ import pytest_asyncio
 
 from riverbus.conformance.pusher.site import Page
 from tests.kit.cluster import Node, running, until
+from tests.kit.half_close import half_closed
+from tests.runtime.edge.serving import Backend
 from tests.runtime.workers.servers import Clients, app, clients_of, hear, join, reload, worker_of
 
 pytestmark = [pytest.mark.full, pytest.mark.asyncio(loop_scope="module")]
@@ -53,6 +55,13 @@ async def test_an_event_reaches_pages_streams_and_redis_clients_of_all_workers(c
     assert list((await backend.get("/channels"))["channels"]) == ["cache-test-news"]
     assert (await backend.get("/connections"))["connections"] >= 2
     assert (await backend.client.get("/ready")).status_code == 200
+
+
+async def test_a_worker_answers_the_pipelined_events_of_a_half_closed_backend(clients: Clients) -> None:
+    backend = await clients.backend()
+    request = Backend(backend.client, backend.app).request("/events", {"name": "a", "channel": "b", "data": "c"})
+    responses = await half_closed(("127.0.0.1", clients.node.http_port), request * 16)
+    assert responses.count(b"HTTP/1.1 200 ") == 16
 
 
 async def test_members_of_different_workers_see_each_other_and_the_node_posts_webhooks(clients: Clients) -> None:

@@ -23,7 +23,7 @@ from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
-from starlette.routing import BaseRoute, Route
+from starlette.routing import BaseRoute, Match, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import pages
@@ -122,7 +122,13 @@ def _served(routes: list[Route], unlisted: Sequence[BaseRoute] = ()) -> Starlett
     async def not_found(request: Request, error: Exception) -> Response:
         return PlainTextResponse(f"no such path; there are {paths}\n", 404)
 
-    handlers: dict[Any, Callable[[Request, Exception], Awaitable[Response]]] = {404: not_found}
+    async def wrong_method(request: Request, error: Exception) -> Response:
+        """starlette names only the methods of the path's first route."""
+        found = [each for each in request.app.routes if each.matches(request.scope)[0] is not Match.NONE]
+        allowed = ", ".join(sorted({method for each in found for method in each.methods}))
+        return PlainTextResponse(f"this path allows only {allowed}\n", 405, {"allow": allowed})
+
+    handlers: dict[Any, Callable[[Request, Exception], Awaitable[Response]]] = {404: not_found, 405: wrong_method}
     return Starlette(routes=[*routes, *unlisted], exception_handlers=handlers)
 
 

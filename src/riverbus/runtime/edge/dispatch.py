@@ -26,6 +26,7 @@ from riverbus.runtime.edge import responses
 from riverbus.runtime.edge.pace import Pace
 from riverbus.runtime.edge.responses import Response
 from riverbus.runtime.edge.routing import Route
+from riverbus.runtime.http_refusals import HttpRefusal
 from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
 
 ANSWER_S = 1.0  # if a handler takes longer, the client gets a 504
@@ -117,26 +118,27 @@ class EdgeConnection(HttpConnection):
         if route.authorize is not None:
             route.authorize(exchange)
         if route.body_max and not exchange.request.is_complete:
+            _check_size(int(exchange.request.headers.get(b"content-length", 0)), route)
             self.set_timeout(limits.EDGE_BODY_S)
             if exchange.request.header(b"expect").lower() == "100-continue":
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def _read_body(self, exchange: Exchange) -> bool:
         """Counts what has arrived, and returns whether the handler can run. Raises BadRequest."""
-        size, size_max = len(exchange.request.body), exchange.route.body_max
-        if not size_max:
+        if not exchange.route.body_max:
             return True
+        size = len(exchange.request.body)
         self.port.body_bytes += size - exchange.body_bytes
         exchange.body_bytes = size
-        if size > size_max:
-            raise BadRequest(413, f"a request has at most {size_max} bytes")
+        _check_size(size, exchange.route)
         if self.port.body_bytes > limits.EDGE_BODIES_BYTES_MAX:
             raise BadRequest(503, "this node has too many requests under way")
         return exchange.request.is_complete
 
     def _handle(self, exchange: Exchange, _: bytes = b"") -> None:
+        self.restore_backpressure()  # `Pace` resumes reading
         try:
-            if self.transport.is_closing():
+            if self.transport.is_closing() or exchange.request.is_answered:
                 raise BadRequest(400, "the client has gone")
             response = exchange.route.handle(exchange)
         except Exception as error:  # noqa: BLE001
@@ -158,7 +160,14 @@ class EdgeConnection(HttpConnection):
         elif self.exchange.is_dispatched:
             self.exchange.fail(TimeoutError())
         else:
-            self.exchange.fail(BadRequest(408, f"the request has not arrived within {limits.EDGE_BODY_S:.0f} s"))
+            self.refuse(HttpRefusal(408, f"the request's body has not arrived within {limits.EDGE_BODY_S:g} s"))
+
+    def refuse(self, refusal: HttpRefusal) -> None:
+        if self.exchange is None:
+            super().refuse(refusal)
+        else:
+            self.exchange.request.keep_alive = False
+            self.exchange.fail(BadRequest(refusal.status, str(refusal)))
 
     def on_evicted(self) -> None:
         self.port.edge.registry.counters.drop(API_CROWDED, self.peer.host)
@@ -169,6 +178,11 @@ class EdgeConnection(HttpConnection):
             self.exchange.fail(BadRequest(400, "the request has no end"))
         self.exchange = None
         super().detach()
+
+
+def _check_size(size: int, route: Route) -> None:
+    if size > route.body_max:
+        raise BadRequest(413, f"a request's body has at most {route.body_max} bytes")
 
 
 async def _respond_with(exchange: Exchange, response: Awaitable[Response]) -> None:

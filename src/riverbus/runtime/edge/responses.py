@@ -69,7 +69,7 @@ def failure(error: Exception) -> Response:
 
 def preflight(request: Request) -> Response:
     if request.header(b"access-control-request-method") not in _METHODS:
-        return text(400, "Disallowed CORS method")
+        return text(400, f"other origins may use only {', '.join(_METHODS)}")
     headers = (
         f"access-control-allow-methods: {', '.join(_METHODS)}",
         f"access-control-allow-headers: {request.header(b'access-control-request-headers')}",

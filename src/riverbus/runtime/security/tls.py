@@ -12,7 +12,7 @@ import os
 import ssl
 from collections.abc import Callable
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import structlog
 from uvloop.loop import SSLProtocol  # type: ignore[attr-defined]
@@ -161,8 +161,13 @@ class Gate:
         self._loop = asyncio.get_running_loop()
         self._handshakes: Newcomers[_Arrival] = Newcomers()
 
-    def behind(self, protocol: asyncio.Protocol) -> asyncio.Protocol:
-        """A protocol for create_server. When the handshake is done, it gives the connection to `protocol`."""
+    def behind(self, protocol: asyncio.Protocol, may_half_close: bool = False) -> asyncio.Protocol:
+        """A protocol for create_server. When the handshake is done, it gives the connection to `protocol`.
+
+        `may_half_close`: the protocols of this port call `allow_half_close`.
+        """
+        if may_half_close:
+            self._certificates.context.sslobject_class = _HalfClosable
         arrival = _Arrival(self, self._loop, protocol, self._certificates.context)
         return cast(asyncio.Protocol, arrival)
 
@@ -183,6 +188,18 @@ class Gate:
             self._on_failure(arrival.address, reason)
 
 
+class _HalfClosable(ssl.SSLObject):
+    """Hides the client's close_notify from uvloop, which would end both directions."""
+
+    on_eof: Callable[[], bool] | None = None
+
+    def read(self, *arguments: Any, **options: Any) -> bytes:
+        data = super().read(*arguments, **options)
+        if not data and self.on_eof is not None and self.on_eof():
+            raise ssl.SSLWantReadError
+        return data
+
+
 class _Arrival(SSLProtocol):  # type: ignore[misc]
     """uvloop's TLS protocol, which also knows the client's address and why the handshake failed."""
 
@@ -193,6 +210,7 @@ class _Arrival(SSLProtocol):  # type: ignore[misc]
         self.address = "?"
         self.transport: asyncio.Transport
         self.refusal = ""
+        self.on_eof: Callable[[], bool] | None = None
         self._ended: asyncio.Future[None] = loop.create_future()
         self._ended.add_done_callback(self._on_ended)
         super().__init__(
@@ -212,6 +230,9 @@ class _Arrival(SSLProtocol):  # type: ignore[misc]
             self.refusal = self.refusal or WENT_AWAY  # for uvloop this is a normal end
         super().connection_lost(error)
 
+    def eof_received(self) -> bool:
+        return (self.on_eof is not None and self.on_eof()) or bool(super().eof_received())
+
     def refuse(self, reason: str) -> None:
         self.refusal = reason
         self.transport.abort()
@@ -223,6 +244,23 @@ class _Arrival(SSLProtocol):  # type: ignore[misc]
 def sealed_transport(transport: asyncio.Transport) -> asyncio.Transport:
     """The TCP transport under the TLS transport of a connection that a `Gate` has accepted."""
     return cast(_Arrival, transport.get_extra_info("uvloop.sslproto")).transport
+
+
+def allow_half_close(transport: asyncio.Transport, on_eof: Callable[[], bool] | None) -> None:
+    """Over TLS, calls `on_eof` at a close_notify or a FIN. If it returns True, the connection stays open for writing.
+
+    It may be called before the last data is delivered. None turns this off.
+    """
+    if (arrival := transport.get_extra_info("uvloop.sslproto")) is not None:
+        arrival.on_eof = transport.get_extra_info("ssl_object").on_eof = on_eof
+
+
+def close_half_closed(transport: asyncio.Transport) -> None:
+    """Closes without waiting for the client's close_notify, which can't follow a FIN."""
+    arrival = transport.get_extra_info("uvloop.sslproto")
+    transport.close()
+    if arrival is not None and not transport.get_write_buffer_size():
+        arrival.transport.close()
 
 
 def reason_of(error: BaseException, name: str) -> str:
