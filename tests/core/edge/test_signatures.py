@@ -21,7 +21,7 @@ QUERY = {
 
 
 def refusal(now_s: float = NOW_S, method: str = "POST", path: str = "/apps/3/events", **changed: str) -> str | None:
-    return request_refusal(APP, method, path, {**QUERY, **changed}, now_s)
+    return request_refusal(APP, method, [path], {**QUERY, **changed}, now_s)
 
 
 def test_a_page_is_let_in_by_the_signature_of_the_documentation() -> None:

@@ -40,6 +40,9 @@ async def test_each_variant_of_a_handshake_gets_its_status() -> None:
             ("AA==", "==", 400, "16 bytes in base64"),
             ("A==", "!==", 400, "16 bytes in base64"),
             ("==", "== ", 101, "sec-websocket-accept"),
+            ("13", "13 \t", 101, "sec-websocket-accept"),
+            ("HTTP/1.1", "HTTP/1.0", 101, "sec-websocket-accept"),
+            ("/app/app-key", "//app/app-key/?protocol=5", 101, "sec-websocket-accept"),
             ("13", "8", 426, "upgrade: websocket"),
             ("Upgrade: WebSocket\n", "", 426, "proxies must pass"),
         ):

@@ -115,9 +115,9 @@ async def test_requests_that_are_none_get_an_answer_and_the_node_goes_on() -> No
         assert b'"code":4001' in await ask(front, upgrade.replace("/app/app-key", "//[") + key + "\n")
         assert (await ask(front, "nonsense\n\n")).startswith(b"HTTP/1.1 400 ")
         long = "x" * limits.HTTP_HEAD_BYTES_MAX
-        assert (await ask(front, f"GET /{long} HTTP/1.1\n\n")).startswith(b"HTTP/1.1 400 ")
-        assert (await ask(front, f"GET / HTTP/1.1\na: {long}\n\n")).startswith(b"HTTP/1.1 400 ")
-        assert (await ask(front, f"GET / HTTP/1.1\na: {long}")).startswith(b"HTTP/1.1 400 ")
+        assert (await ask(front, f"GET /{long} HTTP/1.1\n\n")).startswith(b"HTTP/1.1 414 ")
+        assert (await ask(front, f"GET / HTTP/1.1\na: {long}\n\n")).startswith(b"HTTP/1.1 431 ")
+        assert (await ask(front, f"GET / HTTP/1.1\na: {long}")).startswith(b"HTTP/1.1 431 ")
         twice = "GET /sse/app-key/a HTTP/1.1\nhost: 127.0.0.1\n\n" * 2
         assert b"retry: " in await ask(front, twice)
         assert (await ask(front, "GET /sse/app-key/a HTTP/1.1\nhost: [\n\n"))[:9] == b"HTTP/1.1 "
@@ -241,7 +241,7 @@ async def test_event_streams_of_private_channels_need_a_fresh_signature() -> Non
             ("/sse/app-key/private-room", 401),
             (path.format(now + 90, signed(now + 60)), 401),
             (path.format(now - 1, signed(now - 1)), 401),
-            ("/sse/app-key/a%20b", 401),
+            ("/sse/app-key/a%20b", 400),
             ("/sse/app-key/news?since=yesterday", 400),
             ("/sse/nobody/news", 403),
             ("/sse/own/news", 403),
@@ -249,7 +249,7 @@ async def test_event_streams_of_private_channels_need_a_fresh_signature() -> Non
             answer = await front.client.get(refused)
             assert answer.status_code == status, refused
             assert answer.text
-        assert (await front.client.post("/sse/app-key/news")).status_code == 404
+        assert (await front.client.post("/sse/app-key/news")).status_code == 405
 
 
 async def test_a_browser_with_an_event_stream_comes_back_to_a_node_that_is_full() -> None:

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 
 async def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
     """A refusal quotes the request. So each is long."""
-    query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
+    query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&auth_signature=0&a={'%00' * 5000}"
     request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
     async with asyncio.timeout(30), serving() as front:
         with socket.socket() as stranger:
@@ -55,7 +55,7 @@ async def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(mo
 
 
 async def test_nothing_is_left_of_a_stranger_who_asks_for_a_websocket_behind_answers_that_he_does_not_read() -> None:
-    query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&a={'%00' * 5000}"
+    query = f"auth_key=app-key&auth_timestamp={time.time():.0f}&auth_signature=0&a={'%00' * 5000}"
     request = f"POST /apps/1/events?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
     async with asyncio.timeout(30), serving() as front:
         state = front.server.http

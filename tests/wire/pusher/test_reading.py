@@ -27,6 +27,8 @@ def said(event: str, data: object = None, **more: object) -> Said:
         ({"channel": "chat"}, Join("chat")),
         ('{"channel":"private-a","auth":"k:s","channel_data":"{}"}', Join("private-a", "k:s", "{}")),
         ({"channel": "chat", "since": "5-1", "was": ["1.2"]}, Join("chat", since=MessageId(5, 1), was=("1.2",))),
+        ({"channel": "chat", "auth": None, "channel_data": None}, Join("chat")),
+        ({"channel": "presence-a", "auth": "k:s", "channel_data": {"a": 1}}, Join("presence-a", "k:s", '{"a": 1}')),
         ({"channel": "chat", "since": "now"}, Join("chat", since=0)),
         ({"channel": "chat", "since": "-50"}, Join("chat", since=50)),
         ({"channel": "chat", "since": "-99999999999"}, Join("chat", since=99999999999)),

@@ -97,7 +97,7 @@ class Presence:
         if channel in session.member_of:
             return  # it waits already
         try:
-            signed_in = session.signed_in if wanted.channel_data is None else None
+            signed_in = None if wanted.channel_data else session.signed_in
             member, info = signed_in or read_member(wanted.channel_data or "")
         except ValueError as error:
             subscribing.refuse(session, wanted.channel, str(error), 401)

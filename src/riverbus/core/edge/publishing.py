@@ -45,11 +45,14 @@ class BadRequest(Exception):
 
 
 class NewEvent(msgspec.Struct):
-    """An event that a backend asks to publish. `socket_id` is the page that must not get it."""
+    """An event that a backend asks to publish. `socket_id` is the page that must not get it.
+
+    Libraries send null or an empty string for an optional field that is not set.
+    """
 
     name: str
     data: str
-    channels: list[str] = []
+    channels: list[str] | None = None
     channel: str | None = None
     socket_id: str | None = None
     info: str | None = None  # which facts about the channels the answer should have
@@ -58,7 +61,7 @@ class NewEvent(msgspec.Struct):
 
     def targets(self) -> list[str]:
         """Raises BadRequest."""
-        names = self.channels if self.channel is None else [self.channel, *self.channels]
+        names = [self.channel, *(self.channels or ())] if self.channel else self.channels or []
         if not 0 < len(names) <= limits.EVENT_CHANNELS_MAX:
             raise BadRequest(400, f"an event goes to 1 to {limits.EVENT_CHANNELS_MAX} channels")
         for name in names:
@@ -70,13 +73,13 @@ class NewEvent(msgspec.Struct):
         """Raises BadRequest."""
         if not 0 < len(self.name) <= limits.PAGE_EVENT_LENGTH_MAX or self.name.startswith(RESERVED_EVENTS):
             raise BadRequest(400, f"{_shown(self.name)} is no name for an event")
-        if self.socket_id is not None and SOCKET_ID.fullmatch(self.socket_id) is None:
+        if self.socket_id and SOCKET_ID.fullmatch(self.socket_id) is None:
             raise BadRequest(400, f"{_shown(self.socket_id)} is no socket_id")
         if len(self.data.encode()) > data_max:
             raise BadRequest(413, f"an event's data has at most {data_max} bytes")
         traceparent = self.traceparent if TRACEPARENT.fullmatch(self.traceparent or "") else None
         data = msgspec.Raw(msgspec.json.encode(self.data))
-        return msgspec.json.encode(Event(self.name, data, self.socket_id, traceparent=traceparent))
+        return msgspec.json.encode(Event(self.name, data, self.socket_id or None, traceparent=traceparent))
 
 
 def _shown(name: str) -> str:

@@ -7,7 +7,7 @@ https://pusher.com/docs/channels/library_auth_reference/rest-api/#authentication
 from __future__ import annotations
 
 import hmac
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from hashlib import md5
 
@@ -41,25 +41,26 @@ def is_authorized(app: App, auth: str, text: str) -> bool:
     return key == app.key and is_signed(app, signature, text)
 
 
-def request_refusal(
-    app: App, method: str, path: str, query: Mapping[str, str], now_s: float, prefix: str = ""
-) -> str | None:
+def request_refusal(app: App, method: str, paths: Sequence[str], query: Mapping[str, str], now_s: float) -> str | None:
     """Why a request of a backend is not believed, or None. `query` has names in lower case, and unescaped values.
 
     The body's digest is one of the signed values. So a stranger is refused before his body is read.
 
-    `path` may begin with a proxy's `prefix`. Some libraries sign it, and Pusher's for PHP does not.
+    `paths` are the spellings of the request's path that a library may have signed, the usual one first.
     """
-    if query.get("auth_key") != app.key:
+    for name in ("auth_key", "auth_timestamp", "auth_signature"):
+        if name not in query:
+            return f"the query has no {name}"
+    if query["auth_key"] != app.key:
         return "auth_key is not this app's key"
-    timestamp = query.get("auth_timestamp", "")
+    timestamp = query["auth_timestamp"]
     if not timestamp.isdecimal() or abs(int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
         return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock"
     signed = "&".join([f"{name}={query[name]}" for name in sorted(query) if name != "auth_signature"])
-    signature = query.get("auth_signature", "")
-    text = f"{method}\n{path.removeprefix(prefix)}\n{signed}"
-    if is_signed(app, signature, text) or (prefix and is_signed(app, signature, f"{method}\n{path}\n{signed}")):
-        return None
+    for path in paths:
+        if is_signed(app, query["auth_signature"], f"{method}\n{path}\n{signed}"):
+            return None
+    text = f"{method}\n{paths[0]}\n{signed}"
     return f"auth_signature is not that of {text!r}"
 
 
@@ -67,4 +68,4 @@ def is_signed_body(query: Mapping[str, str], body: bytes | bytearray) -> bool:
     """Does the body match the digest of a request whose signature is right? An empty body needs no digest."""
     if not body and "body_md5" not in query:
         return True
-    return query.get("body_md5") == md5(body, usedforsecurity=False).hexdigest()
+    return query.get("body_md5", "").lower() == md5(body, usedforsecurity=False).hexdigest()

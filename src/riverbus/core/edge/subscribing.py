@@ -176,25 +176,34 @@ def _refusal(session: EdgeSession, wanted: Join, channel: bytes) -> tuple[str, i
         return None if is_own else (f"only clients that are signed in as this user may subscribe to {name}", 401)
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
-    signed = f"{session.socket_id}:{name}" + ("" if wanted.channel_data is None else f":{wanted.channel_data}")
-    if name.startswith(_PRIVATE) and not is_authorized(app, wanted.auth, signed):
-        return f"auth is not the signature of {signed} by this app's secret", 401
+    if name.startswith(_PRIVATE):
+        texts = _signed_texts(session.socket_id, wanted)
+        if not any(is_authorized(app, wanted.auth, text) for text in texts):
+            return f"auth is not the signature of {texts[0]} by this app's secret", 401
     held = session.subscribed["bus"]
     if len(held) + len(session.joining) >= limits.PAGE_CHANNELS_MAX and channel not in held:
         return f"a client may subscribe to {limits.PAGE_CHANNELS_MAX} channels", 413
     return None
 
 
-def stream_refusal(app: App, name: str, query: Mapping[str, str], now_s: float) -> str | None:
-    """Why an event stream of this channel can't begin, or None. For a private channel, the URL has a signature."""
+def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
+    """What the backend may have signed. Mobile clients send an empty `channel_data` where it has signed none."""
+    bare = f"{socket_id}:{wanted.channel}"
+    if wanted.channel_data:
+        return [f"{bare}:{wanted.channel_data}"]
+    return [bare] if wanted.channel_data is None else [bare, f"{bare}:"]
+
+
+def stream_refusal(app: App, name: str, query: Mapping[str, str], now_s: float) -> tuple[str, int] | None:
+    """Why an event stream can't begin, and the HTTP status. For a private channel, the URL has a signature."""
     if CHANNEL_NAME.fullmatch(name) is None:
-        return NO_NAME
+        return NO_NAME, 400
     if name.startswith(_PRIVATE):
         expires = query.get("expires", "")
         if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
-            return f"auth is not the signature of sse:{expires}:{name} by this app's secret"
+            return f"auth is not the signature of sse:{expires}:{name} by this app's secret", 401
         if not expires.isdecimal() or int(expires[:20]) < now_s:
-            return "auth has expired: ask for a new one"
+            return "auth has expired: ask for a new one", 401
     return None
 
 

@@ -42,7 +42,7 @@ class _SignedUser(msgspec.Struct):
 
     id: int | str
     user_info: msgspec.Raw = msgspec.Raw(b"null")
-    watchlist: tuple[int | str, ...] = ()
+    watchlist: tuple[int | str, ...] | None = None
 
 
 _signed = msgspec.json.Decoder(_SignedUser)
@@ -78,7 +78,7 @@ class SignedIn:
         if session.signed_in is None:
             session.signed_in = member
             self._presence.hold(session, channel_of(session.app, user), _USER)
-            self._watch(session, list(map(str, signed.watchlist)))
+            self._watch(session, list(map(str, signed.watchlist or ())))
 
     # --- who is online ------------------------------------------------------------------------------------------------
 

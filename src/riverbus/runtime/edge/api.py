@@ -30,7 +30,7 @@ from riverbus.messages import BusError, MessageId
 from riverbus.runtime.edge.channel_info import PRESENCE, Attributes, ChannelInfo
 from riverbus.runtime.edge.dispatch import Exchange
 from riverbus.runtime.edge.doors import is_foreign
-from riverbus.runtime.edge.responses import Response, failure, json
+from riverbus.runtime.edge.responses import Response, failure, json, text
 from riverbus.runtime.edge.routing import GET, POST, Handler, Route
 from riverbus.runtime.turn import Turn
 from riverbus.runtime.turning import Core
@@ -38,6 +38,9 @@ from riverbus.runtime.turning import Core
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
 _PLAIN_QUERY = re.compile(r"[a-z0-9_]++=[^&=%+]*+(?:&[a-z0-9_]++=[^&=%+]*+)*+")
+_CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
+_EVENT_FIELDS = frozenset((*NewEvent.__struct_fields__, _CHANNELS))
+_ACCEPTED = text(202, "202 ACCEPTED")  # early libraries compare the body
 Body = TypeVar("Body")
 
 
@@ -47,6 +50,7 @@ class Batch(msgspec.Struct):
 
 _events = msgspec.json.Decoder(NewEvent)
 _batches = msgspec.json.Decoder(Batch)
+_objects = msgspec.json.Decoder(dict[str, object])
 
 
 class Api:
@@ -62,6 +66,7 @@ class Api:
             (GET, "/apps/{app}/channels", self._channels),
             (GET, "/apps/{app}/channels/{channel}", self._channel),
             (GET, "/apps/{app}/channels/{channel}/users", self._users),
+            (POST, "/apps/{app}/channels/{channel}/events", self._channel_event),
             (POST, "/apps/{app}/users/{user:path}/terminate_connections", self._terminate),
             (POST, "/users/{user:path}/terminate_connections", self._terminate),  # as Python's library has it
         )
@@ -85,7 +90,7 @@ class Api:
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
         now_s = self._core.wall_ms() / 1000
-        if refusal := request_refusal(app, request.method, exchange.path, query, now_s, exchange.prefix):
+        if refusal := request_refusal(app, request.method, _spellings(exchange), query, now_s):
             raise BadRequest(401, refusal)
         self._core.edge.traffic[app.id].api_requests += 1
         exchange.app, exchange.query = app, query
@@ -100,7 +105,21 @@ class Api:
     # --- events -------------------------------------------------------------------------------------------------------
 
     def _event(self, exchange: Exchange) -> Awaitable[Response] | None:
-        return self._publish(exchange, [decode(exchange, _events)], is_batch=False)
+        is_in_body = _EVENT_FIELDS.isdisjoint(exchange.query)
+        event = decode(exchange, _events) if is_in_body else _event_of_query(exchange)
+        return self._publish(exchange, [event], is_batch=False)
+
+    async def _channel_event(self, exchange: Exchange) -> Response:
+        """The route that Pusher has deprecated, and still serves: the body is the event's data."""
+        try:
+            data = exchange.request.body.decode()
+        except UnicodeDecodeError:
+            raise BadRequest(400, "an event's data must be UTF-8") from None
+        name, socket_id = exchange.query.get("name", ""), exchange.query.get("socket_id")
+        events = [NewEvent(name, data, channel=exchange.params["channel"], socket_id=socket_id)]
+        self._admit(exchange, events)
+        ids = await self._turn.told(publishing.publish, self._core.registry, exchange.app, events)
+        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids, {}).headers)
 
     def _batch(self, exchange: Exchange) -> Awaitable[Response] | None:
         events = decode(exchange, _batches).batch
@@ -109,6 +128,13 @@ class Api:
         return self._publish(exchange, events, is_batch=True)
 
     def _publish(self, exchange: Exchange, events: Sequence[NewEvent], is_batch: bool) -> Awaitable[Response] | None:
+        if self._admit(exchange, events):
+            return self._publish_with_info(exchange.app, events, is_batch)
+        publishing.publish(self._core.registry, exchange.app, events, partial(self._on_published, exchange))
+        return None
+
+    def _admit(self, exchange: Exchange, events: Sequence[NewEvent]) -> bool:
+        """Applies the request's headers and the app's rate. True if an event asks for `info`. Raises BadRequest."""
         key, traceparent = exchange.request.header(b"idempotency-key"), exchange.request.header(b"traceparent")
         wants_info = False
         for at, event in enumerate(events):
@@ -118,10 +144,7 @@ class Api:
             wants_info |= bool(event.info)
         self._turn.enter()
         self._spend(exchange.app, events)
-        if wants_info:
-            return self._publish_with_info(exchange.app, events, is_batch)
-        publishing.publish(self._core.registry, exchange.app, events, partial(self._on_published, exchange))
-        return None
+        return wants_info
 
     def _on_published(self, exchange: Exchange, outcome: list[MessageId] | BusError) -> None:
         exchange.respond(
@@ -188,18 +211,46 @@ def acknowledge(exchange: Exchange, outcome: object) -> None:
     exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
 
 
-def query_of(text: str) -> dict[str, str]:
+def _spellings(exchange: Exchange) -> list[str]:
+    """Libraries sign the path with or without a proxy's prefix, and with or without its percent escapes."""
+    paths = [exchange.path.removeprefix(exchange.prefix)]
+    if paths[0] != exchange.raw_path:
+        paths += [exchange.path, exchange.raw_path.removeprefix(exchange.prefix), exchange.raw_path]
+    return paths
+
+
+def query_of(raw: str) -> dict[str, str]:
     """The parameters, with names in lower case. Those of an event need no decoding, so a split reads them."""
-    if _PLAIN_QUERY.fullmatch(text):
-        words = text.replace("&", "=").split("=")
+    if _PLAIN_QUERY.fullmatch(raw):
+        words = raw.replace("&", "=").split("=")
         return dict(zip(words[::2], words[1::2], strict=True))
-    return {name.lower(): value for name, value in parse_qsl(text, keep_blank_values=True)}
+    pairs = [(name.lower(), value) for name, value in parse_qsl(raw, keep_blank_values=True)]
+    channels = [value for name, value in pairs if name == _CHANNELS]
+    return dict(pairs) | ({_CHANNELS: f"&{_CHANNELS}=".join(channels)} if channels else {})
+
+
+def _event_of_query(exchange: Exchange) -> NewEvent:
+    """Pusher takes an event's fields from the query too. Those of the body come first. Raises BadRequest."""
+    fields: dict[str, object] = dict(exchange.query)
+    if _CHANNELS in exchange.query:
+        fields["channels"] = exchange.query[_CHANNELS].split(f"&{_CHANNELS}=")
+    if exchange.request.body:
+        fields |= decode(exchange, _objects)
+    try:
+        return msgspec.convert(fields, NewEvent)
+    except msgspec.ValidationError as error:
+        raise BadRequest(400, str(error)) from None
 
 
 def _verified(handle: Handler, exchange: Exchange) -> Response | Awaitable[Response] | None:
-    if not is_signed_body(exchange.query, exchange.request.body):
-        raise BadRequest(401, "body_md5 is not that of the body")
-    return handle(exchange)
+    request = exchange.request
+    if is_signed_body(exchange.query, request.body):
+        return handle(exchange)
+    if request.method in POST and request.headers.keys().isdisjoint((b"content-length", b"transfer-encoding")):
+        raise BadRequest(411, "a request with a body needs Content-Length, or Transfer-Encoding: chunked")
+    raise BadRequest(
+        401, "body_md5 is not that of the body" if "body_md5" in exchange.query else "the query has no body_md5"
+    )
 
 
 def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
@@ -207,6 +258,8 @@ def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
     try:
         return decode_json(decoder, exchange.request.body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if exchange.request.header(b"content-encoding") not in ("", "identity"):
+            raise BadRequest(415, "the body must be plain JSON, without a Content-Encoding") from None
         raise BadRequest(400, str(error)) from None
 
 

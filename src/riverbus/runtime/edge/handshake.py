@@ -18,11 +18,9 @@ def refusal(request: Request) -> Response | None:
     """The response to an invalid handshake."""
     if not request.is_websocket:
         return _upgrade_required("this path is for WebSockets: proxies must pass Upgrade and Connection")
-    if request.method != "GET":
-        return text(405, "a WebSocket handshake is a GET request", "allow: GET")
     if request.headers.get(b"sec-websocket-version") != b"13":
         return _upgrade_required("Sec-WebSocket-Version must be 13")
-    if not _KEY.fullmatch(request.headers.get(b"sec-websocket-key", b"").strip()):
+    if not _KEY.fullmatch(request.headers.get(b"sec-websocket-key", b"")):
         return text(400, "Sec-WebSocket-Key is missing, or is not 16 bytes in base64")
     return None
 
@@ -33,7 +31,7 @@ def _upgrade_required(reason: str) -> Response:
 
 def acceptance(request: Request) -> bytes:
     """Accepts a valid handshake. It declines extensions, since all clients get the same frames."""
-    accept = f"sec-websocket-accept: {accept_key(request.header(b'sec-websocket-key').strip())}"
+    accept = f"sec-websocket-accept: {accept_key(request.header(b'sec-websocket-key'))}"
     offered = request.tokens(b"sec-websocket-protocol")
     known = [f"sec-websocket-protocol: {name}" for name in offered if name in _SUBPROTOCOLS]
     return "\r\n".join(["HTTP/1.1 101 Switching Protocols", *_UPGRADE, accept, *known[:1], "", ""]).encode()

@@ -50,6 +50,7 @@ _WEBSOCKET = re.compile(r"/app/[^/]+\Z")
 _RETRY_MS = (1000, 3000)
 _UNBUFFERED = ("cache-control: no-store", "x-accel-buffering: no")
 _KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
+_NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
 _STOPS = Failure(4200, "this node stops")
 _ABOUT_S = 1.0
 _SLICE_S = 0.1  # pages leave a node that stops in slices
@@ -144,18 +145,16 @@ class EdgeServer:
         if request.method == "OPTIONS" and {b"origin", b"access-control-request-method"} <= request.headers.keys():
             return _constant(preflight(request))
         exchange.prefix, route, exchange.params = self._router.find(path)
-        if route is not None and request.method in route.methods:
-            return route
-        if route is not None and route is not self._stream:
-            return _constant(text(405, "Method Not Allowed", f"allow: {', '.join(route.methods)}"))
-        if request.method in GET and path.startswith("/sse/"):  # these two explain what is wrong
-            return self._stream
-        if request.method in GET and _WEBSOCKET.search(path):
-            return self._websocket
+        if route is None and path.startswith("/sse/"):  # these two explain what is wrong
+            route = self._stream
+        elif route is None and _WEBSOCKET.search(path):
+            route = self._websocket
+        if route is not None:
+            return route if request.method in route.methods else _constant(_wrong_method(route))
         if exchange.raw_path.endswith("/") and self._router.match(path.rstrip("/")):
             location = f"{exchange.raw_path.rstrip('/')}?{exchange.raw_query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
-        return _constant(text(404, "Not Found"))
+        return _constant(text(404, _NO_ROUTE))
 
     def address_of(self, request: Request) -> Address:
         return doors.address_of(request.peer, request.headers, self.proxies)
@@ -204,7 +203,7 @@ class EdgeServer:
         except CommandError:
             return text(400, f"{since!r} is no id, `now` or number of events such as -50")
         if refusal := subscribing.stream_refusal(app, channel, query, time.time()):
-            return text(401, refusal)
+            return text(refusal[1], refusal[0])
         if request.method == "HEAD":
             return head
         transport.write(head.encode(request))
@@ -221,6 +220,11 @@ class EdgeServer:
             return _STOPS
         app = self.edge.apps[app_key]
         return self.edge.crowd(app, address, self.pages_max) or app
+
+
+def _wrong_method(route: Route) -> Response:
+    allowed = ", ".join(route.methods)
+    return text(405, f"this path allows only {allowed}", f"allow: {allowed}")
 
 
 def _constant(response: Response) -> Route:

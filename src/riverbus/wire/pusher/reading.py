@@ -14,6 +14,7 @@ from riverbus.wire.redis.parsing import CommandError, stream_id
 
 _COUNT = re.compile(r"-\d{1,20}")
 _ANY = msgspec.Raw(b"{}")
+_NULL = msgspec.Raw(b"null")
 AnyCommand = TypeVar("AnyCommand")
 
 
@@ -25,6 +26,7 @@ class _Message(msgspec.Struct):
 
 _messages = msgspec.json.Decoder(_Message)
 _texts = msgspec.json.Decoder(str)
+_optional_texts: msgspec.json.Decoder[str | None] = msgspec.json.Decoder(str | None)
 
 
 def _noun(kind: type[AnyCommand]) -> Callable[[_Message], AnyCommand]:
@@ -39,9 +41,11 @@ def _noun(kind: type[AnyCommand]) -> Callable[[_Message], AnyCommand]:
 
 
 class _Subscribe(msgspec.Struct):
+    """For a public channel, the Ruby gem sends null for `auth` and `channel_data`."""
+
     channel: str
-    auth: str = ""
-    channel_data: str | None = None
+    auth: str | None = None
+    channel_data: msgspec.Raw = _NULL
     since: str | None = None
     was: tuple[str, ...] = ()
 
@@ -51,7 +55,13 @@ _subscribe = _noun(_Subscribe)
 
 def _join(message: _Message) -> Join:
     channel, auth, channel_data, since, was = msgspec.structs.astuple(_subscribe(message))
-    return Join(channel, auth, channel_data, None if since is None else place(since), was)
+    return Join(channel, auth or "", _signed_text(channel_data), None if since is None else place(since), was)
+
+
+def _signed_text(channel_data: msgspec.Raw) -> str | None:
+    """Some clients embed the signed JSON as an object. Its text is kept as it was sent, so that the signature fits."""
+    data = bytes(channel_data)
+    return data.decode() if data.startswith(b"{") else _optional_texts.decode(data)
 
 
 def place(since: str) -> MessageId | int:
