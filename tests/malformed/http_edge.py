@@ -41,8 +41,8 @@ class _Source:
     def reload(self) -> Reloaded:
         return Reloaded([], [])
 
-    def warnings(self) -> list[str]:
-        return []
+    def warnings(self) -> dict[str, str]:
+        return {}
 
     def members(self) -> dict[str, object]:
         return {"version": 1, "members": []}

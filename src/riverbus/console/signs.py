@@ -168,9 +168,9 @@ def releases(facts: Facts) -> Iterator[Fields]:
 
 # --- what the nodes warn of -------------------------------------------------------------------------------------------
 
-_CLOCK, _CONFIGURATION = "clock of node ", "configuration of node "
-DISK_BUDGET, _DAMAGED = "disk budget", "damaged history"
-_FILES = ("snapshots", "identity.json")
+CLOCK, CONFIGURATION = "clock of node ", "configuration of node "
+DISK_BUDGET, DAMAGED = "disk budget", "damaged history"
+FILES = ("snapshots", "identity.json")
 REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/patrol.py
 
 
@@ -185,13 +185,13 @@ def _warnings(facts: Facts) -> dict[str, tuple[str, list[str]]]:
 
 def clocks(facts: Facts) -> Iterator[Fields]:
     for subject, (text, _) in _warnings(facts).items():
-        if subject.startswith(_CLOCK):
-            yield {"text": text.partition(":")[0], "node": subject.removeprefix(_CLOCK)}
+        if subject.startswith(CLOCK):
+            yield {"text": text.partition(":")[0], "node": subject.removeprefix(CLOCK)}
 
 
 def configurations(facts: Facts) -> Iterator[Fields]:
     """Of two nodes that differ, each names the other. The odd one is named by most."""
-    named = {subject: told for subject, told in _warnings(facts).items() if subject.startswith(_CONFIGURATION)}
+    named = {subject: told for subject, told in _warnings(facts).items() if subject.startswith(CONFIGURATION)}
     most = max((len(nodes) for _, nodes in named.values()), default=0)
     odd = [(text, nodes) for text, nodes in named.values() if len(nodes) == most]
     for text, nodes in odd[:1] if most == 1 else odd:
@@ -200,7 +200,7 @@ def configurations(facts: Facts) -> Iterator[Fields]:
 
 def unwritten(facts: Facts) -> Iterator[Fields]:
     for machine in facts.machines.values():
-        for subject in _FILES:
+        for subject in FILES:
             if subject in machine.warnings:
                 yield {"node": machine.node, "text": machine.warnings[subject]}
 
@@ -225,7 +225,7 @@ def mixed_logs(facts: Facts) -> Iterator[Fields]:
 def other_warnings(facts: Facts) -> Iterator[Fields]:
     for subject, (text, nodes) in _warnings(facts).items():
         if not subject.startswith(
-            (_CLOCK, _CONFIGURATION, *_FILES, REPLICAS, CHANGE, UPGRADE, MIXED, DISK_BUDGET, _DAMAGED)
+            (CLOCK, CONFIGURATION, *FILES, REPLICAS, CHANGE, UPGRADE, MIXED, DISK_BUDGET, DAMAGED)
         ):
             yield {"text": text, "nodes": ", ".join(nodes)}
 

@@ -91,12 +91,14 @@ def alarming(warnings: dict[str, str]) -> list[str]:
 def gateway_status(edge: Edge, home: int, reasons: list[str]) -> Status:
     registry = edge.registry
     shortage = registry.holdings.shortage(registry.backend.time())
+    warnings = ({} if shortage is None else {"clients' memory": shortage}) | registry.front_warnings
     return Status(
         is_gateway=True,
         home=home,
         ready=not reasons,
         reasons=reasons,
-        warnings=[*filter(None, [shortage]), *registry.front_warnings.values()],
+        warnings=alarming(warnings),
+        warnings_by_subject=warnings,
         sessions=sessions_status(registry),
         apps=edge.status(),
     )

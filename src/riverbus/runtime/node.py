@@ -34,7 +34,6 @@ from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.delivery.topics import Told, joined
 from riverbus.core.edge import publishing
 from riverbus.core.engine import Engine
-from riverbus.core.health import alarming
 from riverbus.core.levels import KNOWN_GUARDS
 from riverbus.core.roster import NodeFacts, Roster
 from riverbus.core.status import BasicStatus, Status
@@ -573,8 +572,8 @@ class Node(Driver):
     async def change_members(self, edit: Edit) -> None:
         await self.turn.told(self.take, self._ready_engine().change_members, edit)
 
-    def warnings(self) -> list[str]:
-        return [] if self.engine is None else alarming(self.engine.warnings())
+    def warnings(self) -> dict[str, str]:
+        return {} if self.engine is None else self.engine.warnings()
 
 
 def _secret_text(secret: SecretStr | None) -> str | None:

@@ -51,8 +51,8 @@ class Node:
             raise NotAccepted("no leader in reach")
         return parts()
 
-    def warnings(self) -> list[str]:
-        return []
+    def warnings(self) -> dict[str, str]:
+        return {}
 
     def members(self) -> dict[str, object]:
         rows = [

@@ -14,6 +14,7 @@ from starlette.routing import Route
 
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.operating import OPERATIONS
+from riverbus.runtime.admin.readers import for_reader
 from riverbus.runtime.admin.server import application
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
@@ -99,6 +100,44 @@ async def test_nobody_sees_more_than_he_may(tmp_path: Path) -> None:
         for confidential in CONFIDENTIAL:
             assert confidential not in seen[""] + seen[READING]
             assert confidential in seen[OPERATING], "else this test would find nothing"
+
+
+async def test_a_reader_finds_no_name_at_any_route(tmp_path: Path) -> None:
+    commands = [
+        f"AUTH ann {PASSWORD}",
+        *(f"CLIENT {each}" for each in ("SETNAME marked-client", "SETINFO LIB-NAME marked-library")),
+        *("XADD marked-log * a 1", "PUBLISH marked-log x", "XGROUP CREATE marked-log marked-group 0"),
+        "XREADGROUP GROUP marked-group marked-consumer STREAMS marked-log >",
+        *("SET marked-key 1", "HSET marked-hash marked-field 1", "INCR marked-hash", "marked-command", "CLIENT marked"),
+        *("ACL SETUSER marked-user on nopass ~marked-*", "AUTH marked-stranger x", "BUS.RULE SET marked-* COUNT 5"),
+        *("CLIENT SETNAME durable:marked", "PSUBSCRIBE marked-*", "SUBSCRIBE marked-last"),
+    ]
+    async with running(tmp_path) as (node, client):
+        reader, writer = await asyncio.open_connection(*node.config.resp.listen)
+        writer.write("".join(f"{each}\r\n" for each in commands).encode())
+        await reader.readuntil(b"marked-last")
+        node.engine.noticed = {
+            "configuration of node 2": "the configuration of node 2 differs from this node's: [[user]] marked-other: on",
+            "marked-subject": "a warning of the future, about marked-future",
+        }
+        node.engine.shards[0].install.last_failure = f"stream {b'marked-stream'!r} has no key"
+        node.engine.last_bad_message = repr(KeyError("it's marked-message"))
+        seen = {READING: "", OPERATING: ""}
+        for path in {path for method, path in paths(node) if method == "GET" and "{" not in path} - {"/backup"}:
+            for token in seen:
+                seen[token] += (await client.get(path, headers=bearer(token))).text
+        status = (await client.get("/status", headers=bearer(READING))).json()
+        writer.close()
+    assert re.findall(r".{0,50}marked.{0,20}", seen[READING]) == []
+    for kind in ("log", "group", "other", "subject", "future", "stream", "message"):
+        assert f"marked-{kind}" in seen[OPERATING], "else this test would find nothing"
+    assert len(status["warnings"]) == 2
+    assert status["warnings"][0].startswith("the configuration of node 2 differs")
+
+
+def test_an_edge_does_not_say_which_user_its_home_objects_to() -> None:
+    reason = "the home's users would let strangers in: user 'ann' needs no password, and it can't go on"
+    assert for_reader({"reasons": [reason]}) == {"reasons": [reason.replace("ann", "...")]}
 
 
 async def test_no_odd_question_harms_the_node(tmp_path: Path) -> None:

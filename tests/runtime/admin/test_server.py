@@ -54,7 +54,7 @@ STATUS = msgspec.convert(FIELDS, Status)
 class Source:
     def __init__(self) -> None:
         self.reasons: list[str] = []
-        self.warned: list[str] = []
+        self.warned: dict[str, str] = {}
 
     def status(self) -> Status:
         return STATUS
@@ -68,7 +68,7 @@ class Source:
     def reload(self) -> Reloaded:
         return Reloaded([], [])
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> dict[str, str]:
         return self.warned
 
     def members(self) -> dict[str, object]:
@@ -112,7 +112,7 @@ async def test_readyz_says_no_with_its_reasons_and_yes_without() -> None:
         answer = await client.get("/readyz")
         assert (answer.status_code, answer.json()) == (200, {"ready": True, "reasons": [], "warnings": []})
         source.reasons = ["no leader in contact"]
-        source.warned = ["node 3 differs"]
+        source.warned = {"hashes of replicas": "node 3 differs"}
         answer = await client.get("/readyz")
         assert answer.status_code == 503
         assert answer.json() == {"ready": False, "reasons": ["no leader in contact"], "warnings": ["node 3 differs"]}

@@ -2,7 +2,7 @@
 
 The admin port answers whoever has a token: `admin.token` to read, `admin.operator_token` to change something. Without
 `admin.token` everybody who reaches the port may read. Without `admin.operator_token` nobody may change anything there,
-on loopback either: any web page that is open on the machine can send requests to loopback.
+on loopback either: any web page that is open on the machine can send requests to loopback. Only operators get names.
 
 The socket in the node's data directory needs no token, because only the node's own user can open it.
 """
@@ -10,10 +10,12 @@ The socket in the node's data directory needs no token, because only the node's 
 from __future__ import annotations
 
 import hmac
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
+
+from riverbus.runtime.admin.readers import for_reader
 
 _UNSET = (
     "this needs the operator's rights: ask the socket in the node's data directory (--data DIR), or set "
@@ -33,6 +35,10 @@ class Door(NamedTuple):
 
     def may_operate(self, request: Request) -> bool:
         return self.is_private or (self.operator_token is not None and _has(request, self.operator_token))
+
+    def shown(self, request: Request, answer: object) -> Any:
+        """What this client may see of an answer. All JSON about a node or an edge passes through here."""
+        return answer if self.may_operate(request) else for_reader(answer)
 
     def rights(self, request: Request) -> dict[str, bool]:
         """What this client may do, so that a page can ask for the right token."""

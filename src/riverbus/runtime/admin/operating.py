@@ -22,10 +22,12 @@ from riverbus.core.delivery.topics import name_of_text
 from riverbus.core.edge.publishing import BadRequest
 from riverbus.core.explain.following import Answers, counts_of
 from riverbus.core.explain.life import life_of
+from riverbus.core.health import alarming
 from riverbus.core.roster import NodeFacts
 from riverbus.core.roster import Refusal as Refused
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin.checkup import examined
+from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.reload import Reloaded
@@ -55,7 +57,7 @@ class Operated(Protocol):
         """Read the configuration again. Raises ConfigError."""
         ...
 
-    def warnings(self) -> list[str]: ...
+    def warnings(self) -> dict[str, str]: ...
 
     def members(self) -> dict[str, object]: ...
 
@@ -103,7 +105,7 @@ async def _reload(node: Operated, given: Given) -> object:
         reloaded = node.reload()
     except ConfigError as error:
         raise Refusal(*error.problems, status=400) from None
-    return {**reloaded._asdict(), "warnings": node.warnings()}
+    return {**reloaded._asdict(), "warnings": alarming(node.warnings())}
 
 
 async def _members(node: Operated, given: Given) -> object:
@@ -281,7 +283,7 @@ OPERATIONS = (
 )
 
 
-async def answer(operation: Operation, node: Operated, request: Request) -> Response:
+async def answer(operation: Operation, node: Operated, request: Request, door: Door) -> Response:
     """Carry out an operation that this client may ask for."""
     given: Given = {}
     try:
@@ -294,9 +296,9 @@ async def answer(operation: Operation, node: Operated, request: Request) -> Resp
     except (Refusal, BusError) as error:
         refusal = error if isinstance(error, Refusal) else Refusal(str(error), status=503)
         _tell(operation, request, given, refused=str(refusal))
-        return _json({"reasons": refusal.reasons}, refusal.status)
+        return _json(door.shown(request, {"reasons": refusal.reasons}), refusal.status)
     _tell(operation, request, given)
-    return result if isinstance(result, Response) else _json(result)
+    return result if isinstance(result, Response) else _json(door.shown(request, result))
 
 
 def _json(value: object, status: int = 200) -> Response:

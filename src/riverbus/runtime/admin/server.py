@@ -27,6 +27,7 @@ from starlette.routing import BaseRoute, Match, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import pages
+from riverbus.core.health import alarming
 from riverbus.core.status import BasicStatus, Status
 from riverbus.messages import BusError
 from riverbus.runtime.admin.doors import EVERYBODY_READS, Door
@@ -50,8 +51,8 @@ class Checked(Protocol):
         """The reasons why this node can't take writes now. Empty if it can."""
         ...
 
-    def warnings(self) -> list[str]:
-        """Problems about which an operator should know, though the node can take writes."""
+    def warnings(self) -> dict[str, str]:
+        """Problems about which an operator should know, though the node can take writes, by subject."""
         ...
 
 
@@ -78,14 +79,15 @@ def _monitoring(
         return JSONResponse({"live": True})
 
     def readyz(request: Request) -> Response:
-        reasons = source.unready()
-        answer: dict[str, object] = {"ready": not reasons, "reasons": reasons}
-        if door.may_read(request):  # warnings may name users and settings
-            answer["warnings"] = source.warnings()
+        reasons, may_read = source.unready(), door.may_read(request)
+        found = door.shown(request, {"reasons": reasons, "warnings": source.warnings() if may_read else {}})
+        answer: dict[str, object] = {"ready": not reasons, "reasons": found["reasons"]}
+        if may_read:
+            answer["warnings"] = alarming(found["warnings"])
         return JSONResponse(answer, 503 if reasons else 200)
 
     def status(request: Request) -> Response:
-        return Response(msgspec.json.encode(source.status()), media_type="application/json")
+        return Response(msgspec.json.encode(door.shown(request, source.status())), media_type="application/json")
 
     def metrics(request: Request) -> Response:
         return Response(render_metrics(), media_type=CONTENT_TYPE_LATEST)
@@ -107,7 +109,7 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], door:
         async def endpoint(request: Request) -> Response:
             if door.may_operate(request):
                 exempt_from_eviction(request.scope)  # a backup may take minutes
-            return door.refusal(request, operation.needs_operator) or await answer(operation, source, request)
+            return door.refusal(request, operation.needs_operator) or await answer(operation, source, request, door)
 
         return Route(operation.path, endpoint, methods=[operation.method])
 

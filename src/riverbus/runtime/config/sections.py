@@ -171,7 +171,8 @@ class Admin(Section):
     )
     operator_token: SecretStr | None = Field(
         default=None,
-        description="bearer token for requests that change something; default: only commands with --data may",
+        description="bearer token to see names and messages, and to change something; default: only commands with "
+        "--data may",
     )
     tls: Tls = Tls()
 

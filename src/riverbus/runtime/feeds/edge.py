@@ -200,6 +200,6 @@ class EdgeProcess(GatewayDriver):
         reasons = self.gateway.unready() or ([] if self._takes_clients else ["this edge is starting"])
         return [*reasons, *self._dialer.troubles()] if reasons and not self.gateway.home else reasons
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> dict[str, str]:
         settings = self.config.limits
-        return list(shortage(settings.sessions, "sessions" in settings.model_fields_set).values())
+        return shortage(settings.sessions, "sessions" in settings.model_fields_set)
