@@ -10,6 +10,7 @@ from riverbus.cli.doctor import exit_code
 from riverbus.console.doctor import TROUBLES, examine
 from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
+from riverbus.core.rules import ChannelRule
 from riverbus.core.sessions.clients import GapTold, Lateness
 from riverbus.core.status import GatewayStatus, Usage
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
@@ -227,17 +228,22 @@ def test_a_cure_names_a_command_that_works() -> None:
     assert slow.cure.endswith("riverbus drain 3")
 
 
-def test_a_busy_channel_is_not_sent_to_other_leaders() -> None:
-    """With one shard there are none."""
-    assert examine(PLANTED["busy_channel"][0])[0].cure.endswith("BUS.RULE SET a DURABILITY none")
+@pytest.mark.parametrize("name", PLANTED)
+def test_no_cure_removes_data_or_sets_a_rule_without_knowing_the_present_one(name: str) -> None:
+    [finding] = examine(PLANTED[name][0])
+    removing = (
+        r"BUS.RULE (SET|DEL)|ERASE|XTRIM|\bDEL\b|DESTROY|FLUSH|KILL|keep less|\btrim\b|(^|, )lower limits.retained"
+    )
+    assert not re.search(removing, finding.cure)
+    assert "delete" not in finding.cure.replace("delete what you no longer need", "")
 
 
 def test_a_cure_for_a_group_names_its_database() -> None:
-    """Otherwise it would destroy the group of the same name in database 0."""
+    """Otherwise it would concern the group of the same name in database 0."""
     group = change(GROUP, database=2, waits_s=3000.0, silent_s=None, oldest_s=7200.0)
     unread, pending = examine(change(HEALTHY, groups=[group]))
     assert "of jobs in database 2 wait" in unread.what
-    assert unread.cure.endswith("SELECT 2, then XGROUP DESTROY jobs mail")
+    assert unread.cure.endswith("SELECT 2, then XINFO CONSUMERS jobs mail")
     assert "SELECT 2, then XAUTOCLAIM jobs mail " in pending.cure
 
 
@@ -252,17 +258,9 @@ def test_a_cure_for_a_group_names_its_database() -> None:
 )
 def test_a_cure_concerns_only_what_has_this_name(name: str, pattern: str, argument: str) -> None:
     group = change(GROUP, stream=name, waits_s=3000.0, silent_s=None)
-    gap, unread = examine(change(HEALTHY, gaps=[GapTold(60, name, 400, "x")], groups=[group]))
-    assert gap.cure.startswith(f"BUS.RULE SET {pattern} AGE")
-    assert unread.cure.endswith(f"XGROUP DESTROY {argument} mail")
-
-
-def test_the_cure_for_a_late_subscriber_ends_nobody_else() -> None:
-    """Each node counts ids by itself, and CLIENT KILL knows no pages."""
-    facts = late(100, 40)
-    assert examine(facts)[0].cure.endswith("CLIENT KILL ADDR 10.0.0.9:1 at node 2")
-    page = change(facts.late["2"][0], kind="page", id="12.34")
-    assert "CLIENT KILL" not in examine(change(facts, late={"2": [page]}))[0].cure
+    gap, unread = examine(change(HEALTHY, gaps=[GapTold(60, name, 400, "x", ChannelRule())], groups=[group]))
+    assert f"BUS.RULE SET {pattern} COUNT" in gap.cure
+    assert unread.cure.endswith(f"XINFO CONSUMERS {argument} mail")
 
 
 def test_who_loses_messages_already_is_named() -> None:

@@ -3,6 +3,9 @@
 A row has a function that finds the trouble in the facts (signs.py), and three texts: what is wrong, what it does, and
 what mends it. The function yields the fields of the texts, once for each case. `examine` goes through the table, and
 `riverbus doctor` and the console show what it returns.
+
+A cure never loses data: it has no command that removes any or lowers a limit. Where deleting helps, that comes last,
+and is only for what the operator no longer needs.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from riverbus.console.facts import Facts
 from riverbus.console.signs import Fields
 
 _SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")
+_OR_DELETE = "or delete what you no longer need: `riverbus channels --sort bytes` shows the largest"
 
 Severity = Literal["broken", "warning", "note"]  # the worst first
 
@@ -123,8 +127,8 @@ TROUBLES = (
         signs.disk_full,
         "the disk of node {nodes} is full: {reasons}",
         "nodes with room take over; if there are none, only writes that remove data are accepted",
-        "enlarge the disk or delete other files (df, df -i, quotas), or remove data with BUS.ERASE, XTRIM, DEL or "
-        "BUS.RULE SET: `riverbus channels --sort bytes` shows the largest. Writes then resume by themselves",
+        "writes resume by themselves once there is room: enlarge the disk, or free it outside the data directory "
+        f"(df, df -i, quotas), {_OR_DELETE}",
         severity="broken",
     ),
     Trouble(
@@ -156,8 +160,8 @@ TROUBLES = (
         signs.each(signs.history_damaged),
         "the history of node {node} is damaged: {damage}",
         "its clients get errors for that part, and the node stops if a write needs it",
-        "look at the disk (dmesg), then: riverbus member replace {number}. Without other nodes: restore a backup, "
-        "or riverbus salvage",
+        "look at the disk (dmesg), and keep a copy of the data directory. Only while all other nodes run and are "
+        "undamaged: riverbus member replace {number}. For a node that is alone, see docs/operate/backup.md",
         severity="broken",
     ),
     Trouble(
@@ -165,7 +169,7 @@ TROUBLES = (
         signs.warned(signs.DISK_BUDGET),
         "{what}",
         "clients get -OOM",
-        "trim or delete streams (`riverbus channels --sort bytes` shows the largest), or raise limits.stored",
+        f"raise limits.stored if the disks have room, {_OR_DELETE}",
         severity="broken",
     ),
     Trouble(
@@ -173,21 +177,21 @@ TROUBLES = (
         signs.history_nearly_full,
         "history on disk takes {share} of limits.stored",
         "near the limit channels lose their oldest messages, and at the limit XADD is refused",
-        "trim streams, let channels keep less, or raise limits.stored if the disks have room",
+        f"raise limits.stored if the disks have room, {_OR_DELETE}",
     ),
     Trouble(
         "disk_soon_full",
         signs.each(signs.disk_soon_full),
         "the disk of node {node} will be full in {time} at the present rate: {free} are free",
         "publishes are refused then",
-        "make room, or keep less: [history] age, count and bytes; `riverbus channels --sort bytes` shows the largest",
+        f"enlarge the disk, or free it outside the data directory, {_OR_DELETE}",
     ),
     Trouble(
         "unwritten",
         signs.unwritten,
         "on node {node}, {text}",
         "it serves now; publishes are refused once the log has filled the disk, and the next start may fail",
-        "make room on the disk of its data directory (df, df -i, quotas), and let the node's user write there; "
+        "make room on its disk, outside the data directory (df, df -i, quotas), and let the node's user write there; "
         "the node tries again by itself",
     ),
     Trouble(
@@ -223,15 +227,14 @@ TROUBLES = (
         signs.late_subscribers,
         "the subscriber {who} on node {node} is {late} behind in {channel}",
         "{loses}, and is told of the gap",
-        "make it faster, or keep more: [history] or a [[channel]] rule; to end it: {end}",
+        "make it faster, or raise the limits of the channel's present rule (BUS.RULE LIST), and keep its other fields",
     ),
     Trouble(
         "short_history",
         signs.gaps,
         "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
         "they missed messages, and were told of the gap",
-        "BUS.RULE SET {pattern} AGE {age}, with COUNT and BYTES to match, and with all else that the channel's "
-        "present rule says (BUS.RULE LIST); or [history] for all channels",
+        "{cure}",
     ),
     Trouble(
         "files",
@@ -245,7 +248,7 @@ TROUBLES = (
         signs.each(signs.memory_used_up),
         "node {node} uses {used} of {most} GiB of memory",
         "the kernel ends a process that needs more than there is",
-        "lower limits.retained, limits.cache and limits.client_memory, or give it more memory",
+        "give it more memory, or fewer workers, or a lower limits.cache. A lower limits.retained would drop history",
     ),
     Trouble(
         "open_users",
@@ -287,7 +290,7 @@ TROUBLES = (
         signs.unread,
         "{count} of {stream} wait for the group {group}, the first for {time}, and no consumer asks",
         "they are not worked on, and the stream can't be trimmed to what all groups have read",
-        "start its consumers, or give the group up: {select}XGROUP DESTROY {names}",
+        "start its consumers; to list those that it has had: {select}XINFO CONSUMERS {names}",
     ),
     Trouble(
         "group_pending",
@@ -322,8 +325,7 @@ TROUBLES = (
         signs.busy_channel,
         "the channel {channel} has {share} of all traffic, and node {node} has no time left",
         "all other channels wait with it; every node applies every message, so more nodes or channels do not help",
-        "let its publishers send many messages at once (pipelines), or give it a cluster of its own; if it needs no "
-        "history: BUS.RULE SET {pattern} DURABILITY none",
+        "let its publishers send many messages at once (pipelines), or give it a cluster of its own",
     ),
     Trouble(
         "uneven",
@@ -359,7 +361,7 @@ TROUBLES = (
         signs.configurations,
         "{text}",
         "clients find different users and limits, depending on the node",
-        "make the files equal, then on each node: riverbus config reload",
+        "make the files equal, taking the rules and limits that keep more, then on each node: riverbus config reload",
     ),
     Trouble(
         "warning",

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from math import ceil
 
 from riverbus.console.facts import Facts, Machine
+from riverbus.console.longer_history import cure_of
 from riverbus.core.delivery.topics import name_of_text
-from riverbus.core.glob import literal
 from riverbus.core.local.groups import GroupTold
 from riverbus.core.state.streams.apart import MIXED
 from riverbus.quoting import redis_word
@@ -355,11 +354,6 @@ def workers_ending(machine: Machine) -> Fields | None:
 # --- traffic ----------------------------------------------------------------------------------------------------------
 
 
-def _channel(channel: str) -> Fields:
-    """`pattern` matches only this channel, also if its name has a star."""
-    return {"channel": channel, "pattern": redis_word(literal(name_of_text(channel)))}
-
-
 def _group(group: GroupTold) -> Fields:
     """Another database may have a stream and a group of the same names."""
     return {
@@ -378,10 +372,7 @@ def late_subscribers(facts: Facts) -> Iterator[Fields]:
             if late is None or late.left_s is None or late.left_s >= min(LEAVES_WINDOW_S, late.late_s):
                 continue
             who = f"{client.name} at {client.address}" if client.name else client.address
-            # Not by its id: at another node that is somebody else's.
-            kill = f"CLIENT KILL ADDR {redis_word(client.address.encode())} at node {node}"
-            end = "Disconnect, among the console's clients" if client.kind == "page" else kill
-            fields = {"who": who, "end": end, "node": node, "channel": late.channel}
+            fields = {"who": who, "node": node, "channel": late.channel}
             loses = f"in {span(late.left_s)} it begins to lose messages" if late.left_s else "it loses messages already"
             yield {**fields, "late": span(late.late_s), "loses": loses}
 
@@ -391,7 +382,7 @@ def gaps(facts: Facts) -> Iterator[Fields]:
     times = Counter(gap.channel for gap in recent)
     for channel, count in times.items():
         worst = max((gap for gap in recent if gap.channel == channel), key=lambda gap: gap.needed_s)
-        yield {**_channel(channel), "times": count, "age": f"{ceil(worst.needed_s)}s", "client": worst.client}
+        yield {"channel": channel, "times": count, "client": worst.client, "cure": cure_of(worst)}
 
 
 def unread(facts: Facts) -> Iterator[Fields]:
@@ -418,4 +409,4 @@ def busy_channel(facts: Facts) -> Iterator[Fields]:
     first = busiest.channels[0]
     share = max(first.messages / max(1, busiest.messages), first.bytes / max(1, busiest.bytes))
     if share >= CHANNEL_SHARE:
-        yield {**_channel(first.channel), "share": f"{share:.0%}", "node": full[0].node}
+        yield {"channel": first.channel, "share": f"{share:.0%}", "node": full[0].node}

@@ -16,6 +16,7 @@ from riverbus.limits import ERROR_CODES_MAX
 from riverbus.messages import ErrorReply
 
 WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's window: it got a gap marker
+RESTORE_GAP = "restore_gap"  # a subscriber read past the point where a backup was restored: it got a gap marker
 UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still lagged
 TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels of its patterns: disconnected
 HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: told, and disconnected
@@ -46,6 +47,7 @@ HOOK_REFUSED = "hook_refused"  # a webhook did not take a hook in the time that 
 GAPS_KEPT = 64
 REASONS = (
     WINDOW_PASSED,
+    RESTORE_GAP,
     UNSUBSCRIBED_BEHIND,
     TOO_MANY_CURSORS,
     HISTORY_UNREADABLE,

@@ -15,6 +15,11 @@ class ReadResult(NamedTuple):
     cursor: MessageId
     more: bool
 
+    @property
+    def is_at_restore(self) -> bool:
+        """The gap is that of a restore. Only there does a read stop at the end of a gap, though more follows."""
+        return self.more and self.cursor == self.gap_until
+
 
 class History(Protocol):
     """Any read may need the disk, so call it through cold_reads.py."""

@@ -32,6 +32,7 @@ QUORUM, MEMORY, NONE = "quorum", "memory", "none"
 DURABILITIES = (QUORUM, MEMORY, NONE)
 SHARED, APART = "shared", "apart"
 DISK = "disk"
+COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where a rule comes from
 _FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
 
 
@@ -95,6 +96,13 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The rule with what it inherits from the default one."""
         streams, storage = rule.streams or self.default.streams, rule.storage or self.default.storage
         return msgspec.structs.replace(rule, streams=streams, storage=storage)
+
+    def stated(self, rule: ChannelRule) -> tuple[ChannelRule, str]:
+        """A rule that holds for some channel, without what it inherits, and where it comes from."""
+        for source, rules in ((COMMANDED, self.commanded), (CONFIGURED, self.channels)):
+            if (found := next((each for each in rules if each.match == rule.match), None)) is not None:
+                return found, source
+        return self.default, DEFAULT
 
     def fields_above(self, level: int) -> list[str]:
         """The fields of configured rules that are set, and need a higher level."""

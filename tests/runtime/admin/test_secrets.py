@@ -117,7 +117,7 @@ async def test_a_reader_finds_no_name_at_any_route(tmp_path: Path) -> None:
         writer.write("".join(f"{each}\r\n" for each in commands).encode())
         await reader.readuntil(b"marked-last")
         node.engine.noticed = {
-            "configuration of node 2": "the configuration of node 2 differs from this node's: [[user]] marked-other: on",
+            "configuration of node 2": "the configuration of node 2 differs: [[user]] marked-other: on",
             "marked-subject": "a warning of the future, about marked-future",
         }
         node.engine.shards[0].install.last_failure = f"stream {b'marked-stream'!r} has no key"

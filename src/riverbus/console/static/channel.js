@@ -160,10 +160,11 @@ function listeners(nodes) {
       each.is_behind && h('b', { class: 'bad' }, ' behind'))))]
 }
 
-function rule({ is_on_disk: isOnDisk, rule: { match, count: most, age_ms: age, bytes: size, durability } }) {
+function rule({ is_on_disk: isOnDisk, is_stream: isStream, rule: { match, count: most, age_ms: age, bytes: size, durability } }) {
   const safe = { quorum: 'on the disks of a majority', memory: 'in the memory of a majority' }[durability]
   const limits = [most < NO_LIMIT && `the newest ${count(most)} messages`, age < NO_LIMIT && `of the last ${duration(age)}`, size < NO_LIMIT && `up to ${bytes(size)}`]
   return [h('h2', {}, 'Rule'), h('p', { class: 'soft' }, 'The rule for ', h('code', {}, match), ' holds. ',
-    durability === 'none' ? 'Messages are not kept.' : `A message is safe ${safe}. Kept are ${limits.filter(Boolean).join(', ') || 'all messages'}.`,
+    isStream ? 'It is a stream, so its messages stay until a client trims or deletes them, or until BUS.ACK has finished with them.'
+      : durability === 'none' ? 'Messages are not kept.' : `A message is safe ${safe}. Kept are ${limits.filter(Boolean).join(', ') || 'all messages'}.`,
     isOnDisk && ' Its history is on disk.')]
 }

@@ -71,5 +71,6 @@ class DiskBudget:
             return {}
         return {
             "small disk": f"history takes more than a third of the smallest voter's disk, which is "
-            f"{fitting / MIB:.0f} MiB: enlarge that disk and reload, delete data, or set limits.stored"
+            f"{fitting / MIB:.0f} MiB: enlarge that disk and reload, set limits.stored above what is stored, or "
+            "delete what you no longer need"
         }

@@ -138,18 +138,18 @@ class Retention:
             if fitting < min(retained, (self._stored() or 0) / MIB):
                 found["stored"] = (
                     f"more is stored than fits the memory of the smallest voter, which has room for {fitting:.4g} "
-                    "MiB: give it more memory, delete data, or set limits.retained to cut history"
+                    "MiB: give it more memory, or delete what you no longer need"
                 )
         if now - self._refused_at["memory"] < RECENT_S:
             found["memory"] = (
                 "keys and streams have used up their memory: SET, XADD and other writes that need more are refused; "
-                f"delete some, or {cure}"
+                f"{cure}, or delete what you no longer need"
             )
         disk_cure = f"raise limits.stored, which is {self._shards[0].store.stored_budget / MIB:.7g} MiB"
         if now - self._refused_at["disk"] < RECENT_S:
             found["disk budget"] = (
                 "history on disk has used up its space: XADD and publishes to channels on disk are refused; "
-                f"trim or delete streams, or {disk_cure}"
+                f"{disk_cure}, or delete what you no longer need"
             )
         for lack, subject, advice in (("memory", "history", cure), ("disk", "history on disk", disk_cure)):
             if reaches := [reach_ms for at, reach_ms in self._short[lack].values() if now - at < RECENT_S]:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.cold_reads import fetching
-from riverbus.core.counters import UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
+from riverbus.core.counters import RESTORE_GAP, UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Key
 from riverbus.core.long_names import weight_of
 from riverbus.core.steps import Task
@@ -169,8 +169,9 @@ class CatchUp:
         after = self._cursors.pop(key)
         encoder, stream = session.outbox.encoder, session.outbox.stream
         if result.gap_until is not None:
-            session.counters.drop(WINDOW_PASSED, session.label)
-            self._note_gap(channel, after)
+            session.counters.drop(RESTORE_GAP if result.is_at_restore else WINDOW_PASSED, session.label)
+            if not result.is_at_restore:
+                self._note_gap(channel, after)
             self._write_gap(key, after, result.gap_until)
         size = 0
         for _, first, payloads in result.runs:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet, RuleSetStorage, RuleSetStreams
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.queries import LatestRules
-from riverbus.core.rules import RULES_SHARD, ChannelRule, commanded_to_bytes
+from riverbus.core.rules import COMMANDED, CONFIGURED, DEFAULT, RULES_SHARD, ChannelRule, commanded_to_bytes
 from riverbus.core.sessions.writing import Plan, write_by_plan
 from riverbus.core.writes import first_error
 from riverbus.messages import Reply
@@ -38,7 +38,7 @@ def get(session: Session, command: BusRuleGet) -> Reply:
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
         found = [rule for rule in rules.commanded if rule.match.encode() == command.pattern]
-        return _shown(rules.completed(found[0]), "command") if found else None
+        return _shown(rules.completed(found[0]), COMMANDED) if found else None
 
     return read_shards(session, (RULES_SHARD,), produce)
 
@@ -48,9 +48,9 @@ def list_(session: Session, _: BusRuleList) -> Reply:
 
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
-        shown = [_shown(rules.completed(rule), "command") for rule in rules.commanded]
-        shown += [_shown(rules.completed(rule), "configuration") for rule in rules.channels]
-        return [*shown, _shown(rules.default, "default")]
+        shown = [_shown(rules.completed(rule), COMMANDED) for rule in rules.commanded]
+        shown += [_shown(rules.completed(rule), CONFIGURED) for rule in rules.channels]
+        return [*shown, _shown(rules.default, DEFAULT)]
 
     return read_shards(session, (RULES_SHARD,), produce)
 

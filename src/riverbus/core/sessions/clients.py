@@ -34,6 +34,7 @@ from riverbus.core.delivery.topics import (
 )
 from riverbus.core.queries import SubscriberLag
 from riverbus.core.roster import name_of
+from riverbus.core.rules import ChannelRule
 from riverbus.core.steps import Task
 from riverbus.limits import SUBSCRIBERS_SHOWN_MAX
 from riverbus.messages import MessageId
@@ -97,6 +98,8 @@ class GapTold(msgspec.Struct, frozen=True):
     channel: str
     needed_s: float  # with so long a history it would have missed nothing
     client: str
+    rule: ChannelRule | None = None  # the one that holds for the channel now. None: the node is of an older release
+    rule_source: str = ""
 
 
 class Listener(msgspec.Struct, frozen=True):
@@ -251,11 +254,11 @@ class Clients:
 
     def tell_gaps(self, given: Given) -> list[GapTold]:
         """The topic `gaps`: the last subscribers that came too late for the history, the newest first."""
-        now = self._backend.time()
-        return [
-            GapTold(round(now - gap.at, 1), text_of(gap.channel), gap.needed_ms / 1000, gap.client)
-            for gap in reversed(self._node.counters.gaps)
-        ]
+        now, view, found = self._backend.time(), self._backend.view, []
+        for gap in reversed(self._node.counters.gaps):
+            rule = view.rules[self._backend.shard_of(gap.channel)].stated(view.rule_of(gap.channel))
+            found.append(GapTold(round(now - gap.at, 1), text_of(gap.channel), gap.needed_ms / 1000, gap.client, *rule))
+        return found
 
     # --- rates --------------------------------------------------------------------------------------------------------
 

@@ -79,7 +79,7 @@ ALERTS = (
         10,
         "warning",
         "{{ $labels.instance }} serves, but has something to say.",
-        "`riverbus status` prints its warnings, each with what to do.",
+        "`riverbus doctor` prints its warnings, each with what to do.",
     ),
     Alert(
         "RiverbusClockApart",
@@ -162,7 +162,7 @@ ALERTS = (
         0,
         "warning",
         "Slow subscribers of {{ $labels.instance }} have missed messages for ever ({{ $labels.reason }}).",
-        "Keep more history of their channels ([[channel]] in the configuration), or make them quicker.",
+        "Make them quicker, or keep more history: `riverbus doctor` names the channels, and the rules to raise.",
     ),
     Alert(
         "RiverbusClientsCutOff",
@@ -178,7 +178,7 @@ ALERTS = (
         0,
         "warning",
         "History is cut for want of memory: who comes back late misses messages.",
-        "Raise limits.retained if the machine has memory, or let channels keep less.",
+        "Raise limits.retained, and give the nodes more memory if they lack it.",
     ),
     Alert(
         "RiverbusHistoryNearlyFull",
@@ -186,7 +186,7 @@ ALERTS = (
         10,
         "warning",
         "History on disk takes {{ $value | humanizePercentage }} of its budget. Next, channels are cut and XADD fails.",
-        "Trim or delete streams, let channels keep less, or raise limits.stored if the disks have room.",
+        "Raise limits.stored if the disks have room, or delete what you no longer need.",
     ),
     Alert(
         "RiverbusWritesRefused",
@@ -194,7 +194,7 @@ ALERTS = (
         0,
         "critical",
         "Writes get -OOM: the budget of {{ $labels.reason }} is used up.",
-        "Trim or delete data, or raise limits.retained (memory) or limits.stored (disk).",
+        "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need.",
     ),
     Alert(
         "RiverbusHistoryDamaged",
@@ -202,7 +202,7 @@ ALERTS = (
         0,
         "critical",
         "{{ $labels.instance }} has a damaged file of history: readers there get errors, and it may stop.",
-        "`riverbus status` names the file. Check the disk, then `riverbus member replace` (docs/operate/cluster.md).",
+        "`riverbus doctor` names the file, and says when it is safe to replace the node's data.",
     ),
     Alert(
         "RiverbusSnapshotsFail",

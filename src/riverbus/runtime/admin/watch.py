@@ -19,6 +19,7 @@ log = structlog.get_logger("riverbus.node")
 REFUSALS_SHOWN = 5  # lines a second
 GIVEN_UP = {
     counters.WINDOW_PASSED: "a subscriber fell so far behind that messages are gone: it was told of the gap",
+    counters.RESTORE_GAP: "a subscriber may have missed messages that came after the backup: it was told of the gap",
     counters.HISTORY_UNREADABLE: "a client needed history that this node can't read: it was disconnected",
     counters.TOO_MANY_CURSORS: "a subscriber fell behind in too many channels: it was disconnected",
     counters.REPLIES_UNREAD: "a client did not read its replies: it was disconnected",

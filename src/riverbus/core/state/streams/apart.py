@@ -92,7 +92,7 @@ def mixed_warnings(spaces: Iterable[tuple[Keyspace, int]]) -> dict[str, str]:
         if now_ms - at_ms < MIXED_WARNING_MS and not space.store.window_for(name).rule.streams:
             return {
                 MIXED: f"XADD and PUBLISH write to one log, {redis_word(name[:_NAME_SHOWN_BYTES])}: to separate them "
-                'as in Redis, set streams = "apart" under [history]; if it is intended, set streams = "shared" in the '
-                "channel's rule"
+                'as in Redis, set streams = "apart" under [history]; if it is intended, add streams = "shared" to the '
+                "channel's rule, and keep its other fields"
             }
     return {}

@@ -1,0 +1,51 @@
+"""Says how to let a channel keep more, in a way that makes no channel keep less.
+
+The advice changes the rule that holds, where that rule is. A new rule could shadow one that keeps more, or be shadowed
+itself. It names every field, because what a rule leaves out comes from [history], and not from the rule before.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+
+from msgspec.structs import replace
+
+from riverbus.core.delivery.topics import name_of_text
+from riverbus.core.glob import literal
+from riverbus.core.rules import COMMANDED, CONFIGURED, UNLIMITED, ChannelRule
+from riverbus.core.sessions.clients import GapTold
+from riverbus.quoting import redis_word
+from riverbus.units import format_bytes, format_duration
+
+_UNLESS = "unless a client has trimmed or erased them, or a warning says that history is cut"
+
+
+def cure_of(gap: GapTold) -> str:
+    if (rule := gap.rule) is None:
+        return f"{_UNLESS}, raise the limits of the channel's rule (BUS.RULE LIST), and keep its other fields"
+    if gap.needed_s * 1000 > rule.age_ms:
+        raised, longer = "age", replace(rule, age_ms=ceil(gap.needed_s) * 1000)
+    else:
+        count, size = (min(max(1, 2 * limit), UNLIMITED) for limit in (rule.count, rule.bytes))
+        raised, longer = "count and bytes", replace(rule, count=count, bytes=size)
+    pattern = rule.match.encode()
+    if gap.rule_source == CONFIGURED:
+        age, size_text = format_duration(longer.age_ms), format_bytes(longer.bytes)
+        history = f'history = {{ count = {longer.count}, age = "{age}", bytes = "{size_text}" }}'
+        how = f"on all nodes, give the [[channel]] rule for {redis_word(pattern)} {history}, and reload"
+    else:  # only the default rule matches, unless this one was commanded
+        how = _command(pattern if gap.rule_source == COMMANDED else literal(name_of_text(gap.channel)), longer)
+    return f"{_UNLESS}, raise its {raised}: {how}"
+
+
+def _command(pattern: bytes, rule: ChannelRule) -> str:
+    options = {
+        "COUNT": rule.count,
+        "AGE": format_duration(rule.age_ms),
+        "BYTES": format_bytes(rule.bytes),
+        "DURABILITY": rule.durability,
+        "WINDOW": format_duration(rule.window_ms),
+        "PAYLOAD": format_bytes(rule.payload),
+        **{name: word for name, word in (("STREAMS", rule.streams), ("STORAGE", rule.storage)) if word},
+    }
+    return f"BUS.RULE SET {redis_word(pattern)} {' '.join(f'{name} {value}' for name, value in options.items())}"
