@@ -133,6 +133,7 @@ _NUMBERS = (
     "connections_opened",
     "bytes_read",
     "bytes_written",
+    "other_publish_failures",
 )
 _TABLES = ("dropped", "commands", "errors", "api_answers", "failed", "rejected")
 _LATENCY = "latency of "
@@ -161,6 +162,8 @@ class Counters:
         "gaps",
         "last_dropped",
         "latencies",
+        "other_publish_failures",
+        "other_publishes",
         "published_messages",
         "rejected",
     )
@@ -182,6 +185,8 @@ class Counters:
         self.bytes_read = self.bytes_written = 0  # the traffic of clients and pages, since the reset
         self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # by command, since the reset
         self.deliveries = Latency()  # a sample each turn: the first message that subscribers here got in it
+        self.other_publishes = Latency()  # see `count_publishes`
+        self.other_publish_failures = 0
         self.failed: defaultdict[str, int] = defaultdict(int)  # failed commands that were carried out, since the reset
         # Commands that were refused before they ran, since the reset.
         self.rejected: defaultdict[str, int] = defaultdict(int)
@@ -200,6 +205,11 @@ class Counters:
         self.dropped[reason] += 1
         self.last_dropped[reason] = client
 
+    def count_publishes(self, count: int, seconds: float, has_failed: bool) -> None:
+        """For messages that are not answered as commands of PUBLISHES: events, and those of transactions or scripts."""
+        self.other_publishes.observe(seconds * 1e6, count)
+        self.other_publish_failures += count if has_failed else 0
+
     def count_error(self, reply: ErrorReply, times: int = 1) -> None:
         code = reply.text.partition(" ")[0]
         if code not in self.errors and len(self.errors) >= ERROR_CODES_MAX:
@@ -213,7 +223,8 @@ class Counters:
     def reset(self) -> None:
         """CONFIG RESETSTAT: for INFO alone, since totals that monitoring reads never go back."""
         self.before_reset = (self.connections_opened, self.expired_keys, dict(self.errors), dict(self.commands))
-        self._publishes_before_reset = self.acknowledgements
+        for name in self.latencies.keys() & PUBLISHES:
+            self._publishes_before_reset.add(self.latencies[name])
         self.bytes_read = self.bytes_written = 0
         for figures in (self.latencies, self.failed, self.rejected):
             figures.clear()
@@ -226,6 +237,7 @@ class Counters:
         return {
             **self._counts(),
             "deliveries": self.deliveries.table(),
+            "other_publishes": self.other_publishes.table(),
             **{_LATENCY + name: latency.table() for name, latency in self.latencies.items()},
         }
 
@@ -238,8 +250,8 @@ class Counters:
                     counts[key] = counts.get(key, 0) + count
             elif name.startswith(_LATENCY):
                 self.latencies[name.removeprefix(_LATENCY)].add_table(table)
-            elif name == "deliveries":
-                self.deliveries.add_table(table)
+            elif name in ("deliveries", "other_publishes"):
+                getattr(self, name).add_table(table)
             elif name == "numbers":
                 for key in table.keys() & _NUMBERS:
                     setattr(self, key, getattr(self, key) + table[key])
@@ -262,7 +274,7 @@ class Counters:
     def acknowledgements(self) -> Latency:
         """The latency of all publishes since the start: from their arrival at this node until they were answered."""
         found = Latency()
-        for latency in (self._publishes_before_reset, *(self.latencies.get(name) for name in PUBLISHES)):
+        for latency in (self._publishes_before_reset, self.other_publishes, *map(self.latencies.get, PUBLISHES)):
             if latency is not None:
                 found.add(latency)
         return found

@@ -145,7 +145,7 @@ def _counted(counters: Counters) -> SessionsStatus:
         delivered_messages=counters.delivered_messages,
         publish_replies=sum(publishes.counts),
         publish_usec=publishes.usec,
-        publish_failures=sum(counters.failed.get(name, 0) for name in PUBLISHES),
+        publish_failures=counters.other_publish_failures + sum(counters.failed.get(name, 0) for name in PUBLISHES),
         early_answers=counters.early_answers,
         error_replies=counters.error_replies,
         commands=dict(counters.commands),

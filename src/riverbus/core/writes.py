@@ -123,6 +123,10 @@ def payloads_of(command: Command) -> Sequence[bytes]:
     return (command.payload,) if isinstance(command, PublishOnce) else ()
 
 
+def messages_in(commands: Iterable[Command]) -> int:
+    return sum(map(len, map(payloads_of, commands)))
+
+
 def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | ErrorReply:
     """What a write waits for under the rule of its channel, or why that rule refuses it.
 

@@ -5,6 +5,7 @@ If a webhook wants to know of them, the others get them once the log has the hoo
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -16,9 +17,9 @@ from riverbus.core.edge.rates import spend
 from riverbus.core.edge.wanted import wants
 from riverbus.core.levels import AT_HOME
 from riverbus.core.rules import NONE
-from riverbus.core.writes import submit_one
+from riverbus.core.writes import Result, submit_one
 from riverbus.edge_messages import ClientEvent, Event, Failure
-from riverbus.messages import Kind
+from riverbus.messages import BusError, Kind, NotAccepted
 
 if TYPE_CHECKING:
     from riverbus.core.edge.members import Presence
@@ -38,8 +39,9 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
     if member and session.backend.view.level >= AT_HOME:  # nodes of the release before read only text
         user_id = presence.signed_id(channel, member)
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
+    done = partial(_count, session, session.backend.time())
     if not wants(session.app, "client_event", channel):
-        submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), ack=NONE)
+        submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
         return
     text = bytes(said.data).decode(errors="replace")
     data = msgspec.Raw(text.encode()) if text.startswith('"') else text  # a webhook gets text, as pages do
@@ -49,13 +51,18 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
 
     def tell(is_known: bool) -> None:
         if is_known:
-            submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), ack=NONE)
+            submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
         else:
+            done(NotAccepted("the log did not take its hook"))
             _refuse(session, said, f"the log did not take {said.event} in time: nobody has it")
 
     if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), tell):
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
         _refuse(session, said, "clients of this node send more client events than webhooks can take")
+
+
+def _count(session: EdgeSession, began: float, result: Result) -> None:
+    session.counters.count_publishes(1, session.backend.time() - began, isinstance(result, BusError))
 
 
 def _refuse(session: EdgeSession, said: ClientEvent, reason: str) -> None:

@@ -7,6 +7,7 @@ come again, at any node, and has no second effect.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
@@ -93,12 +94,12 @@ def publish(registry: Delivery, app: App, events: Sequence[NewEvent], told: Told
         payload, key = event.payload(app.data_max), (event.idempotency_key or "").encode()
         for name in event.targets():
             messages.append(_admit(registry.backend, app.prefix + name.encode(), payload, key, name))
-    _submit(registry.backend, messages, told)
+    _submit(registry, messages, told)
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, told: Told) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    _submit(registry.backend, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], told)
+    _submit(registry, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], told)
 
 
 def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: str) -> tuple[Command, str]:
@@ -114,18 +115,21 @@ def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: s
     return command, ack
 
 
-def _submit(backend: Backend, messages: Sequence[tuple[Command, str]], told: Told) -> None:
+def _submit(registry: Delivery, messages: Sequence[tuple[Command, str]], told: Told) -> None:
     commands, acks = zip(*messages, strict=True)
-    whole = Write(commands, _on_written, None, told, QUORUM, len(commands), sum(map(size_of, commands)))
+    done = partial(_on_written, registry, registry.backend.time())
+    whole = Write(commands, done, None, told, QUORUM, len(commands), sum(map(size_of, commands)))
     for ack, part in split(whole, acks).items():
         part.ack = ack
-        backend.submit(part)
+        registry.backend.submit(part)
 
 
-def _on_written(write: Write) -> None:
+def _on_written(registry: Delivery, began: float, write: Write) -> None:
     """The request has failed for certain only if all of its messages have."""
     results = write.results
-    if not write.may_have_errors or (error := first_error(results)) is None:
+    error = first_error(results) if write.may_have_errors else None
+    registry.counters.count_publishes(len(results), registry.backend.time() - began, error is not None)
+    if error is None:
         write.slot(list(map(_id_of, results)))
     elif all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
         write.slot(error if isinstance(error, BusError) else NotAccepted(error.text))

@@ -48,7 +48,8 @@ from riverbus.core.sessions.transaction import (
 )
 from riverbus.core.sessions.writing import Plan, follow
 from riverbus.core.steps import NOTHING
-from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
+from riverbus.core.writes import Result, messages_in
+from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
@@ -127,7 +128,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     if plan is not None and len(plan) == 1 and len(plan[0].places) == len(queued):
         pending = PendingReply(session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, writes=queued)
         session.pipeline.expect(pending)
-        follow(session, _as_one(session, plan[0]), pending.resolve)
+        follow(session, _as_one(session, plan[0], session.active_at), pending.resolve)
         return NOTHING
     whole = PendingReply(session.pipeline, Order.FREE)
     execution = Execution(session, queued, transaction.bytes, whole)
@@ -136,7 +137,7 @@ def exec_(session: Session, command: Exec) -> Reply:
         execution.advance()
     else:
         execution.is_ready = False
-        follow(session, _in_turn(session, queued, plan), execution.go_on)
+        follow(session, _in_turn(session, queued, plan, session.active_at), execution.go_on)
     return NOTHING
 
 
@@ -153,9 +154,16 @@ def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
     return found
 
 
-def _as_one(session: Session, operation: Operation) -> Plan:
+def _count_publishes(session: Session, operation: Operation, began: float, result: Result) -> None:
+    """Those of a transaction that WATCH has called off were never published."""
+    if result is not NULL_ARRAY and (count := messages_in(operation.transaction.commands)):
+        session.counters.count_publishes(count, session.backend.time() - began, not isinstance(result, list))
+
+
+def _as_one(session: Session, operation: Operation, began: float) -> Plan:
     """The replies of an operation's commands. Anything but a list says why none of them was carried out."""
     [result] = yield {operation.shard: operation.transaction}
+    _count_publishes(session, operation, began, result)
     if not isinstance(result, list):
         return aborted(result.text) if isinstance(result, ErrorReply) else result
     for reply in result:
@@ -164,7 +172,7 @@ def _as_one(session: Session, operation: Operation) -> Plan:
     return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
 
 
-def _in_turn(session: Session, queued: list[Command], operations: list[Operation]) -> Plan:
+def _in_turn(session: Session, queued: list[Command], operations: list[Operation], began: float) -> Plan:
     """One operation after the other, for `Execution.go_on`. Another client may see some done and others not yet.
 
     When a later one fails, the commands of those behind it are not carried out, and each says so in its slot.
@@ -173,6 +181,7 @@ def _in_turn(session: Session, queued: list[Command], operations: list[Operation
     result: Reply = []
     for operation in operations:
         [result] = (yield {operation.shard: operation.transaction}) if isinstance(result, list) else [NOT_BEGUN]
+        _count_publishes(session, operation, began, result)
         if not isinstance(result, list) and operation is operations[0]:
             return aborted(result.text) if isinstance(result, ErrorReply) else result
         result = error_reply(result) if isinstance(result, BusError) else result

@@ -26,6 +26,7 @@ from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.core.steps import NOTHING
+from riverbus.core.writes import messages_in
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply, reply_bytes
 
 if TYPE_CHECKING:
@@ -175,7 +176,7 @@ class ScriptBatch:
         if first.refusal is not None and first.effects:
             self.refused(first.refusal)
             return
-        used, effects, published = dict(first.used), first.effects, first.published
+        used, effects, published = dict(first.used), list(first.effects), first.published
         shards, publishes_last = set(used.values()), False
         for attempt in self._attempts[1 : self._cut]:
             own, passes = set(attempt.used.values()), publishes_last or not published.isdisjoint(attempt.used)
@@ -202,7 +203,10 @@ class ScriptBatch:
 
     def committed(self, error: ErrorReply | None) -> None:
         """An error replaces the replies."""
-        counted = self._attempts[: self._cut]
+        counted, now = self._attempts[: self._cut], self._session.backend.time()
+        for each in counted:
+            if count := messages_in([effect.command for effect in each.effects]):
+                self._session.counters.count_publishes(count, now - each.job.pending.began, error is not None)
         self._finish([error or (each.replies[0] if each.job.watched is None else each.replies) for each in counted])
 
     def refused(self, refusal: ErrorReply) -> None:
