@@ -25,6 +25,7 @@ x-node: &node
       condition: service_completed_successfully
   restart: unless-stopped
   stop_grace_period: 90s
+  mem_limit: 2g # the budgets and the workers follow it. Without it, each would count on the whole machine's memory
 
 x-environment: &environment
   RIVERBUS_CONFIG: /settings/riverbus.toml

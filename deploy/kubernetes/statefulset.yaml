@@ -67,7 +67,7 @@ spec:
               valueFrom: {secretKeyRef: {name: riverbus, key: admin-token}}
             - {name: RIVERBUS_NODE_WORKERS, value: auto} # by the machine's cores, unless you set a limit for cpu
             - {name: RIVERBUS_NODE_LEAVE, value: 280s} # of the 300 above
-            - {name: RIVERBUS_LIMITS_RETAINED, value: 1GiB} # with the memory below
+            - {name: RIVERBUS_LIMITS_RETAINED, value: 1GiB} # fits the memory below, with up to 8 workers
           ports:
             - {name: resp, containerPort: 6380}
             - {name: http, containerPort: 6001}
@@ -89,8 +89,8 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
-            requests: {cpu: 500m, memory: 3Gi}
-            limits: {memory: 3Gi}
+            requests: {cpu: 500m, memory: 4Gi}
+            limits: {memory: 4Gi}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

@@ -14,6 +14,9 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from riverbus.runtime.config import machine
+from riverbus.runtime.config.config import Config
+from riverbus.units import parse_bytes
 from tests.deploy.test_clusters import nodes_with_edges
 
 ROOT = Path(__file__).parents[2]
@@ -63,6 +66,26 @@ def test_systemd_finds_nothing_in_the_unit(tmp_path: Path) -> None:
     assert installed != unit
     (tmp_path / "riverbus.service").write_text(installed)
     assert said("systemd-analyze", "verify", "--man=no", tmp_path / "riverbus.service") == ""
+
+
+def test_a_worker_that_is_killed_for_memory_does_not_stop_its_service() -> None:
+    assert "OOMPolicy=continue" in (DEPLOY / "systemd" / "riverbus.service").read_text().splitlines()
+
+
+@pytest.mark.parametrize("cores", [2, 8, 96])
+def test_the_budgets_of_a_container_fit_its_memory_with_workers(monkeypatch: pytest.MonkeyPatch, cores: int) -> None:
+    [pod] = nodes_with_edges()["spec"]["template"]["spec"]["containers"]
+    service = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["node-1"]
+    monkeypatch.setattr(machine, "usable_cores", lambda: cores)
+    for memory, variables in (
+        (pod["resources"]["limits"]["memory"], {each["name"]: each.get("value") for each in pod["env"]}),
+        (f"{service['mem_limit']}b", service["environment"]),
+    ):
+        monkeypatch.setattr(machine, "memory_bytes", lambda memory=memory: parse_bytes(memory))
+        node, retained = {"workers": variables["RIVERBUS_NODE_WORKERS"]}, variables.get("RIVERBUS_LIMITS_RETAINED", 0)
+        config = Config(file={"node": node, "limits": {"retained": retained}})
+        assert machine.retained_of(config) <= machine.capacity_of(config).retained
+        assert machine.memory_warnings(config) == {}
 
 
 @pytest.mark.needs("bash", "sed")

@@ -87,3 +87,14 @@ def test_a_setting_that_cannot_fit_is_warned_of(monkeypatch, settings, named):
     [warning] = doubts(Config(file=settings), {})
     assert named in warning
     assert "512 MiB" in warning
+
+
+def test_a_budget_must_leave_room_for_the_workers_and_for_what_clients_may_hold_by_default(monkeypatch):
+    monkeypatch.setattr(machine, "memory_bytes", lambda: 3 * GIB)
+    fitting, too_large = (
+        Config(file={"node": {"workers": 6}, "limits": {"retained": each}}) for each in ("768MiB", GIB)
+    )
+    assert doubts(fitting, {}) == []
+    [warning] = doubts(too_large, {})
+    assert "limits.retained (1GiB)" in warning
+    assert "node.workers (6)" in warning

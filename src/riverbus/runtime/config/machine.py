@@ -69,8 +69,9 @@ def retained_of(config: Config) -> int:
 def memory_warnings(config: Config) -> dict[str, str]:
     """A warning, by subject, if the settings need more memory than there is."""
     memory, retained = memory_bytes(), retained_of(config)
-    needed = _processes_bytes(config) + _COPIES * retained
-    needed += config.limits.client_memory + config.journal.size + cache_of(config)
+    is_least = retained <= memory // _RETAINED_PART_MIN  # on the smallest machines, even the defaults need some luck
+    needed = _processes_bytes(config) + _COPIES * retained + config.journal.size + cache_of(config)
+    needed += config.limits.client_memory if is_least else client_memory_of(config)
     if needed <= memory:
         return {}
     sizes = {
@@ -79,10 +80,12 @@ def memory_warnings(config: Config) -> dict[str, str]:
         "limits.cache": config.limits.cache,
         "journal.size": config.journal.size,
     }
-    named = " or ".join(f"{name} ({format_bytes(size)})" for name, size in sizes.items() if size)
+    named = [f"{name} ({format_bytes(size)})" for name, size in sizes.items() if size]
+    named += [f"node.workers ({workers})"] if (workers := workers_of(config)) else []
     return {
         "memory settings": f"the settings do not fit the memory: this node may need {needed // MIB} MiB, and is "
-        f"killed above {memory // MIB} MiB; give it more memory, or lower {named}"
+        f"killed above {memory // MIB} MiB; give it more memory, or lower {' or '.join(named)}. A limits.retained "
+        "below what is stored drops history"
     }
 
 
