@@ -63,9 +63,7 @@ def suggestions(rows: list[Row], admin: str) -> list[tuple[str, str]]:
     if shutil.which("redis-cli"):
         port = rows[-1].redis.rpartition(":")[2]
         tls = "--tls " if first.startswith("rediss") else ""
-        answer = (
-            "the same with Redis' own client. It answers how many subscribers this one node has: 0 if all are elsewhere"
-        )
+        answer = "the same with Redis' own client; the answer is the number of subscribers"
         found.insert(2, (answer, f"redis-cli {tls}-p {port} publish chat hello"))
     return found
 
