@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple, get_args
 
 from riverbus.commands.bounds import Count, Durability, Name, Pattern
-from riverbus.commands.facts import ON_DISK, STREAMS_APART, Order, command
+from riverbus.commands.facts import ON_DISK, STREAMS_APART, Order, command, name_of
 
 DURABILITIES = get_args(Durability)
 STREAM_MODES = ("shared", "apart")
@@ -21,10 +21,19 @@ class BusRuleGet(NamedTuple):
     """BUS.RULE GET: the rule that was commanded for this very pattern."""
 
     pattern: bytes
+    app: bytes | None = None
 
 
 @command("bus.rule|list", Order.READ)
 class BusRuleList(NamedTuple): ...
+
+
+@command(lambda it: name_of(it.rule), Order.WRITE)
+class BusRuleOfApp(NamedTuple):
+    """BUS.RULE SET or DEL with APP: the same command, with the app's prefix before its pattern."""
+
+    rule: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel
+    app: bytes
 
 
 # --- replicated -------------------------------------------------------------------------------------------------------

@@ -46,6 +46,7 @@ from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.patrol import Patrol, replicas_of
+from riverbus.runtime.admin.rule_watch import RuleWatch
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.admin.upgrade import upgrade_of
 from riverbus.runtime.admin.watch import Watch
@@ -121,6 +122,7 @@ class Node(Driver):
         self._watch = Watch(lambda: shutil.disk_usage(config.node.data).free)
         self._pulse = Pulse()
         self._patrol = Patrol(self.loop.time)
+        self._rule_watch = RuleWatch()
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
         histograms = {
@@ -442,6 +444,7 @@ class Node(Driver):
         self._pulse.look(status, now, engine.wall_ms())
         self._machine.look(status, engine.flushed_batch)
         self._patrol.look(engine)
+        self._rule_watch.look(engine, self.config)
 
     # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
 

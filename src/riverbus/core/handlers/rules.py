@@ -9,16 +9,30 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import BusRuleGet, BusRuleList, RuleDel, RulesCopy, RuleSet, RuleSetStorage, RuleSetStreams
+from riverbus.commands import (
+    BusRuleGet,
+    BusRuleList,
+    BusRuleOfApp,
+    RuleDel,
+    RulesCopy,
+    RuleSet,
+    RuleSetStorage,
+    RuleSetStreams,
+)
+from riverbus.core.glob import literal
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.queries import LatestRules
 from riverbus.core.rules import COMMANDED, CONFIGURED, DEFAULT, RULES_SHARD, ChannelRule, commanded_to_bytes
 from riverbus.core.sessions.writing import Plan, write_by_plan
 from riverbus.core.writes import first_error
-from riverbus.messages import Reply
+from riverbus.limits import PATTERN_BYTES_MAX
+from riverbus.messages import ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
+
+_NO_APP = ErrorReply("ERR there is no app with this id")
+_TOO_LONG = ErrorReply(f"ERR with the app's prefix, the pattern is longer than {PATTERN_BYTES_MAX} bytes")
 
 
 def change(session: Session, command: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel) -> Reply:
@@ -34,10 +48,25 @@ def change(session: Session, command: RuleSet | RuleSetStreams | RuleSetStorage 
     return write_by_plan(session, command, plan())
 
 
+def change_for_app(session: Session, command: BusRuleOfApp) -> Reply:
+    """The log gets the pattern with the app's prefix, so the rule stays with that prefix if the app gets another."""
+    rule = command.rule
+    plain = rule.rule if isinstance(rule, RuleSetStreams | RuleSetStorage) else rule
+    if isinstance(pattern := _with_prefix(session, plain.pattern, command.app), ErrorReply):
+        return pattern
+    if isinstance(rule, RuleSetStreams | RuleSetStorage):
+        return change(session, rule._replace(rule=rule.rule._replace(pattern=pattern)))
+    return change(session, rule._replace(pattern=pattern))
+
+
 def get(session: Session, command: BusRuleGet) -> Reply:
+    pattern = command.pattern if command.app is None else _with_prefix(session, command.pattern, command.app)
+    if isinstance(pattern, ErrorReply):
+        return pattern
+
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
-        found = [rule for rule in rules.commanded if rule.match.encode() == command.pattern]
+        found = [rule for rule in rules.commanded if rule.match.encode() == pattern]
         return _shown(rules.completed(found[0]), COMMANDED) if found else None
 
     return read_shards(session, (RULES_SHARD,), produce)
@@ -53,6 +82,15 @@ def list_(session: Session, _: BusRuleList) -> Reply:
         return [*shown, _shown(rules.default, DEFAULT)]
 
     return read_shards(session, (RULES_SHARD,), produce)
+
+
+def _with_prefix(session: Session, pattern: bytes, app_id: bytes) -> bytes | ErrorReply:
+    edge = session.registry.applied.pages
+    app = next((each for each in edge.apps.values() if each.id.encode() == app_id), None) if edge else None
+    if app is None:
+        return _NO_APP
+    whole = literal(app.prefix) + pattern
+    return whole if len(whole) <= PATTERN_BYTES_MAX else _TOO_LONG
 
 
 def _shown(rule: ChannelRule, source: str) -> Reply:

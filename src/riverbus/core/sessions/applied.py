@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.results import AppliedEntry, BatchResult, Event
     from riverbus.core.sessions.settings import NodeSettings
+    from riverbus.edge_messages import App
 
 
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
@@ -41,6 +42,8 @@ class WriteTap(Protocol):
 
 class PagesOfNode(Protocol):
     """The node's pages, which the commands of `commands/edge.py` concern (core/edge/edge.py)."""
+
+    apps: dict[str, App]  # by key
 
     def on_write(self, command: Command, outcome: object) -> None: ...
 

@@ -15,7 +15,17 @@ from typing import Any
 
 import msgspec
 
-from riverbus.console.signs import CHANGE, CLOCK, CONFIGURATION, DAMAGED, DISK_BUDGET, FILES, REPLICAS, UPGRADE
+from riverbus.console.signs import (
+    APP_RULE,
+    CHANGE,
+    CLOCK,
+    CONFIGURATION,
+    DAMAGED,
+    DISK_BUDGET,
+    FILES,
+    REPLICAS,
+    UPGRADE,
+)
 from riverbus.core.state.streams.apart import MIXED
 
 WITHHELD = "`riverbus doctor` tells an operator more"
@@ -27,6 +37,7 @@ _WITHOUT_NAMES = frozenset(
         *("channel rules", "rule streams", "rule storage", "time", "the stop"),
     )
 )
+_HEADLINES = {MIXED: "XADD and PUBLISH write to one log", APP_RULE: "a rule misses the channels of an app"}
 _QUOTED = re.compile(r"""(?<!\w)b?(['"])(?:\\.|(?!\1).)*(?:\1|\Z)""", re.DOTALL)
 
 
@@ -63,6 +74,6 @@ def _warning(number: int, subject: str, text: str) -> tuple[str, str]:
         return subject, text
     if subject.startswith(CONFIGURATION):
         return subject, f"the {subject} differs from this node's: {WITHHELD}"
-    if subject == MIXED:
-        return subject, f"XADD and PUBLISH write to one log: {WITHHELD}"
+    if subject in _HEADLINES:
+        return subject, f"{_HEADLINES[subject]}: {WITHHELD}"
     return f"warning {number}", f"there is a warning that may have names in it: {WITHHELD}"

@@ -24,7 +24,7 @@ def rules_of(config: Config, shards: int) -> Rules:
     default = config.history
     channels = tuple(
         ChannelRule(
-            match=channel.match,
+            match=config.pattern_of(channel),
             count=default.count if channel.history.count is None else channel.history.count,
             age_ms=default.age if channel.history.age is None else channel.history.age,
             bytes=default.bytes if channel.history.bytes is None else channel.history.bytes,
@@ -71,8 +71,8 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
         stated["limits.stored"] = format_bytes(config.limits.stored)
     stated["limits.retained"] = format_bytes(_budget_of(config))
     for number, channel in enumerate(config.channel, 1):
-        rest = channel.model_dump_json(exclude={"match"}, exclude_defaults=True)
-        stated[f"[[channel]] {number}"] = f"{channel.match} {rest}"
+        rest = channel.model_dump_json(exclude={"match", "app"}, exclude_defaults=True)
+        stated[f"[[channel]] {number}"] = f"{config.pattern_of(channel)} {rest}"
     stated |= {f"[[app]] {app.id}": _app_text(app, secret) for app in config.app}
     return stated | {f"[[user]] {user.name}": _user_text(user, secret) for user in config.user}
 

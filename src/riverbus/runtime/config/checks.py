@@ -29,6 +29,12 @@ def contradictions(config: Config) -> list[str]:
         problems.append("peer.tls: needs ca, so that nodes can check each other's certificates")
     names = [user.name for user in config.user]
     problems += [f"user: {name!r} appears twice" for name in sorted({n for n in names if names.count(n) > 1})]
+    ids = [app.id for app in apps.apps_of(config.app)]
+    problems += [
+        f"channel.{number}.app: there is no app {channel.app!r}; there is {', '.join(map(repr, ids))}"
+        for number, channel in enumerate(config.channel)
+        if channel.app and channel.app not in ids
+    ]
     return [*problems, *apps.contradictions(config.app)]
 
 

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Mapping
 
 from riverbus.limits import KIB
+from riverbus.runtime.config.app_rules import without_app
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_warnings
 from riverbus.runtime.config.variables import ignored_in
@@ -19,7 +20,8 @@ _OF_EDGES = ("node.leave", "node.relative_to", "node.data")  # the image sets th
 
 def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
     """One line for each warning."""
-    return [*_small_sizes(config), *memory_warnings(config).values(), *_missing_app(config), *_ignored(environ)]
+    of_apps = [*_missing_app(config), *without_app(config)]
+    return [*_small_sizes(config), *memory_warnings(config).values(), *of_apps, *_ignored(environ)]
 
 
 def edge_doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:

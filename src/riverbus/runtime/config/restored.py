@@ -99,7 +99,7 @@ def _with_channels(config: Config, legacy: Legacy) -> Config:
     for rule in reversed(legacy.channels):
         own = {key: value for key, value in _limits_of(rule).items() if value != old_default[key]}
         more = {key: value for key, value in own.items() if value > getattr(config.history, key)}
-        matches = [channel.match for channel in channels]
+        matches = [config.pattern_of(channel) for channel in channels]
         if rule.match in matches:
             index = matches.index(rule.match)
             history = channels[index].history

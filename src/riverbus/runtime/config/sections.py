@@ -13,8 +13,9 @@ from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_val
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
+from riverbus.core.glob import literal
 from riverbus.core.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
-from riverbus.runtime.config.apps import AppSection
+from riverbus.runtime.config.apps import AppSection, apps_of
 from riverbus.runtime.config.units import (
     Address,
     parse_address,
@@ -244,6 +245,7 @@ class Channel(Section):
     """A channel rule. Rules that were set by BUS.RULE come first."""
 
     match: str = Field(min_length=1)
+    app: str | None = Field(default=None, coerce_numbers_to_str=True)  # `match` follows its prefix. "": of no app
     history: ChannelHistory = ChannelHistory()
     durability: Annotated[str, _one_of(*DURABILITIES)] = QUORUM
     streams: Streams | None = None
@@ -394,6 +396,11 @@ class Config(BaseSettings):
         """The peer address of each founder, this one included. A node that joins later has only its own."""
         founders = self.node.cluster if self.node.id in self.node.cluster else {self.node.id: self.peer_listen}
         return dict(sorted(founders.items()))
+
+    def pattern_of(self, channel: Channel) -> str:
+        """The names on the bus that a rule matches."""
+        prefix = next((app.prefix for app in apps_of(self.app) if app.id == channel.app), b"") if channel.app else b""
+        return literal(prefix).decode() + channel.match
 
     @property
     def tls_sections(self) -> dict[str, Tls]:

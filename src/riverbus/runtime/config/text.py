@@ -22,6 +22,7 @@ _TAIL = """\
 # Rules for some channels. The first rule that matches a channel's name holds. [history] has what a rule leaves out.
 # [[channel]]
 # match = "orders.*"
+# app = "1"              # for this app's channels, which begin with its prefix; "": for those of Redis clients
 # history = { count = 1000000, age = "1h", bytes = "1GiB" }
 # payload = "64KiB"      # the largest message
 # window = "10m"         # how long the keys of publishes are remembered

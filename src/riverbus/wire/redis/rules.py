@@ -14,6 +14,7 @@ from riverbus.commands import (
     STREAM_MODES,
     BusRuleGet,
     BusRuleList,
+    BusRuleOfApp,
     Command,
     RuleDel,
     RuleSet,
@@ -46,10 +47,7 @@ _SIZES = _Units("b kib mib gib kb mb gb", lambda text: parse_bytes(text.upper())
 
 
 def parse_set(args: list[bytes]) -> Command:
-    """BUS.RULE SET pattern [COUNT n] [AGE t] [BYTES n] [DURABILITY d] [WINDOW t] [PAYLOAD n] [STREAMS s] [STORAGE s]"""
-    given = dict(options_of(args[3:], _OPTIONS))
-    if len(args) != 3 + 2 * len(given):  # an option is repeated
-        raise CommandError(SYNTAX_ERROR)
+    given = _given(args, _OPTIONS)
     rule = RuleSet(
         pattern=_pattern(args[2]),
         messages=_amount(given, b"COUNT", None, 0, _LIMIT_MAX),
@@ -61,19 +59,30 @@ def parse_set(args: list[bytes]) -> Command:
     )
     streams = _choice("streams", given[b"STREAMS"], STREAM_MODES) if b"STREAMS" in given else ""
     if b"STORAGE" in given:
-        return RuleSetStorage(rule, streams, _choice("storage", given[b"STORAGE"], STORAGE_CLASSES))
-    return RuleSetStreams(rule, streams) if streams else rule
+        return _of_app(RuleSetStorage(rule, streams, _choice("storage", given[b"STORAGE"], STORAGE_CLASSES)), given)
+    return _of_app(RuleSetStreams(rule, streams) if streams else rule, given)
 
 
 _OPTIONS = (b"COUNT", b"AGE", b"BYTES", b"DURABILITY", b"WINDOW", b"PAYLOAD", b"STREAMS", b"STORAGE")
 
 
 def parse_del(args: list[bytes]) -> Command:
-    return RuleDel(_pattern(args[2]))
+    return _of_app(RuleDel(_pattern(args[2])), _given(args))
 
 
 def parse_get(args: list[bytes]) -> Command:
-    return BusRuleGet(_pattern(args[2]))
+    return BusRuleGet(_pattern(args[2]), _given(args).get(b"APP"))
+
+
+def _given(args: list[bytes], options: tuple[bytes, ...] = ()) -> dict[bytes, bytes]:
+    given = dict(options_of(args[3:], (b"APP", *options)))
+    if len(args) != 3 + 2 * len(given):  # an option is repeated
+        raise CommandError(SYNTAX_ERROR)
+    return given
+
+
+def _of_app(rule: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel, given: dict[bytes, bytes]) -> Command:
+    return BusRuleOfApp(rule, given[b"APP"]) if b"APP" in given else rule
 
 
 def _pattern(argument: bytes) -> bytes:
@@ -120,12 +129,12 @@ _bus = partial(row, group="bus")
 RULES = container(_bus("bus.rule", -2, "", NO_CONTAINER, "0.1.0", "", "What holds for channels, by pattern."), "", [
     _bus("bus.rule|set", -3, "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
          "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
-         "<pattern> [COUNT <n>] [AGE <time>] [BYTES <size>] [DURABILITY quorum|memory|none] [WINDOW <time>] "
-         "[PAYLOAD <size>] [STREAMS shared|apart] [STORAGE memory|disk]"),
-    _bus("bus.rule|del", 3, "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
-         "Delete the rule that was set for exactly this pattern.", "<pattern>"),
-    _bus("bus.rule|get", 3, "admin noscript", parse_get, "0.1.0", "O(N) over the rules",
-         "The rule that was set for exactly this pattern.", "<pattern>"),
+         "<pattern> [APP <id>] [COUNT <n>] [AGE <time>] [BYTES <size>] [DURABILITY quorum|memory|none] "
+         "[WINDOW <time>] [PAYLOAD <size>] [STREAMS shared|apart] [STORAGE memory|disk]"),
+    _bus("bus.rule|del", -3, "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
+         "Delete the rule that was set for exactly this pattern.", "<pattern> [APP <id>]"),
+    _bus("bus.rule|get", -3, "admin noscript", parse_get, "0.1.0", "O(N) over the rules",
+         "The rule that was set for exactly this pattern.", "<pattern> [APP <id>]"),
     _bus("bus.rule|list", 2, "admin noscript", always(BusRuleList()), "0.1.0", "O(N) over the rules",
          "All rules; the first whose pattern matches a channel holds for it."),
 ])
