@@ -53,6 +53,7 @@ PLANTED: dict[str, Series] = {
     },
     "RiverbusGatewayBehind": {f"riverbus_gateways_lagging{AT}}}": "1x60"},
     "RiverbusWorkersRestart": {f"riverbus_workers_restarts_total{AT}}}": "0+1x60"},
+    "RiverbusEdgeLost": {f"riverbus_edges_lost{AT}}}": "1x60"},
     "RiverbusEdgeNotReady": {f"riverbus_edge_ready{AT}}}": "0x60"},
     "RiverbusLoopHeld": {
         f'riverbus_loop_lag_seconds_bucket{AT}, le="0.25"}}': "0+90x60",

@@ -9,10 +9,10 @@ import pytest
 from riverbus.cli.doctor import exit_code
 from riverbus.console.doctor import TROUBLES, examine
 from riverbus.console.facts import Facts, Held
-from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
+from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.core.rules import ChannelRule
 from riverbus.core.sessions.clients import GapTold, Lateness
-from riverbus.core.status import GatewayStatus, Usage
+from riverbus.core.status import GatewayStatus, LostEdge, Usage
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
 
@@ -96,6 +96,8 @@ PLANTED = {
         with_node("2", workers_ended={"worker-1": 2, "worker-4": 1}),
         "workers of node 2 have ended 3 times in ten minutes (worker-1, worker-4)",
     ),
+    "edge_lost": (with_node("2", edges_lost=[LostEdge("paris", 40, 7)]), "edge paris left node 2 40 s ago"),
+    "edge_restarted": (with_node("2", edges_lost=[LostEdge("paris", 40, 7, is_back=True)]), "paris ended 40 s ago"),
     "gateway_behind": (with_node("1", gateways=[GatewayStatus("paris", behind_s=8.0)]), "edge paris of node 1 is 8 s"),
     "gateway_files": (
         with_node("1", gateways=[GatewayStatus("worker-2", True, usage=Usage(files=900, files_max=1024))]),
@@ -103,6 +105,7 @@ PLANTED = {
     ),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
     "short_history": (change(HEALTHY, gaps=[GapTold(60, "a", 400.2, "x")]), "came too late for its history"),
+    "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "files": (with_node("1", files=900), "900 of 1024"),
     "memory": (with_node("1", memory_bytes=39 * 10**8), "uses 3.6 of 3.7 GiB"),
     "open_users": (with_node("1", open_users=1), "other machines reach node 1, and users need no password there (1)"),
@@ -159,6 +162,8 @@ def test_a_planted_trouble_is_named_with_its_cure_and_nothing_else(name: str) ->
     "facts",
     [
         with_node("1", workers_ended={"worker-1": 1}, gateways=[GatewayStatus("paris", behind_s=1.0)]),
+        with_node("1", edges_lost=[LostEdge("paris", 40)], gateways=[GatewayStatus("paris")]),
+        with_node("1", edges_lost=[LostEdge("paris", 900, is_back=True)]),
         late(late_s=10, left_s=50),  # it has come less than half of the way
         late(late_s=1000, left_s=900),
         minute("1", stolen=0.5, seconds=20.0),  # too short a time
@@ -185,6 +190,22 @@ def test_the_worst_comes_first_and_nothing_is_said_twice() -> None:
         "node_down",
         "clock",
         "configurations",
+    ]
+
+
+def test_what_several_nodes_have_is_said_once_with_their_names() -> None:
+    shared = {"is_optimised": False, "open_users": 1, "warnings": {"snapshots": "no room", **WARNED}}
+    machines = {node: machine(node, files=900 + int(node), **shared) for node in "12"} | {"3": machine("3")}
+    found = examine(change(HEALTHY, machines=machines))
+    assert [finding.trouble for finding in found] == ["unwritten", "files", "open_users", "warning", "python"]
+    assert all("node 1, 2" in finding.what + finding.effect for finding in found)
+    assert "901 / 902 of 1024" in found[1].what
+
+
+def test_a_command_for_one_node_is_never_given_several() -> None:
+    machines = {node: machine(node, flush_waits_s=8.0) for node in "123"}
+    assert [finding.cure[-7:] for finding in examine(change(HEALTHY, machines=machines))] == [
+        f"drain {node}" for node in "123"
     ]
 
 

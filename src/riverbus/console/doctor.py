@@ -18,8 +18,10 @@ import msgspec
 from riverbus.console import signs
 from riverbus.console.facts import Facts
 from riverbus.console.signs import Fields
+from riverbus.core.state.streams.apart import MIXED
 
 _SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")
+_FIGURES = ("time", "times", "ms", "lag", "share", "used", "most", "free")
 _OR_DELETE = "or delete what you no longer need: `riverbus channels --sort bytes` shows the largest"
 
 Severity = Literal["broken", "warning", "note"]  # the worst first
@@ -52,13 +54,25 @@ def examine(facts: Facts) -> list[Finding]:
     found = []
     full = {node for node, machine in facts.machines.items() if machine.why_disk_full}
     for row in TROUBLES:
-        for fields in row.look(facts):
-            if row.name in _SYMPTOMS_OF_FULL_DISK and fields["node"] in full:
-                continue
+        cases = [it for it in row.look(facts) if row.name not in _SYMPTOMS_OF_FULL_DISK or it["node"] not in full]
+        for fields in cases if "{number}" in row.cure else _joined(cases):  # such a command is for one node at a time
             number = str(fields.get("node")).partition(".")[0]  # commands take the 3 of node 3.1
             texts = [text.format(number=number, **fields) for text in (row.what, row.effect, row.cure)]
             found.append(Finding(row.severity, row.name, *texts))
     return sorted(found, key=lambda finding: get_args(Severity).index(finding.severity))
+
+
+def _joined(cases: list[Fields]) -> Iterator[Fields]:
+    """Cases that differ only in their node and figures become one, which has those of all in the same order."""
+    alike: dict[object, list[Fields]] = {}
+    for case in cases:
+        alike.setdefault(tuple(each for each in case.items() if each[0] not in ("node", *_FIGURES)), []).append(case)
+    for some in alike.values():
+        fields = dict(some[0])
+        for name in fields:
+            if len(set(values := [str(case[name]) for case in some])) > 1:
+                fields[name] = (", " if name == "node" else " / ").join(values)
+        yield fields
 
 
 TROUBLES = (
@@ -209,6 +223,22 @@ TROUBLES = (
         "the node's log says how they ended: report a traceback; if they were killed, memory may be short (dmesg)",
     ),
     Trouble(
+        "edge_lost",
+        signs.edges_lost(is_back=False),
+        "edge {edge} left node {home} {time} ago without being stopped, and has come to no other node",
+        "its clients ({clients}) are disconnected, or get nothing",
+        "if it was killed, start it again: memory may have been short (dmesg). If it runs, GET /readyz on its admin "
+        "port says why it has no home",
+    ),
+    Trouble(
+        "edge_restarted",
+        signs.edges_lost(is_back=True),
+        "edge {edge} ended {time} ago without being stopped, and was started again",
+        "its clients ({clients}) were disconnected",
+        "its log says how it ended; if it was killed, memory may be short (dmesg)",
+        severity="note",
+    ),
+    Trouble(
         "gateway_behind",
         signs.gateways_behind,
         "{gateway} of node {node} is {time} behind",
@@ -234,6 +264,13 @@ TROUBLES = (
         signs.gaps,
         "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
         "they missed messages, and were told of the gap",
+        "{cure}",
+    ),
+    Trouble(
+        "rule_misses_app",
+        signs.warned(signs.APP_RULE, has_names=True),
+        "{what}",
+        "another rule holds for the app's channels, which may keep less than you expect",
         "{cure}",
     ),
     Trouble(
@@ -350,7 +387,7 @@ TROUBLES = (
     ),
     Trouble(
         "stream_and_channel",
-        signs.mixed_logs,
+        signs.warned(MIXED, has_names=True),
         "{what}",
         "readers of the stream get the published messages too, and MAXLEN counts them",
         "{cure}",

@@ -10,7 +10,7 @@ import msgspec
 
 from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
-from riverbus.core.status import GatewayStatus
+from riverbus.core.status import GatewayStatus, LostEdge
 
 
 class Pace(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,6 +79,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     certificates: dict[str, float] = {}  # by setting: in how many seconds they end
     open_users: int = 0  # who need no password, though other machines reach this node
     gateways: list[GatewayStatus] = []
+    edges_lost: list[LostEdge] = []
     workers_ended: dict[str, int] = {}  # by name: how often in the last ten minutes
 
 

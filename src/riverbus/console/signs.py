@@ -29,6 +29,7 @@ STOLEN, CROWDED_IDLE, CROWDED_LAG_MS = 0.1, 0.02, 100.0
 HELD_MS, HELD_TIMES = 250, 10  # in ten minutes: one so long, or so many
 CHANNEL_SHARE, LOOP_FULL = 0.5, 0.85
 GATEWAY_BEHIND_S, WORKER_ENDS = 3.0, 3  # the second in ten minutes
+EDGE_BACK_S = 600.0  # an edge that was lost and runs again is told of for so long
 MINUTE_S = 55.0  # rates of a shorter time say nothing
 
 Fields = Mapping[str, object]
@@ -171,6 +172,7 @@ CLOCK, CONFIGURATION = "clock of node ", "configuration of node "
 DISK_BUDGET, DAMAGED = "disk budget", "damaged history"
 FILES = ("snapshots", "identity.json")
 REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/patrol.py
+APP_RULE = "rule without its app"  # runtime/admin/rule_watch.py
 
 
 def _warnings(facts: Facts) -> dict[str, tuple[str, list[str]]]:
@@ -204,27 +206,21 @@ def unwritten(facts: Facts) -> Iterator[Fields]:
                 yield {"node": machine.node, "text": machine.warnings[subject]}
 
 
-def warned(subject: str) -> Callable[[Facts], Iterator[Fields]]:
-    """A warning that says what is wrong, and after a colon what mends it."""
+def warned(subject: str, has_names: bool = False) -> Callable[[Facts], Iterator[Fields]]:
+    """A warning that says what is wrong, and after a colon what mends it. A name may have a colon too."""
 
     def look(facts: Facts) -> Iterator[Fields]:
         if (found := _warnings(facts).get(subject)) is not None:
-            what, _, cure = found[0].partition(": ")
+            what, _, cure = found[0].rpartition(": ") if has_names else found[0].partition(": ")
             yield {"what": what, "cure": cure}
 
     return look
 
 
-def mixed_logs(facts: Facts) -> Iterator[Fields]:
-    if (found := _warnings(facts).get(MIXED)) is not None:
-        what, _, cure = found[0].rpartition(": ")  # the name may have a colon
-        yield {"what": what, "cure": cure}
-
-
 def other_warnings(facts: Facts) -> Iterator[Fields]:
     for subject, (text, nodes) in _warnings(facts).items():
         if not subject.startswith(
-            (CLOCK, CONFIGURATION, *FILES, REPLICAS, CHANGE, UPGRADE, MIXED, DISK_BUDGET, DAMAGED)
+            (CLOCK, CONFIGURATION, *FILES, APP_RULE, REPLICAS, CHANGE, UPGRADE, MIXED, DISK_BUDGET, DAMAGED)
         ):
             yield {"text": text, "nodes": ", ".join(nodes)}
 
@@ -343,6 +339,20 @@ def gateways_files(facts: Facts) -> Iterator[Fields]:
         for gateway in machine.gateways:
             if (used := gateway.usage.files) >= NEARLY * (most := gateway.usage.files_max) > 0:
                 yield {"node": machine.node, "gateway": gateway.title, "used": used, "most": most}
+
+
+def edges_lost(is_back: bool) -> Callable[[Facts], Iterator[Fields]]:
+    """The last loss of each edge. A node that is cut off can't know where its edges have gone."""
+
+    def look(facts: Facts) -> Iterator[Fields]:
+        linked = {gateway.name for machine in facts.machines.values() for gateway in machine.gateways}
+        lost = [(edge, node) for node, each in facts.machines.items() if not each.lacks for edge in each.edges_lost]
+        last = {edge.name: (edge, node) for edge, node in sorted(lost, key=lambda each: -each[0].ago_s)}
+        for name, (edge, node) in last.items():
+            if (edge.is_back and edge.ago_s < EDGE_BACK_S) if is_back else not (edge.is_back or name in linked):
+                yield {"edge": name, "home": node, "time": span(edge.ago_s), "clients": edge.clients}
+
+    return look
 
 
 def workers_ending(machine: Machine) -> Fields | None:

@@ -38,6 +38,7 @@ CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber
 STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channel of its name apart
 ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
 RESENDS = 9  # from this level on, every leader takes a gateway's batch only once
+LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes tell each other their edges
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -88,7 +88,7 @@ class SessionsStatus(Struct):
     delivered_messages: int = 0
     publish_replies: int = 0
     publish_usec: float = 0.0  # the sum of their latencies
-    publish_failures: int = 0  # since CONFIG RESETSTAT
+    publish_failures: int = 0  # CONFIG RESETSTAT takes away those of commands
     early_answers: int = 0
     error_replies: int = 0
     commands: dict[str, int] = {}
@@ -146,10 +146,20 @@ class GatewayStatus(Struct):
         return self.name if self.is_worker else f"edge {self.name}"
 
 
+class LostEdge(Struct):
+    """An edge whose link has ended, though it had not said that it stops, and that has gone to no other node."""
+
+    name: str = ""
+    ago_s: int = 0
+    clients: int = 0  # that it had
+    is_back: bool = False  # an edge of this name has started since
+
+
 class GatewaysStatus(Struct):
     """The workers and edges of a node."""
 
     linked: list[GatewayStatus] = []
+    lost: list[LostEdge] = []  # in the last hour
     workers_ended: int = 0  # each is started again
     workers_memory_bytes: int = 0
     workers_peak_bytes: int = 0  # the most that `workers_memory_bytes` has been
@@ -164,6 +174,10 @@ class GatewaysStatus(Struct):
     @property
     def edges(self) -> int:
         return len(self.linked) - self.workers
+
+    @property
+    def edges_lost(self) -> int:
+        return sum(not each.is_back for each in self.lost)
 
     @property
     def lagging(self) -> int:

@@ -175,4 +175,6 @@ def test_late_subscribers_and_gaps_of_gateways_are_reported(server: Server) -> N
     [client] = server.told("clients", late="1")["clients"]
     assert (client["name"], client["late"]["channel"], round(client["late"]["late_s"])) == ("slow", "news", 3)
     assert client["late"]["left_s"] > 0
-    assert server.told("gaps") == [{"ago_s": 3.0, "channel": "news", "needed_s": 5.0, "client": "somebody"}]
+    [gap] = server.told("gaps")
+    assert (gap.pop("rule")["match"], gap.pop("rule_source")) == ("*", "default")
+    assert gap == {"ago_s": 3.0, "channel": "news", "needed_s": 5.0, "client": "somebody"}

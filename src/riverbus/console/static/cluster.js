@@ -68,7 +68,12 @@ function headline({ status, dev }) {
   if (away.length && !takes) return `${names} can't be reached from here.${takes === false ? ' This node takes no messages now.' : ''}`
   if (away.length) return `${names} ${isPaused ? 'is paused' : away.length > 1 ? 'are away' : 'is away'}. The others go on.`
   if (waiting.length) return `All nodes answer, and ${many(waiting.length, 'node')} ${waiting.length > 1 ? 'are' : 'is'} not ready yet.`
-  return all.length > 1 ? `All ${all.length} nodes are up.` : 'The node is up.'
+  return (all.length > 1 ? `All ${all.length} nodes are up.` : 'The node is up.') + lostEdges(status)
+}
+
+function lostEdges(status) {
+  const lost = new Set(Object.values(status.nodes).flatMap((node) => node.gateways?.lost ?? []).filter((edge) => !edge.is_back).map((edge) => edge.name))
+  return lost.size > 1 ? ` ${lost.size} edges are lost.` : lost.size ? ` Edge ${[...lost]} is lost.` : ''
 }
 
 function summary({ status }) {

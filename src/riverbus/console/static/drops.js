@@ -44,8 +44,10 @@ export function drops(page) {
     const gaps = page.rights.may_operate ? Object.values((await ask('api/gaps', {}, page.signal)).nodes).flat() : []
     const found = {}
     for (const [node, status] of Object.entries(nodes)) {
-      for (const [reason, number] of Object.entries(status.sessions?.dropped ?? {})) {
-        if (number) (found[reason] ??= []).push([node, number])
+      for (const [place, sessions] of [[`node ${node}`, status.sessions], [`edges of node ${node}`, status.gateways?.at_edges]]) {
+        for (const [reason, number] of Object.entries(sessions?.dropped ?? {})) {
+          if (number) (found[reason] ??= []).push([place, number])
+        }
       }
     }
     const sums = Object.fromEntries(Object.entries(found).map(([reason, each]) => [reason, each.reduce((sum, [, number]) => sum + number, 0)]))
@@ -56,14 +58,14 @@ export function drops(page) {
       unheard(silent),
       h('p', { class: 'soft' }, reasons.length
         ? 'Since each node started. Whoever missed something was told, or disconnected.'
-        : 'No node that answers has dropped a message or a connection since it started.'),
+        : 'No node that answers, and none of its edges, has dropped a message or a connection since it started.'),
       h('div', { class: 'rows drops' }, reasons.map((reason) => {
         const [title, text] = REASONS[reason] ?? [reason, '']
         const more = sums[reason] - (before[reason] ?? 0)
         return h('div', { class: 'row', key: reason },
           h('span', { class: 'number' }, count(sums[reason])),
           h('span', {}, h('b', {}, title), h('small', {}, text)),
-          h('span', { class: 'minor' }, found[reason].map(([node, number]) => `node ${node}: ${count(number)}`).join(', ')),
+          h('span', { class: 'minor' }, found[reason].map(([place, number]) => `${place}: ${count(number)}`).join(', ')),
           h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you look`)))
       })),
       gaps.length > 0 && [h('h2', {}, 'Who came too late'), h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).slice(0, 50).map(gap))])

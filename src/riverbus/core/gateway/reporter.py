@@ -13,6 +13,7 @@ import msgspec
 
 from riverbus.core.counters import Totals, growth
 from riverbus.core.delivery.topics import Given
+from riverbus.core.levels import LOST_EDGES
 from riverbus.core.sessions.gateways import REPORT_NOW, Gauges, Report
 from riverbus.core.status import Usage
 from riverbus.feed_messages import Reported
@@ -35,7 +36,13 @@ class Reporter:
         self._rejected = 0
         self._subscribers = 0
         self._subscribers_of = 0  # `interests_told` when they were counted
+        self._is_stopping = False
         edge.registry.topics.add(REPORT_NOW, self._tell)
+
+    def on_stop(self) -> None:
+        """The gateway stops on purpose, so its home is not to report it as lost."""
+        self._is_stopping = True
+        self._tell({})
 
     def _tell(self, given: Given) -> None:
         if self._home.link is not None:
@@ -61,6 +68,8 @@ class Reporter:
         report.last_dropped = {reason: client for reason, client in counters.last_dropped.items() if reason in dropped}
         report.gaps = [msgspec.structs.replace(gap, at=gap.at - now) for gap in counters.gaps]
         report.slow = registry.slowlog.take(_SLOW_MAX)
+        if registry.backend.view.level >= LOST_EDGES:
+            report.is_stopping = self._is_stopping
         counters.gaps.clear()
         self._counted, self._apps, self._rejected = counted, self._apps | apps, registry.rejected
         return report

@@ -18,6 +18,8 @@ import msgspec
 from riverbus.core.counters import Counters, LostHistory, Totals
 from riverbus.core.delivery import census
 from riverbus.core.delivery.topics import NO_ANSWER, Inquiry, Told, ask_gateways
+from riverbus.core.levels import LOST_EDGES
+from riverbus.core.sessions.lost_edges import LostEdges
 from riverbus.core.sessions.slowlog import Slow, Slowlog
 from riverbus.core.status import GatewaysStatus, GatewayStatus, SessionsStatus, Usage, summed
 from riverbus.core.steps import Task
@@ -58,6 +60,7 @@ class Report(msgspec.Struct):
     last_dropped: dict[str, str] = {}
     gaps: list[LostHistory] = []  # `at` counts from now
     slow: list[Slow] = []
+    is_stopping: bool | msgspec.UnsetType = msgspec.UNSET  # on purpose. Unset below the level LOST_EDGES
 
 
 class Fed(Protocol):
@@ -81,6 +84,7 @@ class Linked(msgspec.Struct):
     since: float
     round: int  # the last one in which it has reported
     gauges: Gauges
+    is_to_stay: bool  # False: it stops on purpose, or could not say so
 
 
 class Ended(NamedTuple):
@@ -103,6 +107,7 @@ class Gateways:
         self.ask: Ask = lambda _question, _origins, _deadline, done: done({})
         self.linked: dict[int, Linked] = {}  # by origin
         self.ended: deque[Ended] = deque(maxlen=_ENDED_KEPT)
+        self.lost_edges = LostEdges()
         self.at_edges: Counters | None = None
         self._rejected = {True: 0, False: 0}  # by `is_worker`
         self._apps: Totals = {}  # of workers
@@ -115,9 +120,11 @@ class Gateways:
     # --- feeds tell ---------------------------------------------------------------------------------------------------
 
     def on_linked(self, feed: Fed) -> None:
-        self.linked[feed.origin] = Linked(feed, self._backend.time(), self._round, Gauges())
-        if not feed.is_worker and self.at_edges is None:
-            self.at_edges = Counters()
+        is_to_stay = self._backend.view.level >= LOST_EDGES
+        self.linked[feed.origin] = Linked(feed, self._backend.time(), self._round, Gauges(), is_to_stay)
+        if not feed.is_worker:
+            self.at_edges = self.at_edges or Counters()
+            self.lost_edges.on_alive(feed.origin, feed.name)
 
     def on_ended(self, feed: Fed) -> None:
         """It may have ended before it was linked."""
@@ -125,6 +132,8 @@ class Gateways:
         since = now
         if (linked := self.linked.get(feed.origin)) is not None and linked.feed is feed:
             since = self.linked.pop(feed.origin).since
+            if linked.is_to_stay and not feed.is_worker:
+                self.lost_edges.add(feed.origin, feed.name, linked.gauges.connected + linked.gauges.browsers, now)
         elif not feed.is_worker:
             return
         self.ended.append(Ended(feed.origin, title_of(feed), feed.is_worker, since, now))
@@ -147,6 +156,7 @@ class Gateways:
             self._totals.workers_user_s += used.user_s - before.user_s
             self._totals.workers_system_s += used.system_s - before.system_s
         linked.gauges, linked.round = report.gauges, max(linked.round, min(round_, self._round))
+        linked.is_to_stay = report.is_stopping is False
         if feed.is_worker:
             self._totals.workers_peak_bytes = max(self._totals.workers_peak_bytes, self._workers_memory_bytes())
 
@@ -248,7 +258,8 @@ class Gateways:
         linked = sorted(
             map(self._status, self.linked.values()), key=lambda it: (not it.is_worker, len(it.name), it.name)
         )
-        return msgspec.structs.replace(self._totals, linked=linked, workers_memory_bytes=self._workers_memory_bytes())
+        lost, memory_bytes = self.lost_edges.status(self._backend.time()), self._workers_memory_bytes()
+        return msgspec.structs.replace(self._totals, linked=linked, lost=lost, workers_memory_bytes=memory_bytes)
 
     def _workers_memory_bytes(self) -> int:
         return sum(each.usage.memory_bytes for each in self._gauges(is_worker=True))

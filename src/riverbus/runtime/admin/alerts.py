@@ -131,6 +131,14 @@ ALERTS = (
         "GET /readyz on its admin port says why. Without a home, look at the network, and at its secret.",
     ),
     Alert(
+        "RiverbusEdgeLost",
+        "riverbus_edges_lost > 0",
+        2,
+        "warning",
+        "An edge of {{ $labels.instance }} is gone, though nobody has stopped it.",
+        "`riverbus doctor` names it. See its log, look for a lack of memory (`dmesg`), and start it again.",
+    ),
+    Alert(
         "RiverbusLoopHeld",
         "histogram_quantile(0.99, sum by (job, instance, le) (rate(riverbus_loop_lag_seconds_bucket[5m]))) > 0.25",
         10,

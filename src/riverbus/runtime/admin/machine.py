@@ -136,6 +136,7 @@ class MachineWatch:
             certificates={name: round(ends - time.time()) for name, ends in slow.certificates.items()},
             open_users=slow.open_users,
             gateways=status.gateways.linked,
+            edges_lost=status.gateways.lost,
             workers_ended=Counter(it.title for it in ended if it.is_worker and engine.time() - it.until < _HELD_S),
         )
 

@@ -96,6 +96,7 @@ GATEWAYS = (
     Row("workers", "riverbus_workers_linked", "workers of this node that run"),
     Row("workers_ended", "riverbus_workers_restarts_total", "workers that have ended, and were started again"),
     Row("edges", "riverbus_edges_linked", "edges whose home this node is"),
+    Row("edges_lost", "riverbus_edges_lost", "edges that this node has lost in the last hour, and that are not back"),
     Row("lagging", "riverbus_gateways_lagging", "workers and edges that are a second or more behind this node"),
 )
 EDGE = (
@@ -151,7 +152,7 @@ LATENCIES = (
     Row(
         "acknowledgements",
         "riverbus_publish_acknowledge_seconds",
-        "from the arrival of a client's publish at this node until it is answered",
+        "from the arrival of a publish or an event at this node until it is answered",
     ),
     Row(
         "deliveries",

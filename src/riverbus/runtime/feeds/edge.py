@@ -98,6 +98,7 @@ class EdgeProcess(GatewayDriver):
 
     def leave(self) -> None:
         """Stop as soon as the clients have left for other edges. A second call stops at once."""
+        self._take_while_running(self.gateway.reporter.on_stop)
         if not self._takes_clients or self._leaving is not None:
             self.stop()
         else:

@@ -1,0 +1,48 @@
+"""The edges whose link to this node has ended, though they had not said that they stop.
+
+Most of them have only gone to another home. That one soon says so (core/feeds/lives.py), and they are forgotten.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from riverbus.core.status import LostEdge
+from riverbus.limits import GATEWAYS_MAX
+
+MOVE_S = 3.0  # for an edge to find another home, and for that one to tell this node
+KEPT_S = 3600.0
+
+
+class _Loss(msgspec.Struct):
+    origin: int
+    at: float
+    clients: int
+    is_back: bool = False
+
+
+class LostEdges:
+    def __init__(self) -> None:
+        self._losses: dict[str, _Loss] = {}  # by name, the oldest first
+
+    def add(self, origin: int, name: str, clients: int, now: float) -> None:
+        self._losses.pop(name, None)
+        self._losses[name] = _Loss(origin, now, clients)
+        if len(self._losses) > GATEWAYS_MAX:
+            del self._losses[next(iter(self._losses))]
+
+    def on_alive(self, origin: int, name: str) -> None:
+        """Some node has this edge. Each start of an edge has another origin."""
+        if (loss := self._losses.get(name)) is None:
+            return
+        if loss.origin == origin:
+            del self._losses[name]
+        else:
+            loss.is_back = True
+
+    def status(self, now: float) -> list[LostEdge]:
+        return [
+            LostEdge(name, int(now - loss.at), loss.clients, loss.is_back)
+            for name, loss in self._losses.items()
+            if MOVE_S <= now - loss.at < KEPT_S
+        ]
