@@ -22,7 +22,7 @@ async def test_a_killed_edge_is_reported_a_stopped_one_is_not_and_their_drops_co
         assert await stopped.stop() == 0
         await killed.kill()
         url = f"http://127.0.0.1:{node.admin_port}/"
-        async with chromium(tmp_path / "profile") as browser, browser.tab(url) as tab:
+        async with chromium(tmp_path / "profile") as browser, browser.tab(url, 1280) as tab:
             await tab.until(shows(f":{killed.resp_port} is lost."))
             await tab.run(click("Drops", "nav"))
             await tab.until(f"{shows('wrong signature')} && {shows('edges of node 1: 1')}")
