@@ -1,7 +1,8 @@
 """What a gateway and its home tell each other. A frame is a msgpack array of these records, and is handled as a whole.
 
 The order of records matters: a reply shows the state at the feed's position, which earlier records have brought.
-A change that the other side can't read needs a new `VERSION`. Tags are never reused.
+A field at a record's end is ignored by a side that does not know it. A new record goes only to gateways that know its
+level (`Attach`). Any other change needs a new `VERSION`. Tags are never reused.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class ClientState(Struct, array_like=True):
     library: dict[str, bytes]
     wishes: list[str]
     moving_endpoint: str | None
+    user_created: int | None = None  # `User.created`, as of the login
 
 
 # --- from the gateway -------------------------------------------------------------------------------------------------
@@ -64,6 +66,7 @@ class Attach(Record, tag=10):
 
     version: int
     origin: Number = 0
+    level: int = 9  # the highest that the gateway knows
 
 
 class Interest(Record, tag=11):
@@ -355,6 +358,21 @@ class Ask(Record, tag=56):
     question: bytes
 
 
+class UsersChanged(Record, tag=57):
+    """At this position in the log, these users are new or changed. With `is_whole` there are no others."""
+
+    users: bytes  # as in `View`
+    deleted: list[str]
+    is_whole: bool = False
+
+
+class Withheld(Record, tag=58):
+    """Runs that may have been erased since, each with its channel and its first and last id. History has the rest."""
+
+    shard: Number
+    runs: list[tuple[bytes, MessageId, MessageId]]
+
+
 ToGateway: TypeAlias = (
     Welcome
     | Dismissal
@@ -375,4 +393,6 @@ ToGateway: TypeAlias = (
     | ProxyClosed
     | Ask
     | Answer
+    | UsersChanged
+    | Withheld
 )

@@ -430,7 +430,6 @@ ONLY_HOME_SILENT_S = 5.0  # ... or so long, if it knows no other home
 GATEWAY_LEASE_S = 3.0  # a channel whose history or members a gateway has read stays watched for so long
 GATEWAY_STREAMS_S = 0.5  # a gateway believes for up to twice as long that a channel is no stream
 GATEWAY_FETCHES_MAX = 128  # pages of history that a gateway asks for at a time; further readers wait in line
-GATEWAY_WINDOW_BYTES = 64 * MIB  # the newest messages of channels in which a gateway's subscribers lag
 GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX

@@ -15,9 +15,9 @@ from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.intake import Intake
 from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.watches import Watches
+from riverbus.core.gateway import history
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.feed_messages import Sync
@@ -76,13 +76,8 @@ def confirmed_before_the_home_watches() -> Iterator[None]:
 @contextmanager
 def stale_page_passes_for_the_end() -> Iterator[None]:
     """What the feed has brought since the home read a page of history is left out."""
-    read_after = RemoteHistory.read_after
-
-    def stale(window: RemoteHistory, channel: bytes, after: Any, bytes_max: int, kinds: int) -> Any:
-        page = read_after(window, channel, after, bytes_max, kinds)
-        return page._replace(more=page.more and page.cursor < window.known[channel].start)
-
-    with patch.object(RemoteHistory, "read_after", stale):
+    read_tail = history._read_tail
+    with patch.object(history, "_read_tail", lambda *asked: read_tail(*asked)._replace(runs=[])):
         yield
 
 

@@ -62,6 +62,15 @@ def in_database(command: CommandT, database: int) -> CommandT:
     return tuple.__new__(type(command), fields)
 
 
+def without_database(command: CommandT) -> CommandT:
+    """The command with its keys as the client has named them."""
+    fields = list(command)
+    for at in _key_fields(command._fields) if FACTS[type(command)].subjects_of(command).keys else ():
+        named = fields[at]
+        fields[at] = plain_name(named) if type(named) is bytes else tuple(map(plain_name, named))
+    return tuple.__new__(type(command), fields)
+
+
 @cache
 def _key_fields(fields: tuple[str, ...]) -> list[int]:
     return [at for at, field in enumerate(fields) if field in ("key", "new_key", "channel", "keys", "channels")]

@@ -39,6 +39,8 @@ STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channe
 ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
 RESENDS = 9  # from this level on, every leader takes a gateway's batch only once
 LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes tell each other their edges
+USER_VERSIONS = 10  # from this level on, a user has the index of its creation, and a count of its changes
+ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -10,6 +10,7 @@ from riverbus._native import Runs
 
 Event = tuple[str, str, bytes]  # (class, event, key), as `notify-keyspace-events` has them
 CREATED = "created"  # only among `changes`: a collection has appeared under this name, for which pops may wait
+ERASED = "erased"  # likewise: BUS.ERASE has named this channel or stream
 
 
 class BatchResult(msgspec.Struct):

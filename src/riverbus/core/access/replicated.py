@@ -3,11 +3,15 @@
 Deterministic: rules are applied to texts, in the order of the log, and nothing here asks which commands exist (that was
 asked where the rules came in), what this node's configuration says, or the clock. `changes` counts the operations that
 changed something, so that a node sees that it has to look again.
+
+An entry is applied as a whole before sessions hear of it. So `_recent` keeps the result of each of its operations.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -19,21 +23,41 @@ from riverbus.messages import OK, ErrorReply, Reply
 DEFAULT = "default"
 
 
+class _Stored(NamedTuple):
+    name: str
+    rules: list[bytes]
+    created: int = 0  # these two are left out if `version` is 0, as lower levels lack them
+    version: int = 0
+
+
 class AclState:
     def __init__(self) -> None:
         self.users: dict[str, User] = {}  # in order of creation; `default` is missing until it is changed
         self.changes = 0
         self._sizes: dict[str, int] = {}
         self._bytes = 0
+        self._recent: deque[tuple[AclSetUser | AclDelUser, str, User | None]] = deque()
+        self._index = 0  # of the entry that `_recent` is about
 
-    def set_user(self, command: AclSetUser) -> Reply:
+    def apply(self, command: AclSetUser | AclDelUser, index: int, has_versions: bool) -> Reply:
+        if index != self._index:
+            self._index = index
+            self._recent.clear()
+        return self.set_user(command, has_versions) if isinstance(command, AclSetUser) else self.delete_users(command)
+
+    def take_changes(self, command: AclSetUser | AclDelUser) -> Iterator[tuple[str, User | None]]:
+        """The users as this operation of the last entry left them; None if it deleted one. Ask in the entry's order."""
+        while self._recent and self._recent[0][0] is command:
+            yield self._recent.popleft()[1:]
+
+    def set_user(self, command: AclSetUser, has_versions: bool = False) -> Reply:
         """Make or change a user; whole, or not at all."""
         name = text_of(command.name)
         base = self.users.get(name)
         if base is None:
             if len(self.users) >= ACL_USERS_MAX:
                 return ErrorReply(f"ERR there are {ACL_USERS_MAX} users already")
-            base = default_user() if name == DEFAULT else User(name)
+            base = default_user() if name == DEFAULT else User(name, created=self._index)
         try:
             user = changed(base, map(text_of, command.rules))
         except RuleError as error:
@@ -41,7 +65,10 @@ class AclState:
         size = len(user.describe())
         if self._bytes - self._sizes.get(name, 0) + size > ACL_STATE_BYTES_MAX:
             return ErrorReply(f"ERR all users' rules together would take more than {ACL_STATE_BYTES_MAX} bytes")
+        if has_versions:
+            user.created, user.version = base.created, base.version + 1
         self._keep(user, size)
+        self._recent.append((command, name, user))
         self.changes += 1
         return OK
 
@@ -51,6 +78,7 @@ class AclState:
         for name in map(text_of, command.names):
             if name != DEFAULT and self.users.pop(name, None) is not None:
                 self._bytes -= self._sizes.pop(name)
+                self._recent.append((command, name, None))
                 gone += 1
         self.changes += gone > 0
         return gone
@@ -62,8 +90,8 @@ class AclState:
     def restore(self, data: bytes) -> None:
         """Users of a snapshot, as `encode_users` wrote them. Raises ValueError."""
         try:
-            for name, rules in _decode_users(data):
-                user = User(name)
+            for name, rules, created, version in _decode_users(data):
+                user = User(name, created=created, version=version)
                 for rule in rules:
                     apply_rule(user, text_of(rule))
                 if user.name in self.users:
@@ -85,7 +113,8 @@ class AclState:
 
 
 def encode_users(users: Sequence[User]) -> bytes:
-    return msgspec.msgpack.encode([(user.name, list(map(bytes_of, rules_of(user)))) for user in users])
+    stored = [_Stored(user.name, list(map(bytes_of, rules_of(user))), user.created, user.version) for user in users]
+    return msgspec.msgpack.encode([each if each.version else each[:2] for each in stored])
 
 
-_decode_users = msgspec.msgpack.Decoder(list[tuple[str, list[bytes]]]).decode
+_decode_users = msgspec.msgpack.Decoder(list[_Stored]).decode

@@ -84,6 +84,9 @@ class User:
     hashes: dict[str, None] = field(default_factory=dict)  # SHA-256, hexadecimal
     root: Selector = field(default_factory=Selector)
     selectors: list[Selector] = field(default_factory=list)
+    # These two are 0 for a configured user, and below level 10.
+    created: int = field(default=0, compare=False)  # a log index: it differs from that of a deleted user of this name
+    version: int = field(default=0, compare=False)  # counts its changes
 
     def flags(self) -> list[str]:
         return ["on" if self.is_on else "off"] + ["nopass"] * self.is_nopass

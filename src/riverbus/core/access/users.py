@@ -116,11 +116,13 @@ class Users:
         return default is not None and default.is_nopass
 
     def rights(self, name: str) -> Rights | None:
-        """The user's rights, compiled once for each change of the user. None: the user may do everything."""
-        user = self.get(name) or User(name)
-        compiled = self._compiled.get(name)
-        if compiled is None or compiled[0] != user:
-            compiled = self._compiled[name] = (user, rights_of(user, self._access.categories(), self._is_stream))
+        return self.rights_of(self.get(name) or User(name))
+
+    def rights_of(self, user: User) -> Rights | None:
+        """They are compiled once for each change of the user. None: the user may do everything."""
+        compiled = self._compiled.get(user.name)
+        if compiled is None or (compiled[0] is not user and compiled[0] != user):
+            compiled = self._compiled[user.name] = (user, rights_of(user, self._access.categories(), self._is_stream))
         return compiled[1]
 
     # --- logging in -------------------------------------------------------------------------------------------------

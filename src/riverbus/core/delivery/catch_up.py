@@ -139,6 +139,10 @@ class CatchUp:
         self._sleeping.clear()
         self._pattern_cursors = 0
 
+    def pause(self) -> None:
+        """The socket is full. A page that was fetched may be out of date by the time it has room."""
+        self._task = None
+
     def serve(self) -> bool:
         """Writes what the windows hold for some cursors. False: it waits for the disk, and resumes the session then."""
         queue = self._session.registry.queue

@@ -65,9 +65,12 @@ class PendingReply(msgspec.Struct, eq=False):
     reply_bytes: int = 0
     is_filled: bool = False
     is_muted: bool = False
+    refusal: ErrorReply | None = None  # the user has lost the right to the command since it began
 
     def resolve(self, reply: Reply) -> None:
         """Sets the reply. Call it only once."""
+        if self.refusal is not None and self.order is Order.READ:
+            reply = self.refusal
         owner, self.owner = self.owner, None
         assert owner is not None, "a command was answered twice"
         owner.on_resolved(self, reply)

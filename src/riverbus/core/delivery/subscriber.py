@@ -344,8 +344,8 @@ class Subscriber:
             self.disconnect(TOO_MANY_CURSORS)
         if not self.is_closed:
             self.mark_dirty()
-            if self.catch_up is not None and not self.is_blocked:
-                self._serve(self.catch_up)
+            if self.catch_up is not None:
+                self.catch_up.pause() if self.is_blocked else self._serve(self.catch_up)
 
     def _serve(self, catch_up: CatchUp) -> None:
         """Writes a bounded part of what its cursors have to read."""

@@ -13,14 +13,14 @@ from collections.abc import Hashable, Sequence
 from typing import Protocol
 
 from riverbus.core.delivery.claims import Claims
-from riverbus.core.results import CREATED, Event
+from riverbus.core.results import CREATED, ERASED, Event
 from riverbus.core.run_queue import RunQueue
 from riverbus.core.steps import Task
 from riverbus.messages import Reply
 
 _EVERYONE = 2**62
 # These keyspace events concern no competing waiter. New entries are counted by `on_run`.
-_HARMLESS = frozenset(("xadd", "xtrim", "xdel", "expire", "persist", "xgroup-createconsumer", CREATED))
+_HARMLESS = frozenset(("xadd", "xtrim", "xdel", "expire", "persist", "xgroup-createconsumer", CREATED, ERASED))
 
 
 class Waiting(Protocol):

@@ -15,7 +15,9 @@ from riverbus import limits
 from riverbus._native import Run
 from riverbus.commands import PageOpen, PublishOnce, PublishRun
 from riverbus.core.access.rules import bytes_of
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.cold_reads import fetching
+from riverbus.core.levels import ORDERED_FEED
 from riverbus.core.queries import ChangedChannels, PresenceMembers
 from riverbus.core.results import BatchResult
 from riverbus.core.slots import PARTITIONS
@@ -25,18 +27,22 @@ from riverbus.feed_messages import (
     Attended,
     Ephemeral,
     Fed,
+    FedRun,
     Outcome,
     Passed,
     Position,
     Room,
     Skipped,
     UserDismissed,
+    UsersChanged,
+    Withheld,
 )
 from riverbus.messages import ID_MIN, ErrorReply, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.frames import Frame
     from riverbus.core.feeds.ring import Item, Ring, RingEntry
+    from riverbus.core.feeds.views import Views
     from riverbus.core.feeds.watches import Watches
     from riverbus.core.ports import Backend
     from riverbus.core.sessions.registry import Registry
@@ -44,7 +50,14 @@ if TYPE_CHECKING:
 
 class FeedCursor:
     def __init__(
-        self, ring: Ring, registry: Registry, watches: Watches, frame: Frame, origin: int, positions: list[Position]
+        self,
+        ring: Ring,
+        registry: Registry,
+        watches: Watches,
+        frame: Frame,
+        origin: int,
+        level: int,
+        positions: list[Position],
     ) -> None:
         """Without `positions` it begins at the ring's end."""
         self._ring = ring
@@ -52,6 +65,7 @@ class FeedCursor:
         self._watches = watches
         self._frame = frame
         self._origin = origin
+        self._is_ordered = level >= ORDERED_FEED
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
@@ -63,6 +77,12 @@ class FeedCursor:
     def is_live(self) -> bool:
         """The gateway will have seen exactly this node's state."""
         return self.number == self._ring.next and not self.lost and not self.ahead
+
+    @property
+    def lags_in_users(self) -> bool:
+        ring = self._ring
+        is_behind = self.number < ring.first or self.number <= ring.users_changed or USERS_SHARD in self.lost
+        return is_behind and self._is_ordered
 
     def read(self, room_bytes: int) -> bool:
         """Reads until the frame has about so many bytes. True if only the end of its share of the turn stopped it."""
@@ -115,7 +135,10 @@ class FeedCursor:
     def _add(self, shard: int, item: Item) -> None:
         watches, add = self._watches, self._frame.add
         if isinstance(item, list):
-            if runs := watches.select(item):
+            runs = watches.select(item)
+            if self._ring.erased and self._is_ordered and self.number < self._ring.fresh:
+                runs = self._withhold_erased(shard, runs)
+            if runs:
                 add(Fed(shard, runs))
         elif isinstance(item, Ephemeral):
             if watches.has(item.channel):
@@ -129,8 +152,19 @@ class FeedCursor:
         elif isinstance(item, UserDismissed):
             if item.command.user in watches.rooms:
                 add(item)
+        elif isinstance(item, UsersChanged):
+            if self._is_ordered:
+                add(item)
         elif item.command.origin == self._origin:
             add(item)
+
+    def _withhold_erased(self, shard: int, runs: list[FedRun]) -> list[FedRun]:
+        """Returns the other runs."""
+        names = {run[0] for run in runs if self._ring.erased.get(run[0], -1) >= self.number}
+        if names:
+            spans = [(name, first, first.plus(len(some) - 1)) for name, _, first, some in runs if name in names]
+            self._frame.add(Withheld(shard, spans))
+        return [run for run in runs if run[0] not in names]
 
     def tell_positions(self) -> None:
         """Call it before the frame is sent."""
@@ -145,14 +179,17 @@ class FeedCursor:
             if runs:
                 self._frame.add(Passed(shard, [(name, first.plus(len(some) - 1)) for name, _, first, some in runs]))
 
-    def skip(self, shard: int) -> Task[None]:
+    def skip(self, shard: int, views: Views) -> Task[None]:
         """Moves the shard's position to the ring's present end. Raises OSError."""
         backend, end, first = self._registry.backend, self._ring.ends[shard], self._ring.first
         rooms = {name: room_of(backend, name) for name in self._watches.rooms if backend.shard_of(name) == shard}
+        users = views.current().users if shard == USERS_SHARD and self._is_ordered else None
         changed, forgotten_until = yield from self._changed(shard, before(self.positions[shard]))
         if end.index > self._ring.ends[shard].index and first != self._ring.first:
             return  # the state was rewound meanwhile
         self.tell_positions()
+        if users is not None:
+            self._frame.add(UsersChanged(users, [], is_whole=True))
         self._frame.add(Skipped(end, list(changed.items()), forgotten_until, rooms))
         self.positions[shard] = end
         self.lost.remove(shard)

@@ -56,6 +56,7 @@ from riverbus.messages import BusError, ErrorReply, Status
 if TYPE_CHECKING:
     from riverbus.core.feeds.proxies import Proxies
     from riverbus.core.feeds.ring import Ring
+    from riverbus.core.feeds.views import Views
     from riverbus.core.ports import FeedLink
     from riverbus.core.sessions.registry import Registry
 
@@ -69,6 +70,7 @@ class FeedHost(Protocol):
 
     registry: Registry
     ring: Ring
+    views: Views
     has_news: bool  # a pulse is due
     awake: dict[int, None]  # the numbers of the feeds that may have work at the end of the turn
 
@@ -89,7 +91,7 @@ class Feed:
         self._registry = host.registry
         self._backend = host.registry.backend
         self.number, self.link, self.name, self.is_worker = number, link, name, is_worker
-        self.origin = 0  # until it has attached
+        self.origin = self.level = 0  # until it has attached
         self.is_closed = False
         self._wake = partial(host.awake.setdefault, number, None)
         self.frame = Frame(self._wake)
@@ -112,6 +114,11 @@ class Feed:
     def lacking(self) -> Collection[int]:
         """The shards in which the gateway is ahead, unless this node is known to have all that is committed."""
         return () if self.cursor is None or self._is_up_to_date else self.cursor.ahead
+
+    @property
+    def lags_in_users(self) -> bool:
+        """The gateway has yet to get a change of users. A view or a login must not get there before it."""
+        return self.cursor is not None and self.cursor.lags_in_users
 
     @property
     def behind_s(self) -> float:
@@ -206,7 +213,7 @@ class Feed:
         elif not record.origin:
             raise BadMessage("a gateway needs an origin")
         else:
-            self.origin = record.origin
+            self.origin, self.level = record.origin, record.level
             self._host.attach(self)
 
     def _on_rare(self, record: ToHome) -> None:
@@ -264,7 +271,7 @@ class Feed:
         if self.cursor is not None or (shards and shards != list(self._backend.view.shards)):
             raise BadMessage("it resumes twice, or has other shards")
         self.cursor = FeedCursor(
-            self._host.ring, self._registry, self.watches, self.frame, self.origin, resume.positions
+            self._host.ring, self._registry, self.watches, self.frame, self.origin, self.level, resume.positions
         )
         if self.cursor.ahead:
             self._backend.await_read_index(list(self.cursor.ahead), self._on_up_to_date)
@@ -356,7 +363,7 @@ class Feed:
     def _skip(self, cursor: FeedCursor) -> Task[None]:
         try:
             while cursor.lost and not self.is_closed:
-                yield from cursor.skip(min(cursor.lost))
+                yield from cursor.skip(min(cursor.lost), self._host.views)
         except OSError as error:
             self.close(self._registry.reads.report(error).text.removeprefix("ERR "))
         self._is_skipping = False
@@ -365,7 +372,7 @@ class Feed:
         """Sends the frame. True if more can be sent in another turn."""
         proxies = self.proxies
         if proxies.ready or proxies.hung_up:
-            proxies.send(self.frame, self.room_bytes)
+            proxies.send(self.frame, 0 if self.lags_in_users else self.room_bytes)
         if not self.frame.count:
             return False
         if self.cursor is not None:

@@ -22,7 +22,8 @@ from riverbus.core.feeds.intake import FEED_NUMBERS, SEQ_MASK, Intake, feed_of, 
 from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring
-from riverbus.core.feeds.views import Views
+from riverbus.core.feeds.views import Views, change_of
+from riverbus.core.results import ERASED
 from riverbus.core.sessions.gateways import Answered
 from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.feed_messages import (
@@ -43,6 +44,7 @@ from riverbus.messages import BusError
 from riverbus.peer_messages import Forward
 
 if TYPE_CHECKING:
+    from riverbus.core.access.rules import User
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.delivery.questions import Questions
@@ -89,9 +91,10 @@ class Feeds:
         self._open: dict[int, Feed] = {}  # by number, also those that have not attached yet
         self._numbers = count(1)
         self.lives = Lives(node.registry, self.linked.keys(), self._tell_nodes)
-        self._views = Views(node.edge)
+        self.views = Views(node.edge)
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
+        self._items_bytes = 0  # what its items hold beside the entry's bytes
         self._questions: dict[int, _Question] = {}
         self.has_news = False  # gateways need a `Pulse`
         self.awake: dict[int, None] = {}
@@ -196,7 +199,7 @@ class Feeds:
     # --- what the node applies and delivers -------------------------------------------------------------------------
 
     def begin_entry(self, shard: int) -> None:
-        self._shard, self._items = shard, []
+        self._shard, self._items, self._items_bytes = shard, [], 0
 
     def on_runs(self, runs: Runs) -> None:
         if self._items and isinstance(last := self._items[-1], list):
@@ -224,11 +227,21 @@ class Feeds:
         elif isinstance(command, PagesLost):
             self._items.append(PlacesLost(command))
 
+    def on_user_changed(self, name: str, user: User | None) -> None:
+        assert self._items is not None
+        self._items.append(change := change_of(name, user))
+        self._items_bytes += len(change.users)
+        self.ring.users_changed = self.ring.next
+
     def end_entry(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         items, self._items = self._items or [], None
         position = Position(replica.shard, index, applied.time_ms, replica.applied_term)
         batches = [batch for batch in applied.results if batch.seq & OF_GATEWAY]
-        self.ring.add(position, batches, items, applied.size_bytes, applied.work, self._backend.time())
+        for _, change, name in applied.changes if replica.machine.keyspace.erased == index else ():
+            if change == ERASED:
+                self.ring.on_erased(name)
+        size = applied.size_bytes + self._items_bytes
+        self.ring.add(position, batches, items, size, applied.work, self._backend.time())
 
     def on_state_replaced(self, replica: Replica, is_rewound: bool) -> None:
         if not self.is_on:
@@ -254,7 +267,7 @@ class Feeds:
         if not (has_entries or self.has_news or self.awake or self.registry.dirty):
             return  # the view changes only by an entry, by a command that is answered, or by a reload
         unread = self._told = self.ring.next
-        view = self._views.current() if self.linked else None
+        view = self.views.current() if self.linked else None
         if has_entries or self.has_news or view is not self._view:
             self.awake.update(dict.fromkeys(self._open))
         pulse = self._pulse() if self.has_news and self.linked else None
@@ -270,10 +283,10 @@ class Feeds:
             self._touch()
         if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
             return
-        if feed.view is not view and feed.cursor is not None and not feed.cursor.ahead:
+        if feed.view is not view and feed.cursor is not None and not (feed.cursor.ahead or feed.lags_in_users):
             feed.view, pulse = view, pulse or self._pulse()
             feed.cursor.tell_positions()
-            feed.frame.add(view)
+            feed.frame.add(self.views.for_level(feed.level))
         if pulse is not None:
             is_catching_up = any(pulse.terms[shard] for shard in feed.lacking)
             feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)

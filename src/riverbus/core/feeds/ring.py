@@ -2,10 +2,14 @@
 
 So a slow gateway costs no copies, and one that comes from another home goes on at the next entry. The ring has at most
 FEED_RING_BYTES. It drops an entry once all feeds have read it and it is older than `keeps_s`.
+
+The ring is live delivery that has been delayed, so trims and deletions don't affect it. BUS.ERASE does: what a gateway
+has not been sent of that channel by the end of the turn is withheld, and its subscribers read history instead.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import TypeAlias
 
@@ -14,9 +18,9 @@ import msgspec
 from riverbus import limits
 from riverbus._native import Runs
 from riverbus.core.results import BatchResult
-from riverbus.feed_messages import Attended, Ephemeral, PlacesLost, Position, UserDismissed
+from riverbus.feed_messages import Attended, Ephemeral, PlacesLost, Position, UserDismissed, UsersChanged
 
-Item: TypeAlias = list[Runs] | Ephemeral | Attended | UserDismissed | PlacesLost
+Item: TypeAlias = list[Runs] | Ephemeral | Attended | UserDismissed | PlacesLost | UsersChanged
 
 _ENTRY_COST, _OPERATION_COST = 1000, 400  # memory beside an entry's bytes
 
@@ -38,6 +42,9 @@ class Ring:
         self.first = self.next = 0
         self.starts, self.ends = list(ends), ends
         self.held_bytes = 0
+        self.users_changed = -1  # the number of the last entry that has changed a user
+        self.erased = OrderedDict[bytes, int]()  # by channel: the entry of its last erasure, the oldest first
+        self.fresh = 0  # the first entry of this turn
         self._keeps_s = keeps_s
         self._newest: list[list[int]] = [[] for _ in ends]  # by shard: the entries of its last millisecond
 
@@ -57,6 +64,11 @@ class Ring:
         self.next += 1
         self.held_bytes += size
 
+    def on_erased(self, channel: bytes) -> None:
+        """By the entry that is added next."""
+        self.erased.pop(channel, None)
+        self.erased[channel] = self.next
+
     def newest_runs(self, shard: int) -> Iterator[list[Runs]]:
         """What the shard has appended in the millisecond of its last entry."""
         for number in self._newest[shard]:
@@ -64,7 +76,10 @@ class Ring:
                 yield from (item for item in entry.items if type(item) is list)
 
     def trim(self, unread: int, now: float) -> None:
-        """`unread` is the lowest cursor."""
+        """Ends a turn. `unread` is the lowest cursor."""
+        self.fresh = self.next
+        while self.erased and self.erased[channel := next(iter(self.erased))] < self.first:
+            del self.erased[channel]
         while (oldest := self.entries.get(self.first)) is not None:
             position = oldest.position
             is_newest = position is not None and position.time_ms == self.ends[position.shard].time_ms

@@ -5,11 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from riverbus.core.access.replicated import encode_users
+from riverbus.core.levels import ORDERED_FEED
 from riverbus.core.rules import rules_to_bytes
-from riverbus.feed_messages import View
+from riverbus.feed_messages import UsersChanged, View
 
 if TYPE_CHECKING:
+    from riverbus.core.access.rules import User
     from riverbus.core.edge.edge import Edge
 
 
@@ -18,6 +22,7 @@ class Views:
         self._edge = edge
         self._sources: tuple[object, ...] = ()
         self._view: View | None = None
+        self._older: View | None = None  # `_view` for gateways below ORDERED_FEED
 
     def current(self) -> View:
         """The same object until something changes."""
@@ -36,17 +41,30 @@ class Views:
             registry.settings.slowlog_entries,
         )
         if self._view is None or sources != self._sources:
-            self._sources, self._view = sources, self._make()
+            self._sources, self._view, self._older = sources, self._make(), None
         return self._view
+
+    def for_level(self, level: int) -> View:
+        """`current`, as a gateway of this level can read it."""
+        view = self.current()
+        if level >= ORDERED_FEED:
+            return view
+        if self._older is None:
+            users = [replace(user, version=0) for user in self._users()]
+            self._older = msgspec.structs.replace(view, users=encode_users(users))
+        return self._older
+
+    def _users(self) -> list[User]:
+        users = self._edge.registry.users
+        return [replace(user, hashes={}) for name in users.names() if (user := users.get(name))]
 
     def _make(self) -> View:
         registry = self._edge.registry
         backend, pause = registry.backend, registry.pause
-        users = [replace(user, hashes={}) for name in registry.users.names() if (user := registry.users.get(name))]
         return View(
             list(backend.view.levels),
             list(map(rules_to_bytes, backend.view.rules)),
-            encode_users(users),
+            encode_users(self._users()),
             list(self._edge.apps.values()),
             {name: text.encode(errors="replace").decode() for name, text in backend.access().config().items()},
             registry.monitors.are_on,
@@ -54,3 +72,9 @@ class Views:
             pause.writes_only,
             (registry.settings.slow_usec, registry.settings.slowlog_entries),
         )
+
+
+def change_of(name: str, user: User | None) -> UsersChanged:
+    if user is None:
+        return UsersChanged(encode_users([]), [name])
+    return UsersChanged(encode_users([replace(user, hashes={})]), [])

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
+from riverbus._native import BadMessage
 from riverbus.core.access.replicated import DEFAULT, AclState
 from riverbus.core.access.rules import User
-from riverbus.feed_messages import View
+from riverbus.feed_messages import UsersChanged, View
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.registry import Registry
 
 
 class HomeAccess:
@@ -14,18 +19,32 @@ class HomeAccess:
         self._categories = categories
         self._random_bytes = random_bytes
         self._users = {DEFAULT: User(DEFAULT)}  # nobody may do anything until a home says so
-        self._encoded = b""
+        self._encoded = b""  # of all users, unless single ones have changed since
         self._config: dict[str, str] = {}
 
-    def follow(self, view: View) -> bool:
-        """True if the users have changed. Raises ValueError."""
+    def follow(self, view: View, registry: Registry) -> None:
         self._config = view.config
-        if view.users == self._encoded:
-            return False
+        self.change(UsersChanged(view.users, [], is_whole=True), registry)
+
+    def change(self, change: UsersChanged, registry: Registry) -> None:
+        """Sessions follow at once, before the next record brings messages. Raises BadMessage."""
+        if change.is_whole and change.users == self._encoded:
+            return
         state = AclState()
-        state.restore(view.users)
-        self._users, self._encoded = state.users, view.users
-        return True
+        try:
+            state.restore(change.users)
+        except ValueError as error:
+            raise BadMessage(str(error)) from error
+        if change.is_whole:
+            self._users, self._encoded = state.users, change.users
+            registry.renew_rights()
+            return
+        self._encoded = b""
+        self._users.update(state.users)
+        for name in change.deleted:
+            self._users.pop(name, None)
+        for name in (*state.users, *change.deleted):
+            registry.on_user_changed(name, self._users.get(name))
 
     def users(self) -> Mapping[str, User]:
         return self._users

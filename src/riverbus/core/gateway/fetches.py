@@ -10,6 +10,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from riverbus import limits
 from riverbus._native import NotYet, Volume
 from riverbus.core.cold_reads import ColdReads, DiskStuck
@@ -59,14 +61,17 @@ class Leases:
 
 
 class Remote:
-    """One request about a name, which all readers that miss the same thing share. `take` gets the answer first."""
+    """One request about a name, which all readers that miss the same thing share. `take` makes its `value`."""
 
-    def __init__(self, leases: Leases, name: bytes, request: Request, kind: Any, take: Callable[[Any], None]) -> None:
+    def __init__(self, leases: Leases, name: bytes, request: Request, kind: Any, take: Callable[[Any], object]) -> None:
         self._leases, self._name, self._request, self._kind, self._take = leases, name, request, kind, take
         self._waiting: list[Callable[[], None]] | None = None  # None until it is sent
         self.is_over = False
         self.value: Any = None
         self.error = ""
+
+    def is_for(self, request: Request) -> bool:
+        return msgspec.structs.replace(request, number=self._request.number) == self._request
 
     def start(self, done: Callable[[], None] = lambda: None) -> None:
         if self.is_over:
@@ -80,8 +85,7 @@ class Remote:
             self._leases.home.request(self._request, self._kind, self._on_value, self._end)
 
     def _on_value(self, value: Any) -> None:
-        self.value = value
-        self._take(value)
+        self.value = self._take(value)
         self._end("")
 
     def _end(self, error: str) -> None:
@@ -100,13 +104,14 @@ class _RemoteJob:
 
     bytes_done = 0
 
-    def __init__(self, remote: Remote) -> None:
-        self.remote = remote
+    def __init__(self, reads: HomeReads, remote: Remote) -> None:
+        self._reads, self.remote = reads, remote
 
-    def finish(self) -> Remote:
+    def finish(self) -> None:
+        """The reader that has waited tries again right after this."""
         if self.remote.error:
             raise OSError(self.remote.error)
-        return self.remote
+        self._reads.awaited = self.remote
 
 
 class HomeReads(ColdReads):
@@ -116,10 +121,16 @@ class HomeReads(ColdReads):
 
     def __init__(self) -> None:
         super().__init__(Volume.in_memory(0), _start)
+        self.awaited: Remote | None = None
+
+    def take_awaited(self) -> Remote | None:
+        """What the present reader has waited for. It is handed out once."""
+        awaited, self.awaited = self.awaited, None
+        return awaited
 
     def miss(self, remote: Remote) -> Exception:
         """What a read has to raise."""
-        return DiskStuck(NO_HOME) if self.volume.may_block else NotYet(_RemoteJob(remote))
+        return DiskStuck(NO_HOME) if self.volume.may_block else NotYet(_RemoteJob(self, remote))
 
     def report(self, error: OSError) -> ErrorReply:
         return ErrorReply(str(NotAccepted(NO_HOME) if isinstance(error, DiskStuck) else error))

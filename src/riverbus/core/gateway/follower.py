@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from riverbus.core.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
 from riverbus.core.feeds.cursor import before
-from riverbus.feed_messages import Ephemeral, Fed, FedRun, Passed, Position, Skipped
+from riverbus.feed_messages import Ephemeral, Fed, FedRun, Passed, Position, Skipped, Withheld
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
@@ -32,6 +32,12 @@ class Follower:
         if self._history.known:
             self._history.on_runs(fed.runs)
         self._registry.fanout.on_selected(fed.runs)
+
+    def on_withheld(self, withheld: Withheld) -> None:
+        for channel, first, last in withheld.runs:
+            self._on_last_id(channel, last)
+            self._history.on_withheld(channel, last)
+            self._registry.on_missed({channel: first.previous()})
 
     def on_passed(self, passed: Passed) -> None:
         last_runs = self._last_runs.setdefault(passed.shard, {})

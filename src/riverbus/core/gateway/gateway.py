@@ -159,6 +159,7 @@ class Gateway:
 
     def on_frame(self, frame: bytes) -> None:
         self._stay.silent_ticks, link = 0, self._home.link
+        self._reads.awaited = None  # its reader had no more use for it
         try:
             for record in _decode(frame):
                 if link is None or self._home.link is not link:
@@ -178,9 +179,11 @@ class Gateway:
             feed.Welcome: self._on_welcome,
             feed.Dismissal: lambda it: self._leave(f"the home has ended the link: {it.reason}"),
             feed.View: self._on_view,
+            feed.UsersChanged: lambda it: self._access.change(it, self.registry),
             feed.Pulse: self._on_pulse,
             feed.Position: self._on_position,
             feed.Fed: self.follower.on_fed,
+            feed.Withheld: self.follower.on_withheld,
             feed.Passed: self.follower.on_passed,
             feed.Ephemeral: self.follower.on_ephemeral,
             feed.Attended: self.rooms.on_attended,
@@ -213,9 +216,9 @@ class Gateway:
                 if rules != view.rules[shard]:
                     view.set_rules(shard, rules)
             view.levels, view.level = told.levels, min(told.levels)
-            registry.users.is_stale |= self._access.follow(told)
         except ValueError as error:
             raise BadMessage(f"a view that can't be read: {error}") from error
+        self._access.follow(told, registry)
         registry.monitors.are_on = told.is_monitored
         registry.settings.slow_usec, registry.settings.slowlog_entries = told.slowlog
         registry.pause.end()

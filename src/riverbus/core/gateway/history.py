@@ -1,7 +1,8 @@
-"""`History` at a gateway. It fetches pages from the home, and keeps the newest messages of channels that are read.
+"""`History` at a gateway. It fetches pages from the home, and caches no messages: only the home knows what is retained.
 
-The home answers at the feed's position, and the feed brings everything later. So a reader that has reached the end of a
-page goes on in the channel's tail, and the end of the tail is where live delivery goes on.
+A page goes to the readers that have waited for it, and to no later one. So nothing has to be invalidated when messages
+are erased, trimmed or too old. The home answers at the feed's position, and the feed may bring more before a reader
+gets its turn. That is the page's tail, and its end is where live delivery goes on.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -30,14 +31,22 @@ _Key = tuple[bytes, MessageId | None, int, int]  # the fields of `ReadHistory`
 _MESSAGE_COST, _RUN_COST = 50, 300
 
 
-class _Known(msgspec.Struct):
-    """`tail` has all messages after `start`. It is None until somebody has read a page."""
+class _Tail(msgspec.Struct, weakref=True):
+    """Consecutive runs of a channel, as the feed has brought them. It lives as long as a page refers to it."""
 
+    runs: list[FedRun] = []
+    size_bytes: int = 0
+
+
+class _Known(msgspec.Struct):
     last: MessageId
-    start: MessageId
     end: MessageId
-    tail: list[FedRun] | None = None
-    tail_bytes: int = 0
+
+
+class _Fetched(NamedTuple):
+    page: ReadResult | None
+    newest: list[Message]
+    tail: _Tail
 
 
 class RemoteHistory:
@@ -48,22 +57,26 @@ class RemoteHistory:
         self.leases = Leases("history", home, backend, self._forget)
         self.known: dict[bytes, _Known] = {}
         self._remotes = WeakValueDictionary[_Key, Remote]()  # each lives as long as a reader needs it
-        self.tail_bytes = 0
+        self._tails = WeakValueDictionary[bytes, _Tail]()  # those that still grow
         self.on_last_id: Callable[[bytes, MessageId], None] = lambda channel, last_id: None  # at the feed's position
 
     # --- History ----------------------------------------------------------------------------------------------------
 
     def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
         known = self.known.get(channel)
-        if known is not None and after >= known.start:
+        if known is not None and after >= known.end:
             self.leases.renew(channel)
-            return _read_tail(known.tail or [], after, bytes_max, kinds)
-        page: ReadResult = self._fetched((channel, after, kinds, 0)).value[2]
+            return ReadResult(None, [], after, False)
+        page, _, tail = self._fetched((channel, after, kinds, 0))
+        assert page is not None
+        if not page.more:
+            later = _read_tail(tail.runs, page.cursor, bytes_max, kinds)
+            page = later._replace(gap_until=page.gap_until, runs=page.runs + later.runs)
         return page._replace(more=page.more or self.known[channel].last > page.cursor)
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
         """Only the first has its body. Later messages may have come since the home has answered."""
-        return list(self._fetched((channel, None, 0, count)).value[3])
+        return list(self._fetched((channel, None, 0, count)).newest)
 
     def last_id(self, channel: bytes) -> MessageId:
         return self._known(channel).last
@@ -77,52 +90,51 @@ class RemoteHistory:
         self.leases.renew(channel)
         return self.known[channel]
 
-    def _fetched(self, key: _Key) -> Remote:
-        """Raises NotYet."""
-        channel, remote = key[0], self._remotes.get(key)
-        if remote is not None and remote.is_over and not remote.error and channel in self.known:
+    def _fetched(self, key: _Key) -> _Fetched:
+        """Raises NotYet, unless the present reader has just waited for this."""
+        channel, request, awaited = key[0], ReadHistory(0, *key), self._reads.take_awaited()
+        if awaited is not None and awaited.is_for(request) and channel in self.known:
             self.leases.renew(channel)
-            return remote
-        if remote is None or remote.is_over:
-            take = partial(self._take, channel)
-            remote = self._remotes[key] = Remote(self.leases, channel, ReadHistory(0, *key), _Answer, take)
+            fetched: _Fetched = awaited.value
+            return fetched
+        if (remote := self._remotes.get(key)) is None or remote.is_over:
+            remote = self._remotes[key] = Remote(self.leases, channel, request, _Answer, partial(self._take, channel))
         raise self._reads.miss(remote)
 
     # --- the home tells ---------------------------------------------------------------------------------------------
 
-    def _take(self, channel: bytes, answer: _Answer) -> None:
-        last, end, page, _ = answer
+    def _take(self, channel: bytes, answer: _Answer) -> _Fetched:
+        last, end, page, newest = answer
         self.on_last_id(channel, last)
-        known = self.known.get(channel)
-        if known is None or known.tail is None:
-            self.known[channel] = _Known(last, end, end, None if page is None else [])
+        self.known[channel] = _Known(last, end)
+        return _Fetched(page, newest, _Tail() if page is None else self._tails.setdefault(channel, _Tail()))
 
     def on_runs(self, runs: list[FedRun]) -> None:
         for run in runs:
             if (known := self.known.get(run[0])) is not None:
                 known.last = known.end = run[2].plus(len(run[3]) - 1)
-                if known.tail is None:
-                    known.start = known.end
-                else:
-                    known.tail.append(run)
-                    size = _RUN_COST + _MESSAGE_COST * len(run[3]) + sum(map(len, run[3]))
-                    known.tail_bytes += size
-                    self.tail_bytes += size
-        if self.tail_bytes > limits.GATEWAY_WINDOW_BYTES:
-            self.tail_bytes = 0
-            for known in self.known.values():
-                known.tail, known.tail_bytes, known.start = None, 0, known.end
+                if (tail := self._tails.get(run[0])) is not None:
+                    tail.runs.append(run)
+                    tail.size_bytes += _RUN_COST + _MESSAGE_COST * len(run[3]) + sum(map(len, run[3]))
+                    if tail.size_bytes > limits.BEHIND_READ_BYTES:
+                        del self._tails[run[0]]
+
+    def on_withheld(self, channel: bytes, last: MessageId) -> None:
+        self._tails.pop(channel, None)
+        if channel in self.known:
+            self.known[channel] = _Known(last, last)
 
     def on_skipped(self, shard: int) -> None:
         for channel in [name for name in self.known if self._backend.shard_of(name) == shard]:
             self._forget(channel)
 
     def _forget(self, channel: bytes) -> None:
-        if (known := self.known.pop(channel, None)) is not None:
-            self.tail_bytes -= known.tail_bytes
+        self.known.pop(channel, None)
+        self._tails.pop(channel, None)
 
     def invariants(self) -> None:
-        assert self.tail_bytes == sum(known.tail_bytes for known in self.known.values())
+        assert all(name in self.known for name in self._tails)
+        assert all(tail.size_bytes <= limits.BEHIND_READ_BYTES for tail in self._tails.values())
 
 
 def _read_tail(tail: list[FedRun], after: MessageId, bytes_max: int, kinds: int) -> ReadResult:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus.core.feeds.frames import Frame
+from riverbus.core.levels import LEVEL
 from riverbus.core.steps import slices
 from riverbus.feed_messages import (
     VERSION,
@@ -66,7 +67,7 @@ class HomeLink:
 
     def on_up(self, link: FeedLink, positions: list[Position]) -> None:
         self.link, self._frame = link, Frame()
-        self._frame.add(Attach(VERSION, self._origin))
+        self._frame.add(Attach(VERSION, self._origin, LEVEL))
         self._changed.clear()
         self._changed.update(dict.fromkeys(chain(self._fanout.subscribed(), self._held)))
         self.send(Resume(positions))

@@ -39,6 +39,8 @@ class BlockingCommand(BlockedRead):
         session.registry.blocked.add(self)
         if self._deadline is not None:
             self._timer = session.backend.schedule(self._deadline, self.unblock)
+        if self._pending.refusal is not None:
+            self.unblock(self._pending.refusal)
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
         self.give_up()

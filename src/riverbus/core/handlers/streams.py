@@ -302,7 +302,6 @@ class TailReader(BlockingCommand):
         if session.is_closed:
             return
         self.block()
-        session.pipeline.judge_blocked()
         if session.blocked_read is self and (reply is not NULL_ARRAY or session.is_closing):
             self.unblock(streamed(reply))
 

@@ -23,10 +23,10 @@ from riverbus.core.counters import EVENTS_UNREAD
 from riverbus.messages import PUBLISH
 
 if TYPE_CHECKING:
-    from riverbus.core.access.users import Users
+    from riverbus.core.access.rules import User
     from riverbus.core.delivery.durable.names import DurableNames
-    from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.results import AppliedEntry, BatchResult, Event
+    from riverbus.core.sessions.registry import Registry
     from riverbus.core.sessions.settings import NodeSettings
     from riverbus.edge_messages import App
 
@@ -35,9 +35,11 @@ _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed
 
 
 class WriteTap(Protocol):
-    """Passes on to gateways what concerns their pages (core/feeds/feeds.py)."""
+    """Passes on to gateways what concerns their clients (core/feeds/feeds.py)."""
 
     def on_write(self, command: Command, outcome: object) -> None: ...
+
+    def on_user_changed(self, name: str, user: User | None) -> None: ...
 
 
 class PagesOfNode(Protocol):
@@ -51,13 +53,13 @@ class PagesOfNode(Protocol):
 
 
 class Applied:
-    def __init__(self, delivery: Delivery, durable: DurableNames, settings: NodeSettings, users: Users) -> None:
-        self._fanout = delivery.fanout
-        self._blocked = delivery.blocked
-        self._counters = delivery.counters
+    def __init__(self, registry: Registry, durable: DurableNames, settings: NodeSettings) -> None:
+        self._registry = registry
+        self._fanout = registry.fanout
+        self._blocked = registry.blocked
+        self._counters = registry.counters
         self._durable = durable
         self._settings = settings
-        self._users = users
         self.pages: PagesOfNode | None = None
         self.tap: WriteTap | None = None
 
@@ -67,7 +69,7 @@ class Applied:
         return bool(self._settings.event_flags or self._blocked.tracked)
 
     def on_batch(self, batch: BatchResult) -> None:
-        """Its replies are sent already. Messages, events and presence reach a client in the order of the batch."""
+        """Its replies are sent already. Messages, events, presence and changes of rights follow the batch's order."""
         runs, events = batch.appended, batch.events
         if (events and self._settings.event_flags) or not _FOLLOWED.isdisjoint(map(type, batch.ops)):
             delivered = 0
@@ -93,14 +95,22 @@ class Applied:
     def _follow(self, command: Command, outcome: object) -> None:
         if type(command) is DurableSave:
             self._durable.on_saves_applied(command)
-        elif type(command) in (AclSetUser, AclDelUser):
-            self._users.is_stale = True
+        elif isinstance(command, AclSetUser | AclDelUser):
+            self._follow_users(command)
         elif type(command) is SettingsChange:
             self._settings.follow(dict(command.settings))
         elif type(command) in _FOLLOWED and self.pages is not None:
             self.pages.on_write(command, outcome)
             if self.tap is not None:
                 self.tap.on_write(command, outcome)
+
+    def _follow_users(self, command: AclSetUser | AclDelUser) -> None:
+        registry = self._registry
+        for name, user in registry.backend.view.users.take_changes(command):
+            if not registry.users.is_configured(name):
+                registry.on_user_changed(name, user)
+                if self.tap is not None:
+                    self.tap.on_user_changed(name, user)
 
     def _notify(self, events: Sequence[Event]) -> None:
         flags = self._settings.event_flags

@@ -21,13 +21,18 @@ def state_of(session: Session) -> ClientState:
         dict(session.library),
         sorted(session.wishes),
         session.moving_endpoint,
+        session.user_created,
     )
 
 
 def adopt(session: Session, state: ClientState) -> None:
-    """The connection ends if its user has been deleted meanwhile."""
+    """The connection ends if its user has been deleted meanwhile, even if there is a new one of that name."""
     session.use_protocol(state.protocol)
-    session.user, session.is_authenticated = text_of(state.user), state.is_authenticated
+    session.is_authenticated = state.is_authenticated
+    if (name := text_of(state.user)) != session.user or state.user_created != session.user_created:
+        session.take_user(name)
+    if state.user_created is not None:
+        session.user_created = state.user_created
     session.database, session.name, session.library = state.database, state.name, dict(state.library)
     session.wishes, session.moving_endpoint = set(state.wishes), state.moving_endpoint
     if session.is_authenticated:

@@ -232,8 +232,6 @@ class Pipeline:
             self._run(facts, command)
         else:
             self._run_muted(facts, command)
-        if self._waiting is command:
-            self._waiting = asked  # whose names the user's rights are about
         if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
         return 1
@@ -550,16 +548,14 @@ class Pipeline:
         """Not while it is held back: then it has its turn, or is let in when nothing of it is under way."""
         return not self.inflight.commands or self._session not in self._admission.line
 
-    # --- rights that changed ------------------------------------------------------------------------------------------
-
-    def judge_blocked(self) -> None:
-        """The user's rights were changed while a command waits: it may have lost its grant."""
-        session, pending, command = self._session, self._exclusive, self._waiting
-        if session.rights is None or session.blocked_read is None or pending is None or command is None:
-            return
-        if (denial := session.rights.denial(command)) is not None:
-            session.on_denied(denial, "toplevel")
-            session.blocked_read.unblock(denial.reply(session.user))
+    def unanswered(self) -> list[tuple[PendingReply, Command, bool]]:
+        """The commands under way that are not refused. The flag says that all behind the command wait for it."""
+        found = []
+        for each in (*self._outbox.waiting, *(() if self.execution is None else self.execution.places)):
+            command = self._waiting if each is self._exclusive else each.asked
+            if command is not None and each.owner is not None and each.refusal is None:
+                found.append((each, command, each is self._exclusive))
+        return found
 
     # --- EXEC -------------------------------------------------------------------------------------------------------
 

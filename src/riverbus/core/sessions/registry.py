@@ -41,6 +41,7 @@ from riverbus.core.steps import Task
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
+    from riverbus.core.access.rules import User
     from riverbus.core.ports import Backend, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
 
@@ -70,11 +71,12 @@ class Registry(Delivery):
         self.admission = Admission(backend)
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
-        self.applied = Applied(self, self.durable, self.settings, self.users)
+        self.applied = Applied(self, self.durable, self.settings)
         self.holdings = Holdings()
         self.script_scheduler = ScriptScheduler(self.spawn)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
+        self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
         self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/edge/)
         self.write_each: WriteEach = _write_each
         self._started_at: float | None = None  # the time of the first turn; before it no time is known
@@ -133,6 +135,31 @@ class Registry(Delivery):
             if not self.pause.is_on:
                 session.want_turn()
 
+    # --- changes of users -------------------------------------------------------------------------------------------
+
+    def on_user_changed(self, name: str, user: User | None) -> None:
+        """Call it at the change's position in the log: between the messages before it and those after it."""
+        self.fanout.spill()
+        if not self.by_user:
+            for session in self.by_id.values():
+                self.by_user.setdefault(session.user, []).append(session)
+        for session in self.by_user.get(name, ()):
+            if session.is_authenticated and not session.is_closed:
+                session.follow_user(user)
+        self.users.is_stale = True
+
+    def renew_rights(self) -> None:
+        """Any user may have changed, perhaps several times."""
+        self.fanout.spill()
+        self.users.renew()
+        self.by_user = {}
+        is_open = self.users.is_open()
+        for session in list(self.by_id.values()):
+            if session.is_authenticated:
+                session.renew_rights()
+            elif is_open:
+                session.log_in(DEFAULT)
+
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
     def end_turn(self) -> None:
@@ -141,7 +168,7 @@ class Registry(Delivery):
         if self._started_at is None:
             self._started_at = self.backend.time()
         if self.users.is_stale:
-            self._renew_rights()
+            self.renew_rights()
             self.settings.follow(self.backend.view.settings)
         if self.fanout.runs:
             self.fanout.spill()
@@ -160,15 +187,6 @@ class Registry(Delivery):
         self.fanout.first_out = None
         late_ms = self.backend.time_ms(self.backend.shard_of(channel)) - first.ms
         self.counters.deliveries.observe(max(0, late_ms) * 1000)
-
-    def _renew_rights(self) -> None:
-        self.users.renew()
-        is_open = self.users.is_open()
-        for session in list(self.by_id.values()):
-            if session.is_authenticated:
-                session.renew_rights()
-            elif is_open:
-                session.log_in(DEFAULT)
 
     def flush(self) -> None:
         """Write the replies, and messages to some subscribers: the others wait for their turn.
@@ -240,7 +258,17 @@ class Registry(Delivery):
 
     def on_state_replaced(self, shard: int, missed: Mapping[bytes, MessageId]) -> None:
         """A snapshot has brought messages that were never fanned out: those after these ids. Subscribers catch up."""
-        self.users.is_stale = True
+        self.renew_rights()
+        self.settings.follow(self.backend.view.settings)
+        self.on_missed(missed)
+        self.blocked.wake_all()
+        self.durable.on_state_replaced()
+        if self.applied.pages is not None:
+            self.applied.pages.on_state_replaced(shard)
+        self.ask_for_turn()
+
+    def on_missed(self, missed: Mapping[bytes, MessageId]) -> None:
+        """The subscribers of these channels read the messages after these ids from history."""
         self.fanout.spill()
         for key, members in self.fanout.receiving(list(missed)):
             for outbox in members:
@@ -248,11 +276,6 @@ class Registry(Delivery):
                 if not session.is_closed:
                     session.need_catch_up().fall_behind(key, missed[key[1]])
                     session.want_turn()
-        self.blocked.wake_all()
-        self.durable.on_state_replaced()
-        if self.applied.pages is not None:
-            self.applied.pages.on_state_replaced(shard)
-        self.ask_for_turn()
 
     def on_channels_forgotten(self, shard: int, after: MessageId, until: MessageId) -> list[bytes]:
         """Reports a gap to patterns, as the last ids of some channels are lost. Returns the subscribed channels."""

@@ -12,10 +12,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, Command, Monitor, Publish, name_of
+from riverbus.core.access.rules import User
 from riverbus.core.counters import USER_REVOKED
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.sessions.pipeline import Pipeline
+from riverbus.core.sessions.revocation import judge_unanswered
 from riverbus.core.sessions.tracking import Tracking
 from riverbus.core.sessions.transaction import QueuedTransaction
 from riverbus.messages import NULL_ARRAY, ErrorReply, Push, Reply
@@ -47,6 +49,8 @@ class Session(Subscriber):
         "rights",
         "tracking",
         "transaction",
+        "user_created",
+        "user_version",
         "watched",
         "watched_bytes",
         "wishes",
@@ -86,9 +90,8 @@ class Session(Subscriber):
         self.outbox.encoder = self._encoders[0]
         self.name = b""
         self.database = 0
-        self.user = "default"
         self.is_authenticated = self.registry.users.is_open()
-        self.rights: Rights | None = self.registry.users.rights(self.user)  # None: everything
+        self.take_user("default")
         self.transaction: QueuedTransaction | None = None
         self.watched: dict[bytes, int] = {}  # versions by key
         self.watched_bytes = 0  # about the memory that they take, while there are any
@@ -146,40 +149,63 @@ class Session(Subscriber):
     # --- its user -----------------------------------------------------------------------------------------------------
 
     def log_in(self, name: str) -> None:
-        self.user = name
+        self.take_user(name)
         self.is_authenticated = True
-        self.rights = self.registry.users.rights(name)
         self.pipeline.update_plain()
 
-    def renew_rights(self, is_forced: bool = False) -> None:
-        """Users have changed. If the client has lost the right to one of its subscriptions, its connection ends."""
+    def take_user(self, name: str) -> None:
         users = self.registry.users
-        if users.get(self.user) is None:
+        user = users.get(name) or User(name)
+        self.user, self.user_created, self.user_version = name, user.created, user.version
+        self.rights: Rights | None = users.rights_of(user)  # None: everything
+        self.registry.by_user = {}
+
+    def renew_rights(self, is_forced: bool = False) -> None:
+        self.follow_user(self.registry.users.get(self.user), is_forced)
+
+    def follow_user(self, user: User | None, is_forced: bool = False) -> None:
+        """The connection ends if its user was deleted, or has lost the right to what the client listens to.
+
+        A snapshot may skip versions of the user. Those may have lacked that right, so a subscriber's ends then too.
+        """
+        if self.is_closed:
+            return
+        if user is None or user.created != self.user_created:
+            self._take_rights(self.registry.users.rights_of(User(self.user)))
+            self.user_created = -1  # no later user of this name is its own
             self._revoke()
             return
-        rights = users.rights(self.user)
-        if rights is self.rights and not is_forced:
+        has_skipped, self.user_version = user.version > self.user_version + 1, user.version
+        rights = self.registry.users.rights_of(user)
+        if rights is self.rights and not (is_forced or has_skipped):
             return
+        self._take_rights(rights)
+        if (has_skipped and self.is_subscriber) or (rights is not None and not self._may_listen(rights)):
+            self._revoke()
+        else:
+            judge_unanswered(self)
+
+    def _take_rights(self, rights: Rights | None) -> None:
+        if self.tracking is not None and rights is not self.rights:
+            self.tracking.forget_all()  # invalidations would show when a key changes
         self.rights = rights
         self.pipeline.update_plain()
-        if rights is None:
-            return
-        held = [(space, name) for space, names in self.subscribed.items() for name in names]
-        is_watching = self in self.registry.monitors and rights.denial(Monitor()) is not None
-        if is_watching or not all(rights.may_hear(space, name) for space, name in held):
-            self._revoke()
-        elif self.blocked_read is not None:
-            self.pipeline.judge_blocked()
+
+    def _may_listen(self, rights: Rights) -> bool:
+        if self in self.registry.monitors and rights.denial(Monitor()) is not None:
+            return False
+        return all(rights.may_hear(space, name) for space, names in self.subscribed.items() for name in names)
 
     def _revoke(self) -> None:
         """Ends the connection of a client that has lost a right. Commands in flight are still answered."""
-        self.count_drop(USER_REVOKED)
-        if self.is_blocked or self.blocked_read is not None:
+        if not self.is_closing:
+            self.count_drop(USER_REVOKED)
+        if self.is_blocked or self.blocked_read is not None or not self.unsubscribe_all():
             self.disconnect(None)
-        else:
-            self.unsubscribe_all()
+        elif not self.is_closed:
             self.registry.monitors.remove(self)
             self.close_when_answered()
+            judge_unanswered(self)
 
     def on_denied(self, denial: Denial, context: str) -> None:
         self.note_refusal(denial.reason, context, denial.object, self.user)

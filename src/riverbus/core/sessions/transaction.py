@@ -31,6 +31,7 @@ from riverbus.commands import (
     is_plain,
     name_of,
     touched_by,
+    without_database,
 )
 from riverbus.core.cold_reads import STUCK_REPLY
 from riverbus.core.delivery.outbox import PendingReply
@@ -121,13 +122,13 @@ class Execution:
     __slots__ = (
         "_command_bytes",
         "_items",
-        "_places",
         "_queue",
         "_reply_bytes",
         "_session",
         "_whole",
         "inflight",
         "is_ready",
+        "places",
     )
 
     def __init__(self, session: Session, commands: list[Command], command_bytes: int, whole: PendingReply) -> None:
@@ -136,8 +137,8 @@ class Execution:
         self._queue = deque(commands)
         self._whole = whole
         self._items: list[Reply] = []  # None stands in for a reply that is not known yet
-        self._places: dict[PendingReply, int] = {}  # the place of each missing reply in `_items`
-        self.inflight = InFlight(self._places)
+        self.places: dict[PendingReply, int] = {}  # the place of each missing reply in `_items`
+        self.inflight = InFlight(self.places)
         self._reply_bytes = 0
         self.is_ready = True
 
@@ -175,6 +176,9 @@ class Execution:
             if session.registry.queue.left <= 0:
                 session.want_turn()
                 return
+            if order is not Order.WRITE and session.rights is not None and type(command) is not Answered:
+                [judged_now] = judged(session, [without_database(command)])  # the rights may have changed since EXEC
+                command = judged_now if type(judged_now) is Answered else command
             count = start_batch(session, self, command, self._queue, 1)
             session.registry.queue.spend(5 * count)
             for _ in range(count or 1):
@@ -189,7 +193,7 @@ class Execution:
 
     def reserve(self, pending: PendingReply) -> None:
         self.inflight.add(pending)
-        self._places[pending] = len(self._items)
+        self.places[pending] = len(self._items)
         self._items.append(None)
 
     def answer(self, reply: Reply) -> None:
@@ -201,7 +205,7 @@ class Execution:
             return
         self.inflight.remove(pending)
         session.count_reply(pending, reply)
-        self._items[self._places.pop(pending)] = self._bounded(reply)
+        self._items[self.places.pop(pending)] = self._bounded(reply)
         if self._queue:
             session.want_resume()
         else:
@@ -214,7 +218,7 @@ class Execution:
         return Several((REPLY_TOO_LARGE,) * len(_flattened([reply])))
 
     def _maybe_finish(self) -> None:
-        if self._queue or not self.is_ready or self._places or self.is_closed:
+        if self._queue or not self.is_ready or self.places or self.is_closed:
             return
         self.is_ready = False  # finished: nothing more to advance
         self.end(_flattened(self._items))
@@ -230,7 +234,7 @@ class Execution:
 
     def on_closed(self) -> None:
         """The connection is gone. Its unanswered commands would be reference cycles."""
-        self._places.clear()
+        self.places.clear()
 
     def end(self, reply: Reply) -> None:
         self._session.pipeline.execution = None

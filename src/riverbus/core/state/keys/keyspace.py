@@ -42,7 +42,7 @@ from riverbus.commands import (
     split_name,
 )
 from riverbus.core.access.replicated import AclState
-from riverbus.core.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS
+from riverbus.core.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS, USER_VERSIONS
 from riverbus.core.results import Event
 from riverbus.core.roster import Roster
 from riverbus.core.slots import PARTITIONS
@@ -424,7 +424,7 @@ class Keyspace:
         self.store.charge(memory)
 
     def change_users(self, command: AclSetUser | AclDelUser) -> Reply:
-        reply = self.users.set_user(command) if isinstance(command, AclSetUser) else self.users.delete_users(command)
+        reply = self.users.apply(command, self.index, self.level >= USER_VERSIONS)
         self.recount()
         return reply
 

@@ -7,6 +7,7 @@ They leave the disk, too: each node sees from `Keyspace.erased` that its log and
 from __future__ import annotations
 
 from riverbus.commands import Erase
+from riverbus.core.results import ERASED
 from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.stream import Found, find
@@ -16,6 +17,7 @@ from riverbus.messages import MessageId, Reply
 
 def erase(space: Keyspace, command: Erase) -> Reply:
     space.erased = space.index
+    space.changes += [("", ERASED, name) for name in command.channels]
     ids = command.ids
     return sum(_erase_stream(space, name, ids) + _erase_channel(space, name, ids) for name in command.channels)
 
