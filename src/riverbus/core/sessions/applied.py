@@ -7,7 +7,7 @@ full, misses them, and that is counted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus.commands import (
@@ -24,9 +24,10 @@ from riverbus.messages import PUBLISH
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
+    from riverbus.core.access.users import Users
     from riverbus.core.delivery.durable.names import DurableNames
+    from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.results import AppliedEntry, BatchResult, Event
-    from riverbus.core.sessions.registry import Registry
     from riverbus.core.sessions.settings import NodeSettings
     from riverbus.edge_messages import App
 
@@ -53,11 +54,20 @@ class PagesOfNode(Protocol):
 
 
 class Applied:
-    def __init__(self, registry: Registry, durable: DurableNames, settings: NodeSettings) -> None:
-        self._registry = registry
-        self._fanout = registry.fanout
-        self._blocked = registry.blocked
-        self._counters = registry.counters
+    def __init__(
+        self,
+        delivery: Delivery,
+        durable: DurableNames,
+        settings: NodeSettings,
+        users: Users,
+        on_user_changed: Callable[[str, User | None], None],
+    ) -> None:
+        self._backend = delivery.backend
+        self._fanout = delivery.fanout
+        self._blocked = delivery.blocked
+        self._counters = delivery.counters
+        self._users = users
+        self._on_user_changed = on_user_changed
         self._durable = durable
         self._settings = settings
         self.pages: PagesOfNode | None = None
@@ -105,10 +115,9 @@ class Applied:
                 self.tap.on_write(command, outcome)
 
     def _follow_users(self, command: AclSetUser | AclDelUser) -> None:
-        registry = self._registry
-        for name, user in registry.backend.view.users.take_changes(command):
-            if not registry.users.is_configured(name):
-                registry.on_user_changed(name, user)
+        for name, user in self._backend.view.users.take_changes(command):
+            if not self._users.is_configured(name):
+                self._on_user_changed(name, user)
                 if self.tap is not None:
                     self.tap.on_user_changed(name, user)
 

@@ -71,7 +71,7 @@ class Registry(Delivery):
         self.admission = Admission(backend)
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
-        self.applied = Applied(self, self.durable, self.settings)
+        self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.holdings = Holdings()
         self.script_scheduler = ScriptScheduler(self.spawn)
         self.hung_up = HungUp(backend)

@@ -11,13 +11,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from riverbus.commands import FACTS, Command, Monitor, Publish, name_of
+from riverbus.commands import (
+    FACTS,
+    BusSubscribe,
+    Command,
+    Monitor,
+    Order,
+    Publish,
+    Subscribe,
+    name_of,
+    without_database,
+)
 from riverbus.core.access.rules import User
 from riverbus.core.counters import USER_REVOKED
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.sessions.pipeline import Pipeline
-from riverbus.core.sessions.revocation import judge_unanswered
 from riverbus.core.sessions.tracking import Tracking
 from riverbus.core.sessions.transaction import QueuedTransaction
 from riverbus.messages import NULL_ARRAY, ErrorReply, Push, Reply
@@ -183,7 +192,7 @@ class Session(Subscriber):
         if (has_skipped and self.is_subscriber) or (rights is not None and not self._may_listen(rights)):
             self._revoke()
         else:
-            judge_unanswered(self)
+            self._judge_unanswered()
 
     def _take_rights(self, rights: Rights | None) -> None:
         if self.tracking is not None and rights is not self.rights:
@@ -196,6 +205,26 @@ class Session(Subscriber):
             return False
         return all(rights.may_hear(space, name) for space, names in self.subscribed.items() for name in names)
 
+    def _judge_unanswered(self) -> None:
+        """A command that waits for a read index, the disk or data would show what was written after the change.
+
+        So reads are refused after all, and so are commands that block. A write that is submitted keeps its result.
+        """
+        if (rights := self.rights) is None:
+            return
+        for pending, command, is_alone in self.pipeline.unanswered():
+            is_subscribing = isinstance(command, Subscribe | BusSubscribe)
+            may_show = is_subscribing or pending.order is Order.READ or (is_alone and pending.order is Order.WRITE)
+            if not may_show or (denial := rights.denial(without_database(command))) is None:
+                continue
+            if is_subscribing:
+                self.disconnect(None if self.is_closing else USER_REVOKED)
+                return
+            self.on_denied(denial, "toplevel")
+            pending.refusal = denial.reply(self.user)
+            if is_alone and self.blocked_read is not None:
+                self.blocked_read.unblock(pending.refusal)
+
     def _revoke(self) -> None:
         """Ends the connection of a client that has lost a right. Commands in flight are still answered."""
         if not self.is_closing:
@@ -205,7 +234,7 @@ class Session(Subscriber):
         elif not self.is_closed:
             self.registry.monitors.remove(self)
             self.close_when_answered()
-            judge_unanswered(self)
+            self._judge_unanswered()
 
     def on_denied(self, denial: Denial, context: str) -> None:
         self.note_refusal(denial.reason, context, denial.object, self.user)
