@@ -13,6 +13,7 @@ from msgspec import Meta, Raw, Struct
 
 from riverbus.commands import Attend, Dismiss, PagesLost
 from riverbus.edge_messages import App
+from riverbus.limits import FAILOVER_WAIT_S
 from riverbus.messages import MessageId
 
 VERSION = 1
@@ -255,13 +256,15 @@ class View(Record, tag=42):
 class Pulse(Record, tag=43):
     """It comes at each tick, and when a leader changes."""
 
-    terms: list[int]  # by shard: the term whose leader is in reach, or 0
+    terms: list[int]  # by shard: the term whose leader is in reach, or 0 until the home has an entry of it
     times_ms: list[int]
     leaders: list[int]
     nodes: list[tuple[int, str, int]]
     is_majority: bool
     is_unfit: bool  # the home drains, or is cut off
     is_catching_up: bool = False  # it has yet to get entries from a leader that the gateway has seen already
+    is_cut_off: bool = False  # it reaches no majority now
+    wait_s: float = FAILOVER_WAIT_S  # its setting
 
 
 class Fed(Record, tag=44):

@@ -118,7 +118,12 @@ HEARTBEAT_TICKS = 1
 LEAVE_MS_DEFAULT = 60_000  # a node that stops waits so long for another one to come back, and for its clients to go
 COMEBACK_TICKS = 40  # a restarted node that may have forgotten something lets the others elect without it that long
 CHANGE_DEADLINE_S = 5.0  # for a change of members: an election fits in, and an operator does not doubt yet
-COMMAND_DEADLINE_S = 0.8  # looked at by ticks, so every write is answered by 0.9 s; promise 4 says 1 s
+FAILOVER_WAIT_S = 10.0  # by default a command waits so long while a majority is in reach: several elections fit in
+COMMAND_DEADLINE_S = 0.8  # ... and so long without one, or for other nodes' answers. By ticks, that is within a second
+PEER_UNHEARD_S = 1.5  # each peer says something once a second. One that is silent for longer is not counted on
+CUT_OFF_S = 0.8  # a node without a majority for so long is cut off; a link that was reset is back sooner
+EDGE_CUT_OFF_S = 2.0  # the same for an edge, which first tries the other homes
+RELINK_S = 2.0  # after a start or a freeze, a process has so long to make its links before a command fails
 FAREWELL_S = 15.0  # a node that was removed has so long to send its clients to others
 DISK_HANGS_S = 1.0  # a flush that takes longer: then other nodes lead
 CLOCK_APART_MS = 1000  # a node whose wall clock is further from the others' says so; NTP keeps milliseconds
@@ -136,8 +141,8 @@ EXPLAINED_MAX = 200  # subscribers that did not get a message: so many of a node
 COLLECTION_ELEMENTS_MAX = 16 * 1024 * 1024  # a key with so many takes no more; LREM searches a list in one step
 POPPED_ELEMENTS_MAX = 16_384  # one SPOP picks and removes them in one step: 100 ms
 POPPED_BYTES_MAX = 32 * MIB  # what it has removed must fit into a reply
-POP_GRACE_S = 5.0  # a blocking pop waits so long for a leader, or for its outcome: more than an election takes
-POP_PRECEDENCE_S = 0.1  # a read waits so long for the pops of blocked clients, and still has its answer within a second
+POP_GRACE_S = 5.0  # a blocking pop waits at least so long for a leader, or for its outcome, even at a cut-off node
+POP_PRECEDENCE_S = 0.1  # a read waits so long for the pops of blocked clients
 REPEATED_PICKS_MAX = 1024 * 1024  # a negative count of SRANDMEMBER and its like, which no stored size bounds
 SCORE_BYTES_MAX = 2 * KIB  # the text of a score; any double can be written out exactly in 1,077 bytes
 SCAN_MATCH_US_MAX = 128_000  # the estimated time of MATCH for one element of a collection, which may have 8 MiB
@@ -160,6 +165,7 @@ RAFT_INFLIGHT_MESSAGES_MAX = 64
 MEMORY_FLUSH_S = 0.005  # entries of durability `memory` wait so long for their flush, to share it
 # So many commits of durability `memory` may be ahead of the disks. Further ones begin only every COMMIT_WAIT_S.
 EARLY_COMMITS_MAX = RAFT_INFLIGHT_MESSAGES_MAX // 2
+SENDERS_MAX = 65_536  # nodes and gateways whose last batch a leader remembers, in all shards together
 RAFT_UNCOMMITTED_BYTES_MAX = 32 * MIB
 RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
 PEER_FRAME_BYTES_MAX = 24 * MIB  # a raft message may carry one entry of a message of the largest size, twice framed
@@ -419,7 +425,6 @@ GATEWAY_SUBSCRIPTIONS_BYTES_MAX = 512 * MIB  # a million subscriptions; then a g
 FEED_WATCHES_BYTES_MAX = 4 * GATEWAY_SUBSCRIPTIONS_BYTES_MAX  # their names at the home, where a pattern takes more
 FEED_REQUESTS_MAX = 262_144  # a gateway's requests that wait at its home; each of its connections has few
 FEED_PROXIES_MAX = 65_536  # of one gateway; a further client's forwarded command is refused
-GATEWAY_NUMBERS_MAX = 65_536  # lives of gateways whose last batch a leader remembers, in all shards together
 GATEWAY_CLIENT_IDS = 2**32  # each gateway numbers its clients from a multiple of this on
 GATEWAY_ANSWER_S = 0.4  # a home waits so long for its gateways' answers: half of the time that its own asker waits
 GATEWAY_SILENT_S = 10.0  # a home gives up an edge that is silent for so long
@@ -456,7 +461,9 @@ assert DURABLE_TARGETS_MAX * (CHANNEL_BYTES_MAX + 64) < OPERATION_BYTES_MAX  # o
 assert DURABLE_EXACT_MAX * (CHANNEL_BYTES_MAX + 64) < MESSAGE_BYTES_MAX  # one cursor
 assert COMEBACK_TICKS >= 2 * 2 * ELECTION_TICKS, "others need two election timeouts, of up to twice ELECTION_TICKS"
 assert TICK_S < COMMAND_DEADLINE_S < 1.0 - TICK_S, "a deadline is noticed a tick late, and the reply has to travel"
-assert 2 * TICK_S <= UNDER_WAY_S < COMMAND_DEADLINE_S / 3, "the pace is measured by ticks, and may fall at once"
+assert PEER_RECONNECT_MAX_S < RELINK_S < FAILOVER_WAIT_S
+assert PEER_UNHEARD_S < PEER_SILENCE_S
+assert 2 * TICK_S <= UNDER_WAY_S < COMMAND_DEADLINE_S / 3, "the pace is measured by ticks, and may fall to a third"
 assert TICK_S * ELECTION_TICKS >= 10 * TICK_S * HEARTBEAT_TICKS
 assert SHARDS_DEFAULT <= SHARDS_MAX <= SLOTS
 assert READ_GROUP_PENDING_MAX <= READ_GROUP_ENTRIES_MAX

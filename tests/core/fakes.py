@@ -26,7 +26,6 @@ from riverbus.core.relay import Relayer
 from riverbus.core.rules import Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.writes import Write, split
-from riverbus.limits import COMMAND_DEADLINE_S
 from riverbus.messages import BusError, Kind
 from riverbus.runtime.embedded.node import NoLinks
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
@@ -176,7 +175,7 @@ class FakeNode(LoneNode):
         engine.upkeep.retention.on_leader = lambda _: None  # shards keep equal budgets: it takes ticks to share one
         return engine
 
-    def _hold_write(self, shard: int, write: Write, deadline: float) -> bool:
+    def _hold_write(self, shard: int, write: Write, now: float) -> bool:
         if self.refusal is not None:
             write.fail(self.refusal)
         else:
@@ -201,7 +200,7 @@ class FakeNode(LoneNode):
             queue = self.queues[each.number]
             taken, self.queues[each.number] = queue[:most], queue[most:]
             for write in taken:
-                Route.submit(each.route, write, self.now + COMMAND_DEADLINE_S)
+                Route.submit(each.route, write, self.now)
             if not taken:
                 each.replica.want_clock_entry()
             engine.mark(each.number)

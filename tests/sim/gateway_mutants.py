@@ -10,9 +10,9 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from riverbus import limits
+from riverbus.core.consensus.intake import Intake
 from riverbus.core.feeds.cursor import FeedCursor
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.intake import Intake
 from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.watches import Watches
 from riverbus.core.gateway import history
@@ -105,7 +105,7 @@ def clients_go_with_the_home() -> Iterator[None]:
 @contextmanager
 def batches_are_sent_once() -> Iterator[None]:
     """What was on its way to a lost home runs out of time."""
-    with patch.object(GatewayRoute, "_resend", lambda _: None):
+    with patch.object(GatewayRoute, "send_again", lambda _: None):
         yield
 
 

@@ -13,6 +13,7 @@ from unittest.mock import patch
 from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
 from riverbus.core.consensus.route import Route
+from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.state.idempotency.producers import Used
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
@@ -33,7 +34,7 @@ def acknowledgement_forgotten_at_failover() -> Iterator[None]:
     on_proposed = Route.on_proposed
 
     def hasty(route: Route, seq: int, index: int) -> None:
-        batch = route._flying.get(seq)
+        batch = route._flying.get(seq := seq & SEQ_MASK)
         on_proposed(route, seq, index)
         if batch is None or seq not in route._flying:
             return

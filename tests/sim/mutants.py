@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
@@ -17,9 +18,11 @@ from riverbus._native import Log, Raft
 from riverbus.commands import Publish
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.group_commit import GroupCommit
+from riverbus.core.consensus.group_commit import GroupCommit, ShardTurns
+from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.route import Route, Target
+from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.engine import Engine
 from riverbus.core.history import ReadResult
 from riverbus.core.results import BatchResult
@@ -34,7 +37,7 @@ from riverbus.peer_messages import Forward, PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.identity import SimIdentity
 from riverbus.sim.network import SimLinks
-from riverbus.sim.swarm import Window
+from riverbus.sim.swarm import Weather, Window
 
 _VOTE_RESPONSES = (6, 18)  # MsgRequestVoteResponse, MsgRequestPreVoteResponse
 _REJECTED = b"\x50\x01"  # field `reject` of a raft message, true
@@ -100,7 +103,7 @@ def acknowledged_before_quorum() -> Iterator[None]:
     on_proposed = Route.on_proposed
 
     def hasty(route: Route, seq: int, index: int) -> None:
-        batch = route._flying.get(seq)
+        batch = route._flying.get(seq := seq & SEQ_MASK)
         on_proposed(route, seq, index)
         if batch is None or seq not in route._flying:
             return
@@ -180,15 +183,22 @@ def forwarded_in_any_term() -> Iterator[None]:
 
 @contextmanager
 def forward_duplicated() -> Iterator[None]:
-    """A forwarded batch is sent twice, as a transport that retries would."""
-    send = SimLinks.send
+    """A leader takes a node's batch again when that is sent again, after a link was reset."""
+    with patch.object(Intake, "_is_next", lambda *_: True):
+        yield
 
-    def twice(links: SimLinks, peer: int, message: PeerMessage) -> None:
-        send(links, peer, message)
-        if type(message) is Forward and message.seq % 20 == 0:
-            send(links, peer, message)
 
-    with patch.object(SimLinks, "send", twice):
+@contextmanager
+def forward_sent_once() -> Iterator[None]:
+    """What a reset link has lost is not sent again, so it waits until its time is over."""
+    with patch.object(Route, "send_again", lambda _: None):
+        yield
+
+
+@contextmanager
+def majority_believed(has_majority: bool) -> Iterator[None]:
+    """Without it, commands fail during an election. With it, a node that is cut off keeps its clients waiting."""
+    with patch.object(ShardTurns, "has_majority", has_majority):
         yield
 
 
@@ -342,7 +352,14 @@ class Mutant:
 
 
 _FAULTY = {"fault_kinds": ("crash", "crash_all", "isolate", "halves", "pause"), "fault_pace_s": 1.0}
+
+
 # A node leads again before a slow link has brought what was forwarded to it.
+def _waiting(fault: str) -> dict[str, object]:
+    return {"nodes": 3, "window": Window(), "weather": Weather(), "wait_s": 10.0, "fault_kinds": (fault,)}
+
+
+_RESETS = _waiting("reset") | {"publishes_per_s": 300.0, "fault_pace_s": 1.0}
 _HANDOVERS = {"fault_kinds": ("clog", *["handover"] * 30), "fault_pace_s": 0.05, "payload_bytes": 16, "shards": 1}
 _SNAPSHOTS = {"fault_kinds": ("crash", "isolate"), "fault_pace_s": 2.0, "snapshot_log_bytes": 2_000}
 _CLOCKS = {"fault_kinds": ("clock_jump",), "fault_pace_s": 1.0, "nodes": 3, "drift": 0.0}
@@ -363,7 +380,10 @@ MUTANTS: dict[str, Mutant] = {
         ("C3", "C9"),
         {**_HANDOVERS, "drift": 0.0, "nodes": 3, "publishers": 3, "in_flight": 64, "window": Window()},
     ),
-    "forward duplicated": Mutant(forward_duplicated, ("C3",), {"nodes": 3, "window": Window()}),
+    "forward duplicated": Mutant(forward_duplicated, ("C3",), _RESETS),
+    "forward sent once": Mutant(forward_sent_once, ("P4",), _RESETS),
+    "commands fail during an election": Mutant(partial(majority_believed, False), ("P6",), _waiting("pause")),
+    "a node that is cut off waits": Mutant(partial(majority_believed, True), ("P4",), _waiting("isolate")),
     "gap not announced": Mutant(gap_not_announced, ("C6", "C7"), {"window": Window(count=3)}),
     "gap announced too far": Mutant(gap_announced_too_far, ("C6",), {"window": Window(count=3)}),
     "subscribers forgotten at install": Mutant(

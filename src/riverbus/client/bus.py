@@ -48,7 +48,7 @@ Opened = TypeVar("Opened", Subscription[Any], Group[Any])
 Since: TypeAlias = Position | Mapping[str, Position | None] | Mapping[bytes, Position | None] | None
 Start: TypeAlias = Position | None
 
-REPLY_S_MIN = 1.5  # nodes answer every command within a second
+REPLY_S_MIN = 1.5  # a node that is cut off answers within a second, and an election seldom takes longer
 LOST_S = 10.0  # a consumer that says nothing for so long is dead
 _NEVER_ANSWERED = frozenset(  # the node answers them by pushes only, so a call would wait for ever
     prefix + verb for prefix in (b"", b"P", b"S") for verb in (b"SUBSCRIBE", b"UNSUBSCRIBE")

@@ -25,7 +25,7 @@ from riverbus.limits import CLIENT_BACKOFF_MAX_S, CLIENT_BACKOFF_MIN_S, CLIENT_I
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
 
 ONCE_S_MAX = PUBLISH_KEYS_MS / 2 / 1000  # half of the time for which the bus remembers a publish
-ANSWER_S = 1.0  # a node answers every write within this time
+ANSWER_S = 1.0  # a node that has refused a write for lack of a majority refuses the next within this time
 
 Sent = tuple[Connection, asyncio.Future[Any]]
 

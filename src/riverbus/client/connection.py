@@ -188,7 +188,7 @@ class Connection(asyncio.Protocol):
             future.set_result(reply)
 
     def _check_stall(self, is_recheck: bool) -> None:
-        """A node answers every command within a second. If it says nothing for longer, it is dead."""
+        """A node that says nothing for so long is dead, or waits for a leader that another node may reach."""
         if self._transport is None:
             return
         silent_for = self._loop.time() - self._heard_at

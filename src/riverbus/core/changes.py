@@ -31,22 +31,26 @@ Changed: TypeAlias = Callable[[Roster | Refusal | BusError], None]  # the roster
 class Change:
     """A change of the members.
 
-    Call `begin` to start it. `changed` is called once, after CHANGE_DEADLINE_S at the latest.
+    Call `begin` to start it. `changed` is called once, within a second after CHANGE_DEADLINE_S at the latest.
     """
 
     def __init__(self, backend: Backend, members: Members, edit: Edit, changed: Changed) -> None:
         self._backend = backend
         self._members = members
         self._edit = edit
-        self._changed = changed
+        self._done: Changed | None = changed
         self._deadline = backend.time() + limits.CHANGE_DEADLINE_S
         self._wanted = members.roster
         self._unknown: OutcomeUnknown | None = None  # a try that may still have its effect
+        self._is_submitted = False
+        self._timer = backend.schedule(self._deadline + limits.COMMAND_DEADLINE_S + limits.TICK_S, self._give_up)
 
     def begin(self) -> None:
         self._backend.await_read_index((ROSTER_SHARD,), self._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
+        if self._done is None:
+            return
         if error is not None:
             self._retry(error)
             return
@@ -62,9 +66,11 @@ class Change:
             self._changed(Refusal("the upgrade is not finished: run `riverbus upgrade finalize` first"))
         else:
             self._wanted = msgspec.structs.replace(edited, version=before.version + 1)
+            self._is_submitted = True
             submit_one(self._backend, ROSTER_SHARD, RosterSet(to_bytes(self._wanted)), self._on_written)
 
     def _on_written(self, result: Result) -> None:
+        self._is_submitted = False
         if isinstance(result, BusError):
             self._retry(result)
         elif result == 1:
@@ -81,3 +87,15 @@ class Change:
             self._backend.schedule(now + _RETRY_S, self.begin)
         else:
             self._changed(self._unknown or error)
+
+    def _give_up(self) -> None:
+        """An operator waits less than a client's command may."""
+        if self._is_submitted:
+            self._unknown = OutcomeUnknown("not confirmed in time: the change may or may not be made")
+        self._changed(self._unknown or NotAccepted("no leader has answered in time: nothing was changed, try again"))
+
+    def _changed(self, outcome: Roster | Refusal | BusError) -> None:
+        done, self._done = self._done, None
+        self._timer.cancel()
+        if done is not None:
+            done(outcome)

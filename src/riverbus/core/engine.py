@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import count
 
 from riverbus import limits
 from riverbus._native import BadMessage, Log, Raft
@@ -25,16 +24,16 @@ from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.reach import missing_majority
+from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
+from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
 from riverbus.core.edge.edge import Edge
 from riverbus.core.explain.explain import Explain
 from riverbus.core.feeds.feeds import Feeds
-from riverbus.core.feeds.intake import TICKET, Intake
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
 from riverbus.core.interest import CountSender, CountWatcher
@@ -112,9 +111,9 @@ class Engine:
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
         self.flushed_batch, self.completed_batch = _bootstrap(settings, log)
-        next_seq, counters = count(1).__next__, self.registry.counters
+        counters = self.registry.counters
         self.shards: list[Shard] = [
-            open_shard(number, settings, log, links, snapshots, self, next_seq, self.fanout, counters, self._journal)
+            open_shard(number, settings, log, links, snapshots, self, self.fanout, counters, self._journal)
             for number in range(settings.shards)
         ]
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
@@ -131,6 +130,7 @@ class Engine:
             self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
         self.mark: Callable[[int], None] = self.turns.mark
+        self.deadline = self.turns.deadline
         self.upkeep = Upkeep(
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
@@ -195,6 +195,7 @@ class Engine:
 
     def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
         """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
+        self.turns.contact.silent_ticks[peer] = 0
         rest = filter(self.disk.takes, messages) if self.disk.is_tight else iter(messages)
         step = self.replicas.groups.step
         for _ in messages:  # each step takes at least one
@@ -212,8 +213,8 @@ class Engine:
         match message:
             case Forward():
                 self._on_forward(peer, message)
-            case Proposed():
-                self._shard(message.shard).route.on_proposed(message.seq, message.log_index)
+            case Proposed(number, seq, index):
+                self.on_proposed(self._shard(number).number, seq, index)
             case Rejected(number, seq, code, reason):
                 self.on_rejected(self._shard(number).number, seq, code, reason)
             case Ask(asked, question):
@@ -273,7 +274,7 @@ class Engine:
         self.clocks.ask(peer)
         for shard in self.shards:
             shard.memory_acks.on_link(peer)
-            self.mark(shard.number)
+        self.turns.on_peer_up(peer)
         self.upkeep.on_peer_up(peer)
         self.feeds.has_news = True
         self.count_watcher.look()
@@ -436,10 +437,11 @@ class Engine:
         self._in_memory = [each for each in self.shards if each.memory_acks.has_turn]
 
     def on_proposed(self, shard: int, seq: int, index: int) -> None:
-        self.shards[shard].route.on_proposed(seq, index)
+        if not feed_of(seq):
+            self.shards[shard].route.on_proposed(seq, index)
 
     def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None:
-        if seq & TICKET:
+        if feed_of(seq):
             self.feeds.on_rejected(shard, seq, code, reason)
         else:
             self.shards[shard].route.on_rejected(seq, code, reason)
@@ -480,7 +482,7 @@ class Engine:
             return
         for number, part in split_by_shard(write, self.shard_of).items() if len(self.shards) > 1 else ((0, write),):
             shard = self.shards[number]
-            if not shard.route.submit(part, self.timers.now + limits.COMMAND_DEADLINE_S):
+            if not shard.route.submit(part, self.timers.now):
                 continue
             if shard.route.pending_bytes >= shard.route.room_bytes:
                 self.view.full_shards.add(number)
@@ -494,9 +496,13 @@ class Engine:
         numbers = sorted(set(numbers))
         one_done = done if len(numbers) == 1 else last_of(len(numbers), done)
         for number in numbers:
-            self.shards[number].barriers.add(one_done, self.timers.now + limits.COMMAND_DEADLINE_S)
+            self.shards[number].barriers.add(one_done, self.timers.now)
             if number not in self.turns.dirty:
                 self.mark(number)
+
+    @property
+    def wait_s(self) -> float:
+        return self.deadline.wait_s
 
     def leads(self, shard: int) -> bool:
         return self.shards[shard].replica.is_leader
@@ -551,9 +557,7 @@ class Engine:
 
     def is_unfit(self) -> bool:
         """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
-        is_cut_off = self.edge.reach.is_alone or missing_majority(
-            [s.replica for s in self.shards], self.members, self.links
-        )
+        is_cut_off = self.edge.reach.is_alone or not self.turns.has_majority
         return bool(is_cut_off or self.leaving.unready() or self.regrouping.unready() or self.disk.unready())
 
     def warnings(self) -> dict[str, str]:

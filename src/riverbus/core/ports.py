@@ -222,6 +222,11 @@ class Backend(Clock, Protocol):
         """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
         ...
 
+    @property
+    def wait_s(self) -> float:
+        """How long a write or a read index may take before it fails."""
+        ...
+
     @overload
     def query(self, shard: int, query: Query[Answer]) -> Answer: ...
 

@@ -47,7 +47,7 @@ class Write(msgspec.Struct, eq=False):
     plain_count: int = 0  # if all commands are known to be plain: their `count_of`; and `size` is their `size_of`
     size: int = 0
     shards: Sequence[int] | None = None  # of each command. None: that of its first key
-    grace_s: float = 0.0  # once it is sent, its outcome is awaited for this long after the deadline
+    grace_s: float = 0.0  # once it is sent, its outcome is awaited until it is so old, even if the node is cut off
 
     results: Sequence[Result] = ()
     may_have_errors: bool = False
@@ -55,7 +55,7 @@ class Write(msgspec.Struct, eq=False):
     is_final: bool = False
 
     # The route's bookkeeping.
-    deadline: float = 0.0
+    submitted_at: float = 0.0
     charge_bytes: int = 0
     extra_work: int = 0  # beyond that of plain commands
 

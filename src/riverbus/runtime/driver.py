@@ -150,6 +150,7 @@ class Driver(Turning):
         clients.configure(self._sessions_max(), config.limits.connections_per_address, rates_of(config))
         registry.holdings.budget_bytes = client_memory_of(config)
         registry.fanout.remote.budget_bytes = registry.holdings.budget_bytes // limits.REMOTE_COUNTS_PART
+        engine.deadline.wait_s = config.limits.failover_wait / 1000
         engine.count_watcher.is_on = config.resp.publish_count == "cluster"
         registry.users.failures.failures_max = config.limits.failed_logins
         registry.durable.keep_ms = config.durable.keep

@@ -1,9 +1,9 @@
-"""Knows since when a gateway could have served its clients: the ground truth for "a leader is back in time".
+"""Knows since when a node or a gateway could have served its clients: the ground truth for "a leader is back".
 
-A gateway has calm while every shard has the same leader with a majority, the network and all disks are well, no process
-is paused, the nodes that run are linked, and a node is there to be its home. Nodes may be dead. Its route must carry
-the traffic, and a home that vanished without a word must have been silent for long enough. Whether the gateway has a
-home does not matter: one that fails to move has no excuse.
+A node has calm while every shard has the same leader with a majority, the network and all disks are well, no process is
+paused, and the nodes that run are linked. Nodes may be dead. A gateway also needs a node that can be its home. Its
+route must carry the traffic, and a home that vanished without a word must have been silent for long enough. Whether the
+gateway has a home does not matter: one that fails to move has no excuse.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from riverbus.sim.disk import FAST_S
 from riverbus.sim.gateway import SimGateway
 from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
+from riverbus.sim.process import SimProcess
 
 _LOOK_S = 0.1
 _LONG_S = 4.0  # trouble that lasts so long may make a gateway send pages elsewhere, as it may a node
@@ -38,7 +39,7 @@ class Calm:
         self._leaders = leaders
         self._terms: list[int] | None = None
         self._disturbed_at = 0.0
-        self._calm_at: dict[int, float] = {}  # by gateway: the last look that found calm
+        self._calm_at: dict[int, float] = {}  # by process: the last look that found calm
         self._troubled_at: dict[int, float] = {}  # likewise: that found none
         self._long_troubled_at: dict[int, float] = {}
 
@@ -46,11 +47,11 @@ class Calm:
         """A fault has struck. It may be over before the next look."""
         self._disturbed_at = self._clock.now
 
-    def lasted_s(self, gateway: SimGateway) -> float:
+    def lasted_s(self, server: SimProcess) -> float:
         """For how long it has had calm."""
-        if not self._has_calm(gateway) or self._terms_if_well() != self._terms:
+        if not self._has_calm(server) or self._terms_if_well() != self._terms:
             return 0.0
-        return self._clock.now - max(self._disturbed_at, self._troubled_at.get(gateway.id, 0.0) + _LOOK_S)
+        return self._clock.now - max(self._disturbed_at, self._troubled_at.get(server.id, 0.0) + _LOOK_S)
 
     def since_long_trouble_s(self, gateway: SimGateway) -> float:
         return self._clock.now - self._long_troubled_at.get(gateway.id, -1e9)
@@ -59,18 +60,20 @@ class Calm:
         """Call it once. It goes on by itself."""
         now, terms = self._clock.now, self._terms_if_well()
         is_well, self._terms = terms is not None and terms == self._terms, terms
-        for gateway in self._gateways:
-            if is_well and self._has_calm(gateway):
-                self._calm_at[gateway.id] = now
+        for server in (*self._nodes, *self._gateways):
+            if is_well and self._has_calm(server):
+                self._calm_at[server.id] = now
                 continue
-            self._troubled_at[gateway.id] = now
-            if now - self._calm_at.get(gateway.id, 0.0) >= _LONG_S:
-                self._long_troubled_at[gateway.id] = now
+            self._troubled_at[server.id] = now
+            if now - self._calm_at.get(server.id, 0.0) >= _LONG_S:
+                self._long_troubled_at[server.id] = now
         self._clock.after(_LOOK_S, self.look)
 
-    def _has_calm(self, gateway: SimGateway) -> bool:
-        is_hindered = gateway.troubles or gateway.may_be_deceived or self._clock.now <= gateway.lags_until
-        return gateway.is_running and gateway.can_have_home and not is_hindered
+    def _has_calm(self, server: SimProcess) -> bool:
+        if not isinstance(server, SimGateway):
+            return server.is_running
+        is_hindered = server.troubles or server.may_be_deceived or self._clock.now <= server.lags_until
+        return server.is_running and server.can_have_home and not is_hindered
 
     def _terms_if_well(self) -> list[int] | None:
         if not self._network.is_fair:
@@ -89,7 +92,7 @@ class Calm:
             replica = leader.engine.shards[shard].replica
             if not replica.electorate.is_majority(ids):
                 return None
-            if replica.machine.level < RESENDS:  # until an upgrade is finished, gateways send a batch only once
+            if replica.machine.level < RESENDS:  # until an upgrade is finished, a batch is sent only once
                 return None
             terms.append(replica.term)
         return terms

@@ -8,10 +8,9 @@ from random import Random
 
 from riverbus.core.rules import MEMORY, QUORUM
 from riverbus.core.slots import ShardMap
-from riverbus.messages import ID_MAX, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Event, Violation
-from riverbus.sim.clients import SimConnection
 from riverbus.sim.clock import Clock
 from riverbus.sim.collection_checker import Access
 from riverbus.sim.gateway import FIRST_ID, SimGateway
@@ -25,8 +24,9 @@ from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw, with_gateways
 from riverbus.sim.time_checker import TimeChecker
 from riverbus.sim.transaction_checker import Audit
+from riverbus.sim.wait_checker import WaitChecker
 
-ANSWER_S = 1.3  # promise 4 says a second; some for the way to and fro, and for clocks that drift
+WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
 LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
 HANDOVER_S_MAX = 0.1
 CALM_ANSWER_S, CALM_ANSWER_TURNS = 0.03, 10  # the bound when nothing is wrong: a wait that only a tick ends is longer
@@ -59,6 +59,7 @@ class SimCluster:
         if options.publishes_per_s is not None:
             self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
         self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
+        self.swarm = replace(self.swarm, wait_s=Random(f"wait of {options.seed}").choice(WAITS_S))
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]
@@ -78,10 +79,7 @@ class SimCluster:
         self.handed_out = self.group_acked = 0
         self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
-        self.longest_wait_s = 0.0
         self._has_only_leavers = self.swarm.fault_kinds == LEAVING_KINDS
-        is_calm = not options.has_faults and self.swarm.weather == Weather()
-        self._answer_s = CALM_ANSWER_S + CALM_ANSWER_TURNS * self.swarm.turn_s if is_calm else ANSWER_S
         self.violations: list[Violation] = []
         durability = MEMORY if self.swarm.is_memory else QUORUM
         strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
@@ -113,6 +111,9 @@ class SimCluster:
         self.gateways: list[SimGateway] = []
         self.calm = Calm(self.clock, self.network, self.nodes, self.gateways, self._leaders)
         self.gateway_checker = GatewayChecker(self.clock, self.nodes, self.gateways, self.calm)
+        self.waits = WaitChecker(self.clock, self.network, self.nodes, self.gateways, self.calm, self.swarm.wait_s)
+        if not options.has_faults and self.swarm.weather == Weather():
+            self.waits.answer_s = CALM_ANSWER_S + CALM_ANSWER_TURNS * self.swarm.turn_s
         for number in range(self.swarm.gateways):
             random = Random(f"gateway {number} of {options.seed}")  # apart: a seed without gateways stays what it was
             self.gateways.append(SimGateway(number, self.swarm, self.clock, self.nodes, random, self.gateway_checker))
@@ -171,21 +172,6 @@ class SimCluster:
         """The time of the newest entry that anyone has applied in the channel's shard."""
         return self.observer.time_ms.get(self.shard_of(channel), 0)
 
-    def on_answered(
-        self, connection: SimConnection | None, invoked: float, blocks_s: float = 0.0, is_forwarded: bool = True
-    ) -> None:
-        """Promise 4: a node that was not paused itself answers everything within a second.
-
-        A command that blocks may take `blocks_s` more. A gateway promises the same for what it runs itself, and for
-        what it forwards while its home and the link to it are well.
-        """
-        if connection is not None and connection.node.was_prompt(invoked, is_forwarded):
-            waited = max(0.0, self.clock.now - invoked - blocks_s)
-            self.longest_wait_s = max(self.longest_wait_s, waited)
-            if waited > self._answer_s:
-                text = f"a command sent at {invoked:.3f} to {connection.node} was answered after {waited:.2f} s"
-                self.violations.append(Violation("P4", "", text))
-
     def on_gap(self, channel: str, until: MessageId) -> None:
         """A gap may name only messages outside the window, never the channel's newest ones."""
         self.gaps += 1
@@ -201,6 +187,15 @@ class SimCluster:
 
     def trimmed_until(self, channel: str, found: Sequence[MessageId]) -> MessageId | None:
         """A read found these messages. Up to which id may the window lack some?"""
+        by_rule = self._trimmed_by_rule(channel, found)
+        # Where `limits.stored` is nearly used up, BUS.ACK also drops acknowledged messages that the rule would keep.
+        if channel in self.streams and self.has_acknowledged and self.swarm.stored_bytes:
+            cut = self.observer.reference.machines[self.shard_of(channel)].cut
+            if cut.disk:
+                return max(MessageId(cut.disk_ms, SEQ_MAX), by_rule or ID_MIN)
+        return by_rule
+
+    def _trimmed_by_rule(self, channel: str, found: Sequence[MessageId]) -> MessageId | None:
         window, count, first = self.swarm.window, len(found), found[0] if found else None
         if channel in self.streams and not self.has_acknowledged:
             return None

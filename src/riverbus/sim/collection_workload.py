@@ -7,6 +7,7 @@ make keys that expire or are renamed, which only count when the replicas are com
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import inf
 from random import Random
 from typing import Any, NamedTuple
 
@@ -18,7 +19,7 @@ from riverbus.sim.checkers import Violation
 from riverbus.sim.clients import RESP2, command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.collection_checker import Access, Action
-from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.sim.reconnecting import Reconnecting
 from riverbus.wire.redis.table import command_of
 
 _PAUSE_S = 0.3
@@ -107,6 +108,7 @@ class _Client(Reconnecting):
         self._awaited -= 1
         if self._awaited or (access := self._access) is None:
             return
+        self.check_reply(reply, access.invoked, inf)  # a pop may block for ever
         leaves = _flat(reply)
         if error := next((str(leaf) for leaf in leaves if isinstance(leaf, hiredis.ReplyError)), ""):
             access.result = "info" if error.startswith("UNKNOWN") else "fail"
@@ -136,7 +138,7 @@ class Producer(_Client):
             return
         if not self._awaited:
             self.random.choices((self._add, self._take, self._read, self._add_brief), (5, 3, 1, 1))[0]()
-        elif self._access is not None and self.world.clock.now - self._access.invoked > PATIENCE_S:
+        elif self._access is not None and self.world.clock.now - self._access.invoked > self.patience_s:
             self.leave()
 
     def _addition(self, kind: Kind, count: int) -> tuple[str, tuple[bytes, ...]]:

@@ -107,7 +107,10 @@ class SimGateway(SimProcess):
 
     @property
     def can_have_home(self) -> bool:
-        return any(_takes_gateways(node) and not node.is_leaving for node in self.possible_homes)
+        return any(map(self.may_choose, self.possible_homes))
+
+    def may_choose(self, node: SimNode) -> bool:
+        return self.parent in (None, node) and _takes_gateways(node) and not node.is_leaving
 
     @property
     def live_home(self) -> SimNode | None:

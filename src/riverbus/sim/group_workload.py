@@ -18,7 +18,7 @@ from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation
-from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.sim.reconnecting import Reconnecting
 from riverbus.sim.workload import parse_id, value_of
 
 GROUP = "workers"
@@ -55,7 +55,7 @@ class Asking(Reconnecting):
             if self._asked == asked and self._then is not None:
                 self.leave()
 
-        self.world.clock.after(PATIENCE_S + blocks_s, lose_patience)
+        self.world.clock.after(self.patience_s + blocks_s, lose_patience)
 
     def ask_group(
         self,
@@ -77,7 +77,7 @@ class Asking(Reconnecting):
     def on_reply(self, reply: object) -> None:
         then, self._then = self._then, None
         assert then is not None, f"an answer that nobody asked for: {reply!r}"
-        self.world.on_answered(self.connection, self._invoked, self._blocks_s)
+        self.check_reply(reply, self._invoked, self._blocks_s)
         then(reply)
 
     def on_closed(self) -> None:

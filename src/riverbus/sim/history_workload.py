@@ -6,6 +6,7 @@ D1: a read's reply is one that the reference replica would have given at some mo
 from __future__ import annotations
 
 from collections import defaultdict
+from math import inf
 from random import Random
 from typing import Any
 
@@ -16,7 +17,7 @@ from riverbus.core.slots import ShardMap
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clients import RESP2, command
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.sim.reconnecting import Reconnecting
 from riverbus.sim.reference import Erasure, Reference
 from riverbus.wire.redis.table import command_of
 
@@ -77,7 +78,7 @@ class HistoryClient(Reconnecting):
         if self.is_stopped:
             return
         self.world.clock.after(self.random.uniform(0.001, _PAUSE_S), self._act)
-        if self._asked and self.world.clock.now - self._asked_at > PATIENCE_S:
+        if self._asked and self.world.clock.now - self._asked_at > self.patience_s:
             self.leave()
         elif self.connection is not None and not self._asked:
             weights = 40, 60, 2 if self._has_rule else 40, 2
@@ -138,6 +139,7 @@ class HistoryClient(Reconnecting):
     def on_reply(self, reply: object) -> None:
         (verb, name, *rest), possible, self._possible = self._asked.pop(0), self._possible, []
         self.world.trace.add((self.name, repr(reply)))
+        self.check_reply(reply, self._asked_at, inf)  # an erasure waits for the disk
         if isinstance(reply, hiredis.ReplyError):
             return
         if possible:

@@ -32,6 +32,7 @@ WATCH_S = 0.1
 _CONNECTS_PER_WATCH = 0.33
 _REORDERED_BY_S = 0.2
 _FAIR_DELAY_S = 0.01
+_SOUND_S = 0.3
 _PIECES_MAX = 5
 _PIECE_S = 0.05
 _TRICKLE_BEHIND_S = 2.0  # no link holds back more: peers stop sending, and C15 would wait for ever
@@ -143,6 +144,16 @@ class Network:
     def is_up(self, source: int, target: int) -> bool:
         link = self._links.get((source, target))
         return link is not None and link.is_up  # a member whose machine has not come yet has none
+
+    def may_hear(self, node: int, peer: int) -> bool:
+        """Something of the peer may still arrive."""
+        return self.is_up(node, peer) and self._nodes[peer].is_running and (peer, node) not in self._cut
+
+    def is_sound(self, node: int, peer: int) -> bool:
+        """The two hear each other, and nothing of the peer is held back for long."""
+        way = peer, node
+        is_prompt = way not in self._clog_s and self._last_arrival.get(way, 0.0) < self.clock.now + _SOUND_S
+        return is_prompt and self.may_hear(node, peer) and (node, peer) not in self._cut
 
     def send(self, source: int, target: int, messages: list[PeerMessage]) -> None:
         """Everything that a turn has for another node."""

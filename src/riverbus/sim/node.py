@@ -151,6 +151,7 @@ class SimNode(SimProcess):
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
         engine.registry.script_scheduler.interpreter = SimInterpreter(partial(self._defer_script, engine))
+        engine.deadline.wait_s = swarm.wait_s
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
         self.engine = engine

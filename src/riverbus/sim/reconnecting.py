@@ -9,7 +9,10 @@ from riverbus.sim.clients import SimConnection
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.process import SimProcess
 
-PATIENCE_S = 4.0  # without an answer a client goes elsewhere; below the 5 s of redis-py
+PATIENCE_S = (
+    4.0,
+    16.0,
+)  # without an answer a client goes elsewhere: sooner than redis-py, or after the longest wait
 
 
 class Reconnecting:
@@ -20,6 +23,7 @@ class Reconnecting:
         self.world = world
         self.name = f"{world.era}{name}"
         self.random = Random((seeds or world.random).getrandbits(64))
+        self.patience_s = Random(f"{name} of {world.options.seed}").choice(PATIENCE_S)
         self.connection: SimConnection | None = None
         self.connections = 0
         self.is_stopped = False
@@ -78,6 +82,14 @@ class Reconnecting:
         self.connection = None
         self.on_closed()
         self.world.clock.after(self.random.uniform(0.05, 0.5), self.connect)
+
+    def check_reply(
+        self, reply: object, invoked: float, blocks_s: float = 0.0, is_forwarded: bool = True, not_before: float = 0.0
+    ) -> None:
+        """Has the reply judged by wait_checker.py. Until `not_before`, the command may have been held back."""
+        if self.connection is not None:
+            self.world.waits.on_reply(self.connection.node, invoked, reply)
+            self.world.waits.on_answered(self.connection.node, max(invoked, not_before), blocks_s, is_forwarded)
 
     def _is_unreadable(self, reply: object) -> bool:
         """Only a node with a damaged tree may say so."""

@@ -19,6 +19,7 @@ from random import Random
 import hiredis
 from msgspec import UNSET
 
+from riverbus import limits
 from riverbus._native import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Raft
 from riverbus.peer_messages import PeerMessage, RaftMessage
 from riverbus.sim.clients import SimConnection, command
@@ -29,7 +30,7 @@ from riverbus.sim.node import SimNode
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, World
 
-ANSWER_S = 5.0
+ANSWER_S = limits.FAILOVER_WAIT_S + 1
 LEADERS_S = 15.0
 _MSG_SNAPSHOT = 7
 _ROLES = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader", PRE_CANDIDATE: "candidate"}
@@ -175,6 +176,7 @@ class Story:
             "strays": 0,
             "stored_bytes": int(wanted.get("stored", 0)),
             "storage": UNSET,
+            "wait_s": limits.FAILOVER_WAIT_S,
             "drift": 0.0,
             "turn_s": 0.0001,
             "fault_kinds": ("crash",),

@@ -127,6 +127,7 @@ class Swarm:
     cache_sizes: tuple[int, ...] = (0, 30_000, 300_000, limits.CACHE_BYTES_DEFAULT)  # each start draws one
     flush_s: float = math.inf  # each start draws a time between snapshots up to this
     has_history_client: bool = False
+    wait_s: float = limits.FAILOVER_WAIT_S  # limits.failover_wait
     gateways: int = 0
     workers: int = 0  # so many of the gateways belong to one node, and end with their link
     gateway_fault_kinds: tuple[str, ...] = ()

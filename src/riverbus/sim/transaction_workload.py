@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 import hiredis
 
@@ -17,7 +18,7 @@ from riverbus.core.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.sim.reconnecting import Reconnecting
 from riverbus.sim.transaction_checker import Audit
 
 _PAUSE_S = 0.2
@@ -57,6 +58,7 @@ class Transactor(Reconnecting):
         self._awaited.clear()
 
     def on_reply(self, reply: object) -> None:
+        self.check_reply(reply, self._asked_at, inf)  # a script may wait for reserved keys, and commit several times
         if (then := self._awaited.popleft()) is not None:
             then(reply)
 
@@ -73,7 +75,7 @@ class Transactor(Reconnecting):
         if self.connection is None or (core := self.connection.node.core) is None:
             return
         if self._awaited:
-            if self.world.clock.now - self._asked_at > PATIENCE_S:
+            if self.world.clock.now - self._asked_at > self.patience_s:
                 self.leave()
         elif self._keys:
             self._ask(self._on_counted, (b"EXISTS", *self._keys))

@@ -21,7 +21,7 @@ from riverbus.sim.checkers import Event, Operation, Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.gateway import SimGateway
-from riverbus.sim.reconnecting import PATIENCE_S, Reconnecting
+from riverbus.sim.reconnecting import Reconnecting
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
 _TAIL_COUNT = 30
@@ -104,7 +104,7 @@ class Publisher(Reconnecting):
         if self.is_stopped:
             return
         now = self.world.clock.now
-        if self._waiting and now - self._waiting[0][0] > PATIENCE_S:
+        if self._waiting and now - self._waiting[0][0] > self.patience_s:
             self.leave()
         burst = 1
         if self.connection is not None and len(self._waiting) < self._in_flight:
@@ -177,7 +177,7 @@ class Publisher(Reconnecting):
                 raise AssertionError(f"a publish was answered with {reply!r}")
         # A publish that is held back for lack of room is answered in its turn. Some publishes of a connection are
         # always in time.
-        self.world.on_answered(self.connection, max(invoked, self._answered_at), is_forwarded=self.is_forwarded)
+        self.check_reply(reply, invoked, is_forwarded=self.is_forwarded, not_before=self._answered_at)
         self._answered_at = self.world.clock.now
 
     def on_closed(self) -> None:
@@ -340,7 +340,7 @@ class Reader(Reconnecting):
         is_ok = isinstance(reply, list)
         if isinstance(reply, list):
             self._record(channel, invoked, reply if is_whole else reply[::-1], is_whole)
-        self.world.on_answered(self.connection, invoked)
+        self.check_reply(reply, invoked)
         if (on_done := self._on_done) is not None:
             self._on_done = None
             on_done(is_ok)

@@ -20,8 +20,8 @@ from riverbus.sim.backups import Saved, first_states, inherited, restore, reused
 from riverbus.sim.browsers import Pages
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
-from riverbus.sim.cluster import ANSWER_S, SimCluster
 from riverbus.sim.cluster import Options as Options
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.collection_checker import as_of_backup, check_collections
 from riverbus.sim.collection_workload import are_queues_empty, collection_clients, compare_replicas
 from riverbus.sim.count_checker import wrong_counts
@@ -43,6 +43,7 @@ from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_checker import check_transactions
 from riverbus.sim.transaction_workload import Transactor
 from riverbus.sim.upgrader import Upgrader
+from riverbus.sim.wait_checker import ANSWER_S
 from riverbus.sim.workload import Follower, Listener, Publisher, Reader, parse_id
 
 ELECTION_S = limits.TICK_S * limits.ELECTION_TICKS * 2
@@ -127,8 +128,9 @@ class World(SimCluster):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
         for gateway in self.gateways:
             gateway.start()
+        self.calm.look()
+        self.waits.poll()
         if self.gateways:
-            self.calm.look()
             self.gateway_checker.look()
 
     def run(self) -> Report:
@@ -178,7 +180,7 @@ class World(SimCluster):
             snapshots_installed=self.observer.snapshots_installed,
             nodes_lost=sum(node.lost_because is not None for node in self.nodes),
             events=self.clock.events,
-            longest_wait_s=self.longest_wait_s,
+            longest_wait_s=self.waits.longest_wait_s,
             handed_out=self.handed_out,
             group_acked=self.group_acked,
             early_acked=sum(event.is_early for event in self.history),
@@ -195,7 +197,7 @@ class World(SimCluster):
     def observed(self) -> list[Violation]:
         """What the checkers that watch the run have found so far. The others judge the history at its end."""
         found = [*self.observer.violations, *self.pages.checker.violations, *self.listeners.checker.violations]
-        found += self.gateway_checker.violations
+        found += [*self.gateway_checker.violations, *self.waits.violations]
         if self.time_checker is not None:
             found += self.time_checker.violations.values()
         if self.operator is not None:
@@ -277,7 +279,7 @@ class World(SimCluster):
 
     def _make_peace(self) -> None:
         """C15: let a majority recover, then all, and demand liveness."""
-        self._answer_s = ANSWER_S
+        self.waits.answer_s = ANSWER_S
         self._has_only_leavers = False
         for node in self.nodes:
             node.give_up_if_rotten()

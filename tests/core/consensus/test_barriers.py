@@ -17,8 +17,8 @@ class Shard:
         self.asked.append(context)
         return True
 
-    def read(self, deadline: float = 1.0) -> None:
-        self.barriers.add(self.told.append, deadline)
+    def read(self, now: float = 0.0) -> None:
+        self.barriers.add(self.told.append, now)
 
 
 def test_reads_of_a_turn_share_a_request_and_wait_until_its_index_is_applied() -> None:
@@ -70,9 +70,9 @@ def test_a_request_without_answer_is_made_again_and_only_one_answer_counts() -> 
     shard = Shard()
     shard.read()
     shard.barriers.submit(0.0)
-    shard.barriers.on_tick(0.1, None)
+    shard.barriers.on_tick(0.1, -9.9, None)
     assert len(shard.asked) == 1
-    shard.barriers.on_tick(0.3, None)
+    shard.barriers.on_tick(0.3, -9.7, None)
     assert len(shard.asked) == 2
     shard.barriers.on_ready(shard.asked[1], 5)
     shard.barriers.on_ready(shard.asked[0], 5)
@@ -84,7 +84,7 @@ def test_far_from_the_leader_each_answer_comes_after_the_next_request_and_the_fi
     shard = Shard()
     shard.read()
     shard.barriers.submit(0.0)
-    shard.barriers.on_tick(0.3, None)
+    shard.barriers.on_tick(0.3, -9.7, None)
     shard.barriers.on_ready(shard.asked[0], 5)
     assert shard.told == [None]
     assert not shard.barriers.is_waiting
@@ -96,9 +96,23 @@ def test_out_of_time_the_read_fails_whether_asked_or_waiting_for_its_index() -> 
     shard.barriers.submit(0.0)
     shard.read()
     shard.barriers.submit(0.0)
-    shard.barriers.on_ready(shard.asked[1], 99)
-    shard.barriers.on_tick(1.0, None)
+    shard.barriers.on_ready(shard.asked[0], 99)
+    shard.barriers.on_tick(1.0, 0.0, None)
     assert [type(error) for error in shard.told] == [NotAccepted, NotAccepted]
     shard.applied = 99
     shard.barriers.on_applied()
     assert len(shard.told) == 2
+
+
+def test_one_request_is_repeated_for_all_reads_and_none_gets_an_answer_from_before_it_began():
+    shard = Shard()
+    for _ in range(100):
+        shard.read()
+        shard.barriers.submit(0.0)
+    shard.barriers.on_tick(0.3, -9.7, None)
+    assert len(shard.asked) == 101
+    shard.read(0.4)
+    shard.barriers.submit(0.4)
+    shard.barriers.on_ready(shard.asked[100], 5)
+    assert shard.told == [None] * 100
+    assert shard.barriers.is_waiting

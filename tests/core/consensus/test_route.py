@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import count
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +12,7 @@ from riverbus.commands import Append, Command, Del, Publish, SetString, Transact
 from riverbus.core.consensus.route import Route, writes_in
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
+from riverbus.core.levels import RESENDS
 from riverbus.core.rules import MEMORY, QUORUM, Rules
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
@@ -73,16 +73,18 @@ class Log:
 
 
 def new_route(pending_bytes_max: int = MIB) -> Route:
-    seqs = count(1)
     audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
     machine = StateMachine(Rules())
-    return Route(
-        ORIGIN, lambda: next(seqs), Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal()
-    )
+    return Route(ORIGIN, Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal())
 
 
-def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), deadline: float = 1.0) -> Waiter:
-    return submit_write(route, Publish(channel, Kind.PUBLISH, list(payloads), "id"), deadline)
+def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), now: float = 0.0) -> Waiter:
+    return submit_write(route, Publish(channel, Kind.PUBLISH, list(payloads), "id"), now)
+
+
+def tick(route: Route, now: float, fault: BusError | None = None) -> None:
+    """Writes wait for a second."""
+    route.on_tick(now, now - 1.0, fault)
 
 
 def take(route: Route, target: tuple[int, int] = LEADER) -> tuple[int, bytes]:
@@ -157,9 +159,9 @@ def test_out_of_time_in_the_queue_is_not_accepted_and_after_it_unknown() -> None
     flying = submit(route)
     take(route)
     waiting = submit(route)
-    route.on_tick(0.5, None)
+    tick(route, 0.5)
     assert flying.outcomes == waiting.outcomes == []
-    route.on_tick(1.0, None)
+    tick(route, 1.0)
     assert [type(outcome) for outcome in flying.outcomes] == [OutcomeUnknown]
     assert [type(outcome) for outcome in waiting.outcomes] == [NotAccepted]
     assert route.pending_bytes == 0
@@ -205,7 +207,7 @@ def test_each_waiter_is_told_exactly_once_whatever_happens(actions: list[str]) -
     now, term = 0.0, 6
     for action in actions:
         if action == "submit":
-            waiters.append(submit(route, deadline=now + 1.0))
+            waiters.append(submit(route, now=now))
         elif action == "take" and (batch := route.next_batch((1, term))) is not None:
             taken.append(batch)
         elif action == "apply" and taken:
@@ -222,12 +224,12 @@ def test_each_waiter_is_told_exactly_once_whatever_happens(actions: list[str]) -
             route.on_rejected(taken.pop(0)[0], "BUSY", "no")
         elif action == "expire":
             now += 0.6
-            route.on_tick(now, None)
+            tick(route, now)
         elif action == "abandon" and waiters:
             waiters[-1].is_closed = True
         route.invariants()
     route.next_batch((1, term))
-    route.on_tick(now + 10, None)
+    tick(route, now + 10)
     assert [len(waiter.outcomes) for waiter in waiters] == [1] * len(waiters)
     assert route.pending_bytes == 0
 
@@ -237,13 +239,13 @@ def test_what_was_returned_runs_out_of_time_as_not_accepted() -> None:
     waiter = submit(route)
     seq, _ = take(route)
     route.on_rejected(seq, "CLUSTERDOWN", "leads no more")
-    route.on_tick(1.0, None)
+    tick(route, 1.0)
     assert [type(outcome) for outcome in waiter.outcomes] == [NotAccepted]
 
 
-def submit_write(route: Route, noun: Command, deadline: float = 1.0, ack: str = QUORUM) -> Waiter:
+def submit_write(route: Route, noun: Command, now: float = 0.0, ack: str = QUORUM) -> Waiter:
     waiter = Waiter()
-    route.submit(Write([noun], waiter.done, waiter, ack=ack), deadline)
+    route.submit(Write([noun], waiter.done, waiter, ack=ack), now)
     return waiter
 
 
@@ -274,12 +276,12 @@ def test_a_write_is_told_of_what_publishes_are_told_of() -> None:
     route.on_entry(6, NEXT_LEADER[1])
     route.invariants()
     _, batch = take(route, NEXT_LEADER)
-    route.on_tick(3.0, None)
+    tick(route, 3.0)
     assert isinstance(late.outcomes[0], OutcomeUnknown)
     Log(route).apply(batch)
     assert len(late.outcomes) == 1
     queued = submit_write(route, SetString(b"k", b"3"), 4.0)
-    route.on_tick(5.0, None)
+    tick(route, 5.0)
     assert isinstance(queued.outcomes[0], NotAccepted)
     assert route.pending_bytes == 0
 
@@ -370,10 +372,10 @@ def test_what_a_full_route_has_no_room_for_is_refused_until_something_was_commit
 
 def test_what_expires_in_the_queue_says_why_it_stood_there() -> None:
     route = new_route()
-    waiters = [submit(route), submit(route, deadline=2.0)]
+    waiters = [submit(route), submit(route, now=1.0)]
     fault = NotAccepted("electing a leader: retry in 1 s")
-    route.on_tick(1.0, fault)
-    route.on_tick(2.0, None)
+    tick(route, 1.0, fault)
+    tick(route, 2.0)
     assert waiters[0].outcomes == [fault]
     assert "did not get to it in time" in str(waiters[1].outcomes[0])
 
@@ -386,7 +388,7 @@ def test_no_more_is_sent_than_can_be_committed_in_time() -> None:
     while route.next_batch(LEADER) is not None:
         sent += 1
     assert sent < 4
-    route.on_tick(1.0, None)
+    tick(route, 1.0)
     outcomes = [type(waiter.outcomes[0]) for waiter in waiters]
     assert outcomes.count(OutcomeUnknown) < 10
     assert outcomes.count(NotAccepted) > 10
@@ -438,10 +440,10 @@ def test_a_full_leader_takes_the_commands_of_a_pipeline_that_free_space() -> Non
 def test_a_write_with_a_grace_period_outlasts_the_others_of_its_batch(fate):
     route, patient = new_route(), Waiter()
     log, before = Log(route), submit(route)
-    route.submit(Write([Del((b"k",))], patient.done, patient, grace_s=5), 1.0)
+    route.submit(Write([Del((b"k",))], patient.done, patient, grace_s=5), 0.0)
     behind = submit(route)
     _, batch = take(route)
-    route.on_tick(1.0, None)
+    tick(route, 1.0)
     route.invariants()
     assert patient.outcomes == []
     if fate == "committed":
@@ -450,8 +452,31 @@ def test_a_write_with_a_grace_period_outlasts_the_others_of_its_batch(fate):
         log.apply(term=NEXT_LEADER[1])
         log.apply(take(route, NEXT_LEADER)[1], term=NEXT_LEADER[1])
         assert log.machine.retained_messages == 0
-    route.on_tick(6.0, None)
+    tick(route, 6.0)
     [outcome] = patient.outcomes
     assert isinstance(outcome, OutcomeUnknown) if fate == "never heard of" else outcome == 0
     assert [*map(type, before.outcomes + behind.outcomes)] == [OutcomeUnknown] * 2
     assert route.pending_bytes == 0
+
+
+def test_after_a_lost_link_the_same_leader_gets_the_same_batches_before_newer_ones():
+    route = new_route()
+    route._replica.machine.keyspace.level = RESENDS
+    sent = [(submit(route), take(route))[1] for _ in range(3)]
+    Log(route).apply(sent[0][1])
+    submit(route)
+    route.send_again()
+    assert [take(route), take(route)] == sent[1:]
+    assert [route.is_first(seq) for seq, _ in sent[1:]] == [True, False]
+    assert take(route)[0] == sent[2][0] + 1
+
+
+@pytest.mark.parametrize(("level", "target"), [(RESENDS - 1, LEADER), (RESENDS, NEXT_LEADER)])
+def test_a_leader_that_would_not_recognise_a_batch_does_not_get_it_again(level, target):
+    route = new_route()
+    route._replica.machine.keyspace.level = level
+    submit(route)
+    take(route)
+    route.send_again()
+    assert route.next_batch(target) is None
+    assert not route.is_waiting

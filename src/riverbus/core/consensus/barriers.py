@@ -1,14 +1,16 @@
 """Read barriers of one shard: a read on any node sees all writes that were acknowledged before it began.
 
-Source: Raft thesis, section 6.4 (ReadIndex). All reads that arrive in one turn share one barrier. Raft drops a request
-without a word while there is no leader, or when a message is lost. So a barrier without an answer is asked for again,
-until its reads run out of time. The first answer counts, whichever request it is for: where nodes are far apart, it
-comes after the next request.
+Source: Raft thesis, section 6.4 (ReadIndex). All reads that arrive in one turn share one barrier and one request. Raft
+drops a request without a word while there is no leader, or when a message is lost, so it is repeated until the reads
+run out of time (deadline.py). An answer holds for every read that began before its request was made.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+
+import msgspec
 
 from riverbus.core.ports import Done
 from riverbus.messages import BusError, NotAccepted
@@ -32,22 +34,18 @@ def last_of(count: int, done: Done) -> Done:
     return one_done
 
 
-class _Barrier:
-    __slots__ = ("asked_at", "deadline", "index", "reads", "requests")
-
-    def __init__(self, deadline: float) -> None:
-        self.reads: list[Done] = []
-        self.deadline = deadline
-        self.asked_at = -1.0  # not asked yet
-        self.requests = 0
-        self.index: int | None = None  # the reads may go on once this entry is applied; None: not known yet
+class _Barrier(msgspec.Struct, eq=False):
+    began_at: float
+    reads: list[Done] = []
+    request: int = 0  # the first that was made for it
+    index: int = 0  # once a request is answered: the reads may go on when this entry is applied
 
 
 class Barriers:
     """`ask(context)` gives Raft a ReadIndex request. It returns False if Raft can't take it now.
 
     `known` are the barriers whose index is known and not applied yet. `origin` is a random number, drawn anew at each
-    start of the node: requests are counted from there, since an answer to a former life may still arrive.
+    start of the node: requests are counted from there, since an answer from before the start may still arrive.
     """
 
     def __init__(self, ask: Callable[[bytes], bool], applied_index: Callable[[], int], origin: int) -> None:
@@ -55,18 +53,18 @@ class Barriers:
         self._applied_index = applied_index
         self._gathering: _Barrier | None = None
         self.is_gathering = False
-        self._asked: dict[int, _Barrier] = {}  # by request; a barrier may have several
+        self._asked: deque[_Barrier] = deque()  # the oldest first
         self.known: list[_Barrier] = []
-        self._contexts = origin >> 1  # 64 bits hold it and all that follow
+        self._request = origin >> 1  # the last one; 64 bits hold it and all that follow
+        self._asked_at = 0.0
 
     @property
     def is_waiting(self) -> bool:
-        """Some reads have a deadline."""
         return bool(self._asked or self.known)
 
-    def add(self, done: Done, deadline: float) -> None:
+    def add(self, done: Done, now: float) -> None:
         if self._gathering is None:
-            self._gathering = _Barrier(deadline)
+            self._gathering = _Barrier(now)
             self.is_gathering = True
         self._gathering.reads.append(done)
 
@@ -75,51 +73,43 @@ class Barriers:
         if (barrier := self._gathering) is not None:
             self._gathering = None
             self.is_gathering = False
-            self._submit(barrier, now)
-
-    def _submit(self, barrier: _Barrier, now: float) -> None:
-        self._contexts += 1
-        barrier.asked_at = now
-        barrier.requests += 1
-        self._asked[self._contexts] = barrier
-        self._ask(self._contexts.to_bytes(8, "little"))
+            barrier.request = self._request + 1
+            self._asked.append(barrier)
+            self.ask_again(now)
 
     def ask_again(self, now: float) -> None:
-        """There is a new leader, which takes requests from now on. What the old one was asked may be lost."""
-        for barrier in dict.fromkeys(self._asked.values()):
-            self._submit(barrier, now)
+        """One request for all barriers without an answer. A new leader needs it: the old one's may be lost."""
+        if self._asked:
+            self._request += 1
+            self._asked_at = now
+            self._ask(self._request.to_bytes(8, "little"))
 
     def on_ready(self, context: bytes, index: int) -> None:
-        barrier = self._asked.pop(int.from_bytes(context, "little"), None)
-        if barrier is not None:
-            if barrier.requests > 1:
-                self._asked = {request: other for request, other in self._asked.items() if other is not barrier}
-            barrier.index = index
-            self.known.append(barrier)
-            self.on_applied()
+        request, asked = int.from_bytes(context, "little"), self._asked
+        while asked and asked[0].request <= request <= self._request:
+            asked[0].index = index
+            self.known.append(asked.popleft())
+        self.on_applied()
 
     def on_applied(self) -> None:
         """Release the barriers whose index is applied."""
         applied = self._applied_index()
-        passed = [barrier for barrier in self.known if barrier.index is not None and barrier.index <= applied]
-        if passed:
-            self.known = [barrier for barrier in self.known if barrier not in passed]
+        if passed := [barrier for barrier in self.known if barrier.index <= applied]:
+            self.known = [barrier for barrier in self.known if barrier.index > applied]
             for barrier in passed:
                 for done in barrier.reads:
                     done(None)
 
-    def on_tick(self, now: float, fault: BusError | None) -> None:
-        """Fail the reads that are out of time, with `fault` if there is one. Ask again for unanswered barriers."""
+    def on_tick(self, now: float, too_old: float, fault: BusError | None) -> None:
+        """Fail the reads that began at or before `too_old`, with `fault` if there is one. Ask again for the others."""
         if not self.is_waiting:
             return
-        asked = dict.fromkeys(self._asked.values())
-        late = [barrier for barrier in (*asked, *self.known) if barrier.deadline <= now]
-        again = [barrier for barrier in asked if barrier.deadline > now and now - barrier.asked_at >= _RETRY_S]
-        if late:
-            self.known = [barrier for barrier in self.known if barrier.deadline > now]
-            self._asked = {request: barrier for request, barrier in self._asked.items() if barrier.deadline > now}
-        for barrier in again:
-            self._submit(barrier, now)
+        late = [barrier for barrier in self.known if barrier.began_at <= too_old]
+        self.known = [barrier for barrier in self.known if barrier.began_at > too_old]
+        while self._asked and self._asked[0].began_at <= too_old:
+            late.append(self._asked.popleft())
+        if now - self._asked_at >= _RETRY_S:
+            self.ask_again(now)
         for barrier in late:
             for done in barrier.reads:
                 done(fault or NotAccepted("the shard's leader did not answer in time; retry is safe"))

@@ -17,17 +17,20 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.deadline import Deadline
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import leader_fault
+from riverbus.core.consensus.reach import Contact, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.tickets import ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
 from riverbus.limits import (
     COMMIT_BYTES,
     COMMIT_WAIT_S,
+    CUT_OFF_S,
     EARLY_COMMITS_MAX,
     LINGER_S,
     LONG_LINGER_BACKOFF_S,
@@ -149,6 +152,8 @@ class ShardTurns:
     ) -> None:
         """`touch` asks for another turn."""
         self.group_commit = GroupCommit(timers, touch)
+        self.contact = Contact(links)
+        self.deadline = Deadline(CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
         self._busy = set(range(len(shards)))  # shards that the next tick has to look at
         self._ticks = 0
@@ -169,10 +174,24 @@ class ShardTurns:
         self._busy.add(number)
         self._touch()
 
+    @property
+    def has_majority(self) -> bool:
+        return not missing_majority([shard.replica for shard in self._shards], self._members, self.contact)
+
+    def on_peer_up(self, peer: int) -> None:
+        """If the peer leads, the link before this one may have lost batches."""
+        self.contact.silent_ticks[peer] = 0
+        for shard in self._shards:
+            if not shard.replica.is_leader and shard.replica.leader in (peer, 0):
+                shard.route.send_again()
+            self.mark(shard.number)
+
     def on_tick(self, flushed_batch: int, completed_batch: int) -> None:
         """The log's last batch, and its last one on disk."""
         now = self._timers.now
         self._ticks += 1
+        self.contact.on_tick()
+        self.deadline.on_tick(now, self.has_majority)
         busy, self._busy = self._busy, set()
         busy.update(range(-self._ticks % _IDLE_TICKS, len(self._shards), _IDLE_TICKS))
         shards = [self._shards[number] for number in sorted(busy)]
@@ -181,8 +200,8 @@ class ShardTurns:
         # One snapshot at a time: many shards are due together, and a slice of each would make every turn long.
         may_begin = all(shard.keeper.writer is None for shard in shards)
         for shard in shards:
-            fault = leader_fault(shard.replica, self._members, self._links)
-            shard.on_tick(now, fault, flushed_batch, completed_batch, may_begin)
+            fault = leader_fault(shard.replica, self._members, self.contact)
+            shard.on_tick(now, self.deadline.too_old, fault, flushed_batch, completed_batch, may_begin)
             may_begin = may_begin and shard.keeper.writer is None
             if shard.has_turn:
                 self.mark(shard.number)
@@ -237,7 +256,10 @@ class ShardTurns:
             self.mark(shard.number)
 
     def _flush_route(self, shard: Shard) -> None:
-        """Send the waiting writes to the shard's leader. Without a leader they wait on, until their deadline."""
+        """Send the waiting writes to the shard's leader. Without a leader they wait on, until their deadline.
+
+        So they do at a follower that is not current: a snapshot could hide their outcome from it.
+        """
         route, replica = shard.route, shard.replica
         route.is_disk_tight = self._disk.is_tight or self._disk.is_refusing
         if replica.is_leader:
@@ -247,8 +269,9 @@ class ShardTurns:
                     route.on_rejected(batch[0], refusal.code, refusal.args[0])
                 else:
                     replica.submit(None, batch[0], batch[1])
-        elif replica.leader and self._links.is_up(replica.leader):
+        elif shard.is_current and replica.leader and self._links.is_up(replica.leader):
             while (batch := route.next_batch((replica.leader, replica.term))) is not None:
-                self._links.send(replica.leader, Forward(shard.number, replica.term, batch[0], batch[1]))
+                ticket = ticket_of(0, batch[0], route.is_first(batch[0]))
+                self._links.send(replica.leader, Forward(shard.number, replica.term, ticket, batch[1]))
         else:
             route.why = FOR_LEADER

@@ -1,7 +1,7 @@
 """Limits how many bytes of a node's writes a shard may have under way: as many as it recently finished in UNDER_WAY_S.
 
-More would only stand in queues, until their time is over. UNDER_WAY_S is longer than a round trip, or the shard could
-not reach its full pace. COMMAND_DEADLINE_S leaves room for a pace that suddenly falls to a third.
+More would only stand in queues, and make other clients wait. UNDER_WAY_S is longer than a round trip, or the shard
+could not reach its full pace.
 """
 
 from __future__ import annotations

@@ -3,15 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Protocol
 
+from riverbus import limits
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import Links
 from riverbus.core.roster import name_of
 from riverbus.messages import BusError, NotAccepted
 
+_UNHEARD_TICKS = round(limits.PEER_UNHEARD_S / limits.TICK_S)
 
-def missing_majority(replicas: Iterable[Replica], members: Members, links: Links) -> list[int]:
+
+class Reachable(Protocol):
+    def is_up(self, peer: int) -> bool: ...
+
+
+class Contact:
+    """The peers that are linked, and were heard lately. A partition closes no link for PEER_SILENCE_S.
+
+    It counts ticks, not seconds: a node that was frozen has heard nothing meanwhile, and its peers are not to blame.
+    """
+
+    def __init__(self, links: Links) -> None:
+        self._links = links
+        self.silent_ticks: dict[int, int] = {}  # by peer; set it to 0 at each sign of life
+
+    def on_tick(self) -> None:
+        self.silent_ticks = {peer: ticks + 1 for peer, ticks in self.silent_ticks.items()}
+
+    def is_up(self, peer: int) -> bool:
+        return self._links.is_up(peer) and self.silent_ticks.get(peer, 0) <= _UNHEARD_TICKS
+
+
+def missing_majority(replicas: Iterable[Replica], members: Members, links: Reachable) -> list[int]:
     """The voters out of reach, if a shard has no majority without them; else an empty list.
 
     A future voter that has not got the data yet is not missed. A node that has no data itself goes by the roster.
@@ -31,7 +56,7 @@ def margin(replicas: Iterable[Replica], members: Members, links: Links) -> int:
     return min(sum(voter == members.node or links.is_up(voter) for voter in half) - len(half) // 2 for half in halves)
 
 
-def leader_fault(replica: Replica, members: Members, links: Links) -> BusError | None:
+def leader_fault(replica: Replica, members: Members, links: Reachable) -> BusError | None:
     """Why commands can't go to the shard's leader now; None if they can."""
     leader = replica.leader  # 0 while nobody leads
     if leader == members.node or (leader and links.is_up(leader)):

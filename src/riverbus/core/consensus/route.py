@@ -1,13 +1,12 @@
-"""Takes one node's writes to a shard's leader, and hands out their results.
+"""Takes the writes of one node or gateway to a shard's leader exactly once, and hands out their results.
 
 They wait in a queue until the shard has a leader. Those of one turn then travel as one batch, with the number (origin,
-seq). This node learns the outcome when its own replica applies the entry with that batch.
+seq). The sender learns the outcome from the entry that has this batch.
 
-A leader puts only batches of its own term into the log. So once this node applies an entry of a later term, what it
-sent before and has not seen in the log is lost for certain. That goes to the new leader, whatever became of the old
-one, and clients only notice that it takes a moment. Until then the new leader gets nothing from here: later writes
-would overtake earlier ones, and change the order of a client's publishes. If no such entry comes in time, the outcome
-is unknown.
+If a link may have lost batches, they are sent again under their numbers: a leader takes each once, and in order
+(intake.py). It takes only batches of its own term. So once an entry of a later term is applied, what has not appeared
+in the log is lost for certain, and goes to the new leader. Until then that gets nothing from here: later writes would
+overtake earlier ones. Clients notice only a pause. If it is too long (deadline.py), the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -25,10 +24,11 @@ from riverbus.commands import Command, Receivers, Transaction, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.levels import LEVEL
+from riverbus.core.levels import LEVEL, RESENDS
 from riverbus.core.results import BatchResult
 from riverbus.core.rules import MEMORY
 from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
@@ -72,7 +72,8 @@ class _Batch(msgspec.Struct, eq=False):
 
     seq: int
     sent: SentBatch
-    deadline: float = 0.0  # of its first write
+    data: bytes = b""
+    submitted_at: float = 0.0  # of its first write
     is_refused: bool = False  # by a leader that led no more: the next one gets it
     is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
     is_held: bool = False  # a majority has it in memory
@@ -86,26 +87,25 @@ class _Batch(msgspec.Struct, eq=False):
 
 
 class BaseRoute(ABC):
-    """`next_seq` gives rising numbers for batches. Subclasses learn the outcomes: from a replica, or from a feed."""
+    """Subclasses learn the outcomes: from a replica, or from a feed.
+
+    Where a method takes a batch's `seq`, only its low bits count, so a ticket will do (tickets.py).
+    """
+
+    _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
 
     def __init__(
-        self,
-        origin: int,
-        next_seq: Callable[[], int],
-        counters: Counters,
-        pending_bytes_max: int,
-        under_way_bytes_min: int,
-        journal: Journal,
+        self, origin: int, counters: Counters, pending_bytes_max: int, under_way_bytes_min: int, journal: Journal
     ) -> None:
         self._journal = journal
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
         self._origin = origin
-        self._next_seq = next_seq
         self._counters = counters
         self._pending_bytes_max = pending_bytes_max
         self._queue: deque[Write] = deque()
         self._target: Target = (0, 0)  # all that is flying was sent to this one
-        self._flying: dict[int, _Batch] = {}  # in order of seq
+        self._flying: dict[int, _Batch] = {}  # by the low bits of seq, in order
+        self._again: deque[int] = deque()  # those of them that are to be sent again
         self._at_index: dict[int, list[int]] = {}  # by index of the log: the batches that the leader put there
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
@@ -118,26 +118,25 @@ class BaseRoute(ABC):
         self.unknown_outcomes = 0
         self.is_disk_tight = False  # this node's, and so probably the leader's
         self._is_leader_full = False  # it has said so, and has accepted nothing since that takes space
-        self._last_seq = 0  # of the batch that was sent last
 
     # --- towards the leader ---------------------------------------------------------------------------------------
 
-    def submit(self, write: Write, deadline: float) -> bool:
+    def submit(self, write: Write, now: float) -> bool:
         """False if there is no room for it. It has failed then."""
         if self.pending_bytes >= self._pending_bytes_max:
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
-        self._queue.append(self._charged(write, deadline))
+        self._queue.append(self._charged(write, now))
         return True
 
-    def _charged(self, write: Write, deadline: float) -> Write:
+    def _charged(self, write: Write, submitted_at: float) -> Write:
         if not (work := write.plain_count):
             write.size = sum(map(size_of, write.commands))
             write.extra_work = self._extra_work(write)
             work = sum(map(count_of, write.commands)) + write.extra_work
         elif self._estimate is not None:
             self._estimate.ahead += write.commands
-        write.deadline, write.charge_bytes = deadline, write.size + limits.WRITE_BYTES * work
+        write.submitted_at, write.charge_bytes = submitted_at, write.size + limits.WRITE_BYTES * work
         self.pending_bytes += write.charge_bytes
         return write
 
@@ -156,22 +155,35 @@ class BaseRoute(ABC):
 
     @property
     def is_waiting(self) -> bool:
-        return bool(self._queue)
+        return bool(self._queue or self._again)
+
+    def send_again(self) -> None:
+        """A link may have lost what is in flight. Below the level RESENDS a leader could take it twice."""
+        if self._level >= RESENDS:
+            self._again = deque(self._flying)
+
+    def is_first(self, seq: int) -> bool:
+        """The leader need not wait for the batch before this one."""
+        return seq & SEQ_MASK == next(iter(self._flying)) or self._level < RESENDS
 
     def next_batch(self, target: Target) -> tuple[int, bytes] | None:
-        """Take as much from the queue as fits into one entry. Returns its number and the batch, or None.
+        """A batch to send again, or else as much from the queue as fits into one entry. Returns it with its number.
 
         `target` is the leader that it is sent to now.
         """
         if self._flying and target != self._target:
+            self._again.clear()
             self.why = FOR_NEXT_LEADER
             return None
+        while self._again:
+            if (batch := self._flying.get(self._again.popleft())) is not None:
+                return batch.seq, batch.data
         if self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK:
             self.why = FOR_ROOM  # more heavy work could end up in the same entry
             return None
         self._target = target
         while self._queue:
-            batch = _Batch(self._next_seq(), SentBatch(self._journal.moment, *target, self.why))
+            batch = _Batch(self._last_seq + 1, SentBatch(self._journal.moment, *target, self.why))
             self._fill(batch)
             if not (writes := batch.writes):
                 break
@@ -180,9 +192,9 @@ class BaseRoute(ABC):
             if isinstance(encoded := self._encode(batch.seq, batch.commands), BusError):
                 self._refuse_invalid(writes)
                 continue
-            batch.deadline = writes[0].deadline
-            self._flying[batch.seq] = batch
-            self._last_seq = batch.seq
+            batch.data, batch.submitted_at = encoded, writes[0].submitted_at
+            self._flying[batch.seq & SEQ_MASK] = batch
+            self._last_seq += 1
             self.flying_bytes += batch.charge_bytes
             self._flying_work += batch.extra_work
             return batch.seq, encoded
@@ -234,13 +246,14 @@ class BaseRoute(ABC):
     def _singles(self, write: Write) -> list[Write]:
         """Replaces a write by one for each command."""
         self.pending_bytes -= write.charge_bytes
-        return [self._charged(part, write.deadline) for part in split(write, range(len(write.commands))).values()]
+        parts = split(write, range(len(write.commands))).values()
+        return [self._charged(part, write.submitted_at) for part in parts]
 
     # --- outcomes -------------------------------------------------------------------------------------------------
 
     def on_proposed(self, seq: int, index: int) -> None:
         """The leader put the batch at `index`."""
-        batch = self._flying.get(seq)
+        batch = self._flying.get(seq := seq & SEQ_MASK)
         if batch is None:
             return
         if index <= self._blind_until:
@@ -251,7 +264,7 @@ class BaseRoute(ABC):
 
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
         """The leader did not propose the batch, so it is in no log."""
-        batch = self._flying.get(seq)
+        batch = self._flying.get(seq & SEQ_MASK)
         if batch is None:
             return
         if code == NotAccepted.code:
@@ -260,17 +273,20 @@ class BaseRoute(ABC):
         if code == DiskFull.code:
             self._is_leader_full = True
             # Only the last batch can be sent again in parts: any other would be overtaken.
-            if seq == self._last_seq and _is_mixed(batch.commands):
+            if self._is_last(batch) and _is_mixed(batch.commands):
                 self._land(seq)
                 self._queue.extendleft(reversed(batch.unanswered()))
                 return
         self._fail(seq, _ERRORS.get(code, NotAccepted)(reason))
 
+    def _is_last(self, batch: _Batch) -> bool:
+        return batch.seq & ~IN_MEMORY == self._last_seq
+
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
         """The batch has landed, and is applied."""
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
-        if self._is_leader_full and batch.seq == self._last_seq and not frees_space(batch.commands[0]):
+        if self._is_leader_full and self._is_last(batch) and not frees_space(batch.commands[0]):
             self._is_leader_full = False
         if self._journal.is_on:
             self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
@@ -281,7 +297,7 @@ class BaseRoute(ABC):
 
     def _land(self, seq: int) -> _Batch | None:
         """The batch is no longer in flight."""
-        if (batch := self._flying.pop(seq, None)) is not None:
+        if (batch := self._flying.pop(seq & SEQ_MASK, None)) is not None:
             self.flying_bytes -= batch.charge_bytes
             self._flying_work -= batch.extra_work
             if self._estimate is not None and self._estimate_until in batch.writes:
@@ -316,35 +332,39 @@ class BaseRoute(ABC):
             for seq in self._at_index.pop(known):
                 self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
 
-    def on_tick(self, now: float, fault: BusError | None) -> None:
-        """`fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for."""
+    def on_tick(self, now: float, too_old: float, fault: BusError | None) -> None:
+        """Fails the writes that were submitted at or before `too_old`.
+
+        `fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for.
+        """
         if self._estimate_until is not None and self._estimate_until.is_final:  # it has failed in the queue
             self._estimate = self._estimate_until = None
         oldest = next(iter(self._flying.values()), None)
-        self._pace.on_tick(now, oldest is not None and oldest.deadline - now < limits.COMMAND_DEADLINE_S / 2)
+        self._pace.on_tick(now, oldest is not None and now - oldest.submitted_at > 2 * limits.UNDER_WAY_S)
         self.room_bytes = self._pace.room_bytes if fault is None else self._pending_bytes_max / 2
-        if self.pending_bytes:
-            self._expire(now, fault or NotAccepted("the shard's leader did not get to it in time; retry is safe"))
-
-    def _expire(self, now: float, fault: BusError) -> None:
-        while self._queue and self._queue[0].deadline <= now:
+        if not self.pending_bytes:
+            return
+        fault = fault or NotAccepted("the shard's leader did not get to it in time; retry is safe")
+        while self._queue and self._queue[0].submitted_at <= too_old:
             self._fail_write(self._queue.popleft(), fault)
-        # Look at all batches: what was lost and is sent again has a high number, but an early deadline.
-        for batch in [batch for batch in self._flying.values() if batch.deadline <= now]:
+        for batch in [batch for batch in self._flying.values() if batch.submitted_at <= too_old]:
             if batch.is_refused:
                 self._fail(batch.seq, fault)
-                continue
-            self._time_out(batch, now)
+            else:
+                self._time_out(batch, now, too_old)
 
-    def _time_out(self, batch: _Batch, now: float) -> None:
-        """The batch stays in flight while a write has a grace period. Placeholders take the results of the others."""
+    def _time_out(self, batch: _Batch, now: float, too_old: float) -> None:
+        """The batch stays in flight while a write has time left. Placeholders take the results of the others."""
         error = OutcomeUnknown("not confirmed in time: the message may or may not be accepted")
-        late = [write for write in batch.unanswered() if not write.grace_s or write.deadline + write.grace_s <= now]
+        late = [write for write in batch.unanswered() if write.submitted_at <= min(too_old, now - write.grace_s)]
         self.unknown_outcomes += bool(late)
         if len(late) == len(batch.unanswered()):
             self._fail(batch.seq, error)
             return
-        placeholders = {write: Write(write.commands, lambda _: None, is_final=True, deadline=now) for write in late}
+        placeholders = {
+            write: Write(write.commands, lambda _: None, is_final=True, submitted_at=write.submitted_at)
+            for write in late
+        }
         batch.writes = [placeholders.get(write, write) for write in batch.writes]
         for write in late:
             batch.charge_bytes -= write.charge_bytes
@@ -352,7 +372,6 @@ class BaseRoute(ABC):
             self._fail_write(write, error)
         self._flying_work -= batch.extra_work  # later writes don't wait for it
         batch.extra_work = 0
-        batch.deadline = min(write.deadline + write.grace_s for write in batch.unanswered())
 
     def _fail(self, seq: int, error: BusError) -> None:
         if (batch := self._land(seq)) is not None:
@@ -375,17 +394,16 @@ class BaseRoute(ABC):
         assert self.flying_bytes == sum(batch.charge_bytes for batch in self._flying.values())
         assert self._flying_work == sum(batch.extra_work for batch in self._flying.values())
         assert self.pending_bytes == queued + self.flying_bytes
-        seqs = [seq & ~IN_MEMORY for seq in self._flying]
+        seqs = [batch.seq & ~IN_MEMORY for batch in self._flying.values()]
         assert seqs == sorted(seqs)
 
 
 class Route(BaseRoute):
-    """That of a node. Its numbers rise over all routes of the node."""
+    """That of a node."""
 
     def __init__(
         self,
         origin: int,
-        next_seq: Callable[[], int],
         replica: Replica,
         audience: Audience,
         counters: Counters,
@@ -393,7 +411,7 @@ class Route(BaseRoute):
         under_way_bytes_min: int,
         journal: Journal,
     ) -> None:
-        super().__init__(origin, next_seq, counters, pending_bytes_max, under_way_bytes_min, journal)
+        super().__init__(origin, counters, pending_bytes_max, under_way_bytes_min, journal)
         self._replica = replica
         self._audience = audience
 
@@ -425,7 +443,7 @@ class Route(BaseRoute):
 
     def on_applied_early(self, applied: BatchResult) -> None:
         """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
-        if (batch := self._flying.get(applied.seq)) is not None:
+        if (batch := self._flying.get(applied.seq & SEQ_MASK)) is not None:
             self._answer_early(batch)
             if self._journal.is_on:
                 _, messages = results_of(applied, batch.commands, self._audience)

@@ -6,7 +6,7 @@ it learns what is committed. Damaged data raises an error that says what is dama
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -95,11 +95,13 @@ class Shard:
         self.replica.before_tick()
         return False
 
-    def on_tick(self, now: float, fault: BusError | None, flushed: int, completed: int, may_begin: bool) -> None:
-        """See `Route.on_tick` for `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
+    def on_tick(
+        self, now: float, too_old: float, fault: BusError | None, flushed: int, completed: int, may_begin: bool
+    ) -> None:
+        """See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
         self.replica.after_tick()
-        self.route.on_tick(now, fault)
-        self.barriers.on_tick(now, fault)
+        self.route.on_tick(now, too_old, fault)
+        self.barriers.on_tick(now, too_old, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)
         self.install.on_tick()
 
@@ -171,12 +173,10 @@ def open_shard(
     links: Links,
     snapshots: Snapshots,
     host: Host,
-    next_seq: Callable[[], int],
     audience: Audience,
     counters: Counters,
     journal: Journal,
 ) -> Shard:
-    """`next_seq` numbers the batches of all routes."""
     machine = _restored(number, log, snapshots, volume := settings.storage.volume)
     raft = Raft(
         log,
@@ -209,7 +209,7 @@ def open_shard(
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
-    route = Route(settings.origin, next_seq, replica, audience, counters, *shares, journal)
+    route = Route(settings.origin, replica, audience, counters, *shares, journal)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)

@@ -16,9 +16,10 @@ import msgspec
 from riverbus import limits
 from riverbus._native import BadMessage, Runs
 from riverbus.commands import Attend, Command, Dismiss, PagesLost
+from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
+from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, ticket_of
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.intake import FEED_NUMBERS, SEQ_MASK, Intake, feed_of, header_of, ticket_of
 from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring
@@ -45,6 +46,7 @@ from riverbus.peer_messages import Forward
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
+    from riverbus.core.consensus.group_commit import ShardTurns
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.delivery.questions import Questions
@@ -64,6 +66,7 @@ class HomeNode(Protocol):
     edge: Edge
     links: Links
     shards: list[Shard]
+    turns: ShardTurns
     intake: Intake
     questions: Questions
 
@@ -112,7 +115,7 @@ class Feeds:
         self.registry.fanout.tap = self.registry.applied.tap = self
 
     def open(self, link: FeedLink, name: str, is_worker: bool) -> Feed:
-        number = next(self._numbers) % FEED_NUMBERS
+        number = next(self._numbers) % FEED_NUMBERS or next(self._numbers) % FEED_NUMBERS
         feed = self._open[number] = Feed(self, number, link, name, is_worker)
         return feed
 
@@ -236,6 +239,7 @@ class Feeds:
     def end_entry(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         items, self._items = self._items or [], None
         position = Position(replica.shard, index, applied.time_ms, replica.applied_term)
+        self.has_news |= position.term != self.ring.ends[replica.shard].term
         batches = [batch for batch in applied.results if batch.seq & OF_GATEWAY]
         for _, change, name in applied.changes if replica.machine.keyspace.erased == index else ():
             if change == ERASED:
@@ -288,18 +292,21 @@ class Feeds:
             feed.cursor.tell_positions()
             feed.frame.add(self.views.for_level(feed.level))
         if pulse is not None:
-            is_catching_up = any(pulse.terms[shard] for shard in feed.lacking)
+            shards = self._node.shards  # during an election all homes may lack entries, and none is better
+            is_catching_up = any(pulse.is_unfit or self._led_term(shards[each].replica) for each in feed.lacking)
             feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)
 
     def _pulse(self) -> Pulse:
         shards, topology = self._node.shards, self._backend.topology()
         return Pulse(
-            [self._led_term(shard.replica) for shard in shards],
+            [self._led_term(shard.replica) if shard.is_current else 0 for shard in shards],
             [self._backend.time_ms(shard.number) for shard in shards],
             topology.leaders,
             list(topology.nodes),
             topology.is_majority,
             self._node.is_unfit(),
+            is_cut_off=not self._node.turns.has_majority,
+            wait_s=self._backend.wait_s,
         )
 
     def flush(self) -> None:

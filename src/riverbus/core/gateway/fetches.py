@@ -19,6 +19,7 @@ from riverbus.core.gateway.home import NO_HOME
 from riverbus.messages import ErrorReply, NotAccepted
 
 if TYPE_CHECKING:
+    from riverbus.core.consensus.deadline import Deadline
     from riverbus.core.gateway.home import HomeLink
     from riverbus.core.ports import Clock
     from riverbus.feed_messages import Request
@@ -115,18 +116,23 @@ class _RemoteJob:
 
 
 class HomeReads(ColdReads):
-    """A home that is out of reach counts as a disk that is stuck."""
+    """A gateway that is cut off counts as a disk that is stuck."""
 
     fetches_max = limits.GATEWAY_FETCHES_MAX
 
-    def __init__(self) -> None:
+    def __init__(self, deadline: Deadline) -> None:
         super().__init__(Volume.in_memory(0), _start)
+        self._deadline = deadline
         self.awaited: Remote | None = None
 
     def take_awaited(self) -> Remote | None:
         """What the present reader has waited for. It is handed out once."""
         awaited, self.awaited = self.awaited, None
         return awaited
+
+    def on_tick(self) -> None:
+        if self._deadline.is_cut_off:
+            super().on_tick()
 
     def miss(self, remote: Remote) -> Exception:
         """What a read has to raise."""

@@ -51,7 +51,7 @@ class Forwarding:
         self._home = home
         self.by_client: dict[int, Forwarder] = {}
         self._unconfirmed: dict[Forwarder, None] = {}  # pinned, with bytes that may not have reached the client
-        self._homeless: dict[WaitingClient, float] = {}  # with their deadlines
+        self._homeless: dict[WaitingClient, float] = {}  # since when
         self.is_held = False  # the gateway is about to leave its home
         self._look_at = 0.0
 
@@ -69,7 +69,7 @@ class Forwarding:
         has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
         if self._home.is_attached and not self.is_held and has_room:
             return True
-        self._homeless.setdefault(waiter, now + limits.COMMAND_DEADLINE_S)
+        self._homeless.setdefault(waiter, now)
         return False
 
     def send(self, session: Session, commands: Sequence[Command], subscriptions: list[Any]) -> Forwarder:
@@ -150,14 +150,17 @@ class Forwarding:
                 forwarder.session.count_drop(HOME_LOST)
                 forwarder.session.close_when_answered()
 
+    def expire(self, too_old: float) -> None:
+        """Fails the commands that have waited for a home since this time."""
+        for waiter in [waiter for waiter, since in self._homeless.items() if since <= too_old]:
+            del self._homeless[waiter]
+            waiter.on_homeless()
+
     def on_tick(self, now: float) -> None:
         for forwarder in list(self._unconfirmed):
             self.send_receipt(forwarder)
             if forwarder.acknowledged >= forwarder.received_bytes or not forwarder.is_pinned:
                 del self._unconfirmed[forwarder]
-        for waiter in [waiter for waiter, deadline in self._homeless.items() if deadline <= now]:
-            del self._homeless[waiter]
-            waiter.on_homeless()
         if now >= self._look_at:
             self._look_at = now + _IDLE_S
             for each in list(self.by_client.values()):

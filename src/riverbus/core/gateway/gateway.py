@@ -18,6 +18,7 @@ from riverbus import feed_messages as feed
 from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.core import queries
+from riverbus.core.consensus.deadline import Deadline
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.counters import Counters
 from riverbus.core.edge.edge import Edge
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
     from riverbus.edge_messages import App
 
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
-_NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False)
+_NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, is_cut_off=True)
 _BEAT_TICKS = 10  # the home hears from the gateway at least so often
 
 
@@ -66,9 +67,10 @@ class Gateway:
         """`origin` is a random number of 64 bits, not 0: it names this life of the gateway in the log."""
         self.origin, self._touch = origin, touch
         self.timers = Timers()
+        self.deadline = Deadline(limits.EDGE_CUT_OFF_S)
         self._access = HomeAccess(categories, random_bytes)
         self._set_shards(1)
-        self._reads = HomeReads()
+        self._reads = HomeReads(self.deadline)
         self._home = HomeLink(origin, touch)
         self._streams = KnownStreams(self._home)
         self.history = RemoteHistory(self, self._home, self._reads, self._streams)
@@ -107,13 +109,16 @@ class Gateway:
 
     def on_tick(self) -> None:
         """Call it every TICK_S; and only once after a stall, however long that was."""
-        now = self.timers.now
+        now, deadline = self.timers.now, self.deadline
+        deadline.cut_off_s = limits.CUT_OFF_S if self.is_worker else limits.EDGE_CUT_OFF_S
+        deadline.on_tick(now, not self._pulse.is_cut_off)
         for route in self.routes:
             reason = "the shard has no leader in reach" if self._home.is_attached else NO_HOME
-            route.on_tick(now, None if route.term else NotAccepted(f"{reason}; retry is safe"))
-            route.look()
+            route.on_tick(now, deadline.too_old, None if route.term else NotAccepted(f"{reason}; retry is safe"))
+            route.check_progress()
         self._dirty.update(self.routes)
-        self._home.on_tick(now)
+        self._home.on_tick(now, deadline.too_old)
+        self._forwarding.expire(deadline.too_old)
         self._streams.on_tick(now)
         self.history.leases.on_tick()
         self.rooms.leases.on_tick()
@@ -132,6 +137,7 @@ class Gateway:
         return self._stay.look(
             is_led=is_attached and all(route.term for route in self.routes),
             is_unfit=self._pulse.is_unfit,
+            is_hurried=self._pulse.is_cut_off and not self.deadline.is_cut_off,
             is_behind=self._pulse.is_catching_up,
             is_writing=is_attached and any(route.flying_bytes for route in self.routes),
             untold_names=0 if is_attached else sum(self.registry.fanout.sizes().values()),
@@ -146,7 +152,9 @@ class Gateway:
     def on_link_down(self) -> None:
         if self._home.link is not None:
             self.home = 0
-            self._pulse = msgspec.structs.replace(self._pulse, leaders=[0], is_unfit=False, is_catching_up=False)
+            self._pulse = msgspec.structs.replace(
+                self._pulse, leaders=[0], is_unfit=False, is_catching_up=False, is_cut_off=True
+            )
             for route in self.routes:
                 route.on_term(0)
             self._home.on_down()
@@ -234,7 +242,7 @@ class Gateway:
     def _on_pulse(self, pulse: feed.Pulse) -> None:
         if not len(pulse.terms) == len(pulse.times_ms) == len(self.routes) or not pulse.nodes:
             raise BadMessage("a pulse of other shards")
-        self._pulse, self._pulse_at = pulse, self.timers.now
+        self._pulse, self._pulse_at, self.deadline.wait_s = pulse, self.timers.now, pulse.wait_s
         for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():
             route.on_term(term)
             self._dirty.add(route)
@@ -250,7 +258,7 @@ class Gateway:
             self._dirty.add(route)
 
     def _on_unproposed(self, refusal: feed.Unproposed) -> None:
-        self.routes[refusal.shard].on_unproposed(refusal)
+        self.routes[refusal.shard].on_rejected(refusal.seq, refusal.code, refusal.reason)
         self._dirty.add(self.routes[refusal.shard])
 
     def _on_skipped(self, skipped: feed.Skipped) -> None:
@@ -300,7 +308,7 @@ class Gateway:
             return
         for shard, part in split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),):
             route = self.routes[shard]
-            if route.submit(part, self.timers.now + limits.COMMAND_DEADLINE_S):
+            if route.submit(part, self.timers.now):
                 if route.pending_bytes >= route.room_bytes:
                     self.view.full_shards.add(shard)
                 self._group_commit.on_arrival(len(part.commands))
@@ -310,7 +318,7 @@ class Gateway:
 
     def _publish_ephemeral(self, write: Write) -> None:
         link = self._home.link
-        if link is None or link.backlog_bytes() > limits.RELAY_BACKLOG_BYTES_MAX:
+        if self.deadline.is_cut_off if link is None else link.backlog_bytes() > limits.RELAY_BACKLOG_BYTES_MAX:
             write.fail(NotAccepted(f"{NO_HOME}; retry is safe"))
             return
         self._home.request(
@@ -318,13 +326,16 @@ class Gateway:
             list[int],
             lambda receivers: hand_out((write,), *ephemeral_replies(write, receivers), self._uncounted),
             lambda reason: write.fail(OutcomeUnknown(reason)),
-            self.timers.now + limits.COMMAND_DEADLINE_S,
+            waits_since=self.timers.now,
         )
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
-        deadline = self.timers.now + limits.COMMAND_DEADLINE_S
         request = feed.ReadIndex(0, sorted(set(numbers)))
-        self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), deadline)
+        self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
+
+    @property
+    def wait_s(self) -> float:
+        return self.deadline.wait_s
 
     def query(self, shard: int, query: Any) -> Any:
         """Only the queries of the commands that a gateway runs, and those of pages."""

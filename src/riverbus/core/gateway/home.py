@@ -43,6 +43,7 @@ class _Open(msgspec.Struct):
     done: Callable[[Any], None]
     failed: Callable[[str], None]
     deadline: float
+    waits_since: float
 
 
 class HomeLink:
@@ -124,10 +125,14 @@ class HomeLink:
         done: Callable[[Any], None],
         failed: Callable[[str], None] = lambda _: None,
         deadline: float = inf,
+        waits_since: float = inf,
     ) -> None:
-        """`done` gets the answer, decoded as `kind`. This sets the request's number."""
+        """`done` gets the answer, decoded as `kind`. This sets the request's number.
+
+        It fails at a fixed `deadline`; or with `waits_since`, when a command of that time would (see `Deadline`).
+        """
         request.number = next(self._numbers)
-        self._open[request.number] = _Open(request, kind, done, failed, deadline)
+        self._open[request.number] = _Open(request, kind, done, failed, deadline, waits_since)
         self.send(request)
 
     def on_answer(self, answer: Answer) -> None:
@@ -137,8 +142,8 @@ class HomeLink:
         del self._open[answer.number]
         asked.failed(answer.error) if answer.error else asked.done(value)
 
-    def on_tick(self, now: float) -> None:
-        self._fail([each for each in self._open.values() if each.deadline <= now])
+    def on_tick(self, now: float, too_old: float) -> None:
+        self._fail([each for each in self._open.values() if each.deadline <= now or each.waits_since <= too_old])
 
     def _fail(self, requests: list[_Open]) -> None:
         for each in requests:

@@ -1,7 +1,7 @@
 """Takes a gateway's writes to a shard's leader, through whichever home it has. The feed brings their outcomes.
 
-Its batches are numbered without holes, and may be sent again in the same term: the leader takes each once, and in order
-(core/feeds/intake.py). That hides the loss of a home. Below the level RESENDS a batch is sent once.
+A home may drop a batch without a word, and a new home has none of them. So batches that stay without an outcome are
+sent again (core/consensus/route.py).
 """
 
 from __future__ import annotations
@@ -14,37 +14,33 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Command, PageOpen, Publish
 from riverbus.core.consensus.route import BaseRoute, refusal_of
-from riverbus.core.feeds.intake import SEQ_MASK
 from riverbus.core.gateway.publishers import runs_of
 from riverbus.core.journal.pages import RUN
-from riverbus.core.levels import RESENDS
 from riverbus.core.presence import PagePlace
-from riverbus.core.state.entries import IN_MEMORY, OF_GATEWAY
+from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.core.writes import Result, Write, payloads_of
-from riverbus.feed_messages import Outcome, Submit, Unproposed
+from riverbus.feed_messages import Outcome, Submit
 from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.gateway.home import HomeLink
 
-_RESEND_S = 0.3  # far above a commit's time, and early enough for a second try within the deadline
+_RESEND_S = 0.3  # far above a commit's time
 
 
 class GatewayRoute(BaseRoute):
+    _last_seq = OF_GATEWAY
+
     def __init__(self, shard: int, shards: int, origin: int, home: HomeLink, registry: Delivery) -> None:
         shares = limits.NODE_INFLIGHT_BYTES_MAX // shards, limits.UNDER_WAY_BYTES_MIN // shards
-        super().__init__(origin, self._number, registry.counters, *shares, registry.journal)
+        super().__init__(origin, registry.counters, *shares, registry.journal)
         self._shard = shard
         self._home = home
         self._backend = registry.backend
-        self._encoded: dict[int, bytes] = {}  # of the batches in flight
-        self._sent_at = 0.0  # since then the first of them waits
+        self._sent_at = 0.0  # since then the first batch in flight waits
         self.term = 0  # whose leader is in reach
         self.places: dict[bytes, PagePlace | None] = {}  # what the `PageOpen`s that are being answered have found
-
-    def _number(self) -> int:
-        return (self._last_seq & ~IN_MEMORY | OF_GATEWAY) + 1
 
     @property
     def _level(self) -> int:
@@ -56,44 +52,26 @@ class GatewayRoute(BaseRoute):
     # --- towards the leader -----------------------------------------------------------------------------------------
 
     def flush(self) -> None:
-        if not self._flying:
-            self._encoded.clear()
+        if not self._flying or self._again:
             self._sent_at = self._backend.time()
         while self.term and (batch := self.next_batch((0, self.term))) is not None:
-            self._encoded[batch[0]] = batch[1]
-            self._send(batch[0])
-
-    def _send(self, seq: int) -> None:
-        is_first = seq == next(iter(self._flying)) or self._level < RESENDS
-        self._home.send(Submit(self._shard, self.term, is_first, self._encoded[seq]))
+            self._home.send(Submit(self._shard, self.term, self.is_first(batch[0]), batch[1]))
 
     def on_term(self, term: int) -> None:
         """0: no leader is in reach."""
-        before, self.term = self.term, term
-        if term != before:
-            self._resend()
+        if term != self.term:
+            self.term = term
+            self.send_again()
 
-    def look(self) -> None:
+    def check_progress(self) -> None:
         """Call it at each tick, after `on_tick`."""
-        self._encoded = {seq: self._encoded[seq] for seq in self._flying}
         link = self._home.link
         if self._backend.time() - self._sent_at >= _RESEND_S and link is not None and not link.backlog_bytes():
-            self._resend()
-
-    def _resend(self) -> None:
-        if self.term and self._target == (0, self.term) and self._level >= RESENDS:
-            self._sent_at = self._backend.time()
-            for seq in self._flying:
-                self._send(seq)
+            self.send_again()
 
     # --- outcomes ---------------------------------------------------------------------------------------------------
 
-    def on_unproposed(self, refusal: Unproposed) -> None:
-        for seq in [seq for seq in self._flying if seq & SEQ_MASK == refusal.seq]:
-            self.on_rejected(seq, refusal.code, refusal.reason)
-
     def on_outcome(self, outcome: Outcome) -> None:
-        self._encoded.pop(outcome.seq, None)
         if (batch := self._land(outcome.seq)) is not None:
             self._sent_at = self._backend.time()
             runs: list[bytes] | None = [] if self._journal.is_on else None

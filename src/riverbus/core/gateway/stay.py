@@ -31,8 +31,13 @@ class Stay:
         self.silent_ticks += 1
         return self._silence(limits.ONLY_HOME_SILENT_S)
 
-    def look(self, is_led: bool, is_unfit: bool, is_behind: bool, is_writing: bool, untold_names: int) -> str | None:
-        """`is_behind`: a new home says that it is catching up. `untold_names`: the interests it may be learning."""
+    def look(
+        self, is_led: bool, is_unfit: bool, is_hurried: bool, is_behind: bool, is_writing: bool, untold_names: int
+    ) -> str | None:
+        """`is_behind`: a new home says that it is catching up. `untold_names`: the interests it may be learning.
+
+        `is_hurried`: the home has no majority, and commands still wait for the edge to find one that has.
+        """
         self._ticks += 1
         self.silent_ticks += 1
         self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
@@ -44,7 +49,7 @@ class Stay:
             return "the home is catching up"
         if self._leaderless_ticks > _LEADERLESS_TICKS + untold_names // _NAMES_PER_TICK:
             return "the home is behind, or reaches no leader"
-        if self._leaving_ticks or (is_unfit and self._ticks > _STAY_TICKS):
+        if self._leaving_ticks or (is_unfit and (is_hurried or self._ticks > _STAY_TICKS)):
             self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1
             if self._leaving_ticks > _LEAVE_TICKS or not self._forwarding.is_busy:
                 return "the home stops, or is cut off from its cluster"

@@ -23,7 +23,7 @@ from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, Ru
 from riverbus.core.results import AppliedEntry
 from riverbus.core.writes import Write
 from riverbus.feed_messages import FedRun
-from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
+from riverbus.limits import JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 
 _MS = 1 << 20  # moments in a millisecond
 _NOTE_BYTES = 250  # what a note takes, about
@@ -153,7 +153,7 @@ class Journal:
         if first == end:
             return  # nothing was published
         page = self._page
-        waited_ms = sent[0] // _MS - int((writes[0].deadline - COMMAND_DEADLINE_S) * 1000)
+        waited_ms = sent[0] // _MS - int(writes[0].submitted_at * 1000)
         if waited_ms < _LATE_MS:
             waited_ms = 0
         asked = [0 if write.client is None else write.client.id for write in writes]
@@ -161,7 +161,7 @@ class Journal:
             left = iter(messages)
             messages = [sum(islice(left, len(write.commands))) for write in writes]
         counts = () if messages.count(1) == len(messages) else messages
-        packed = _encode((asked, counts, [write.deadline for write in writes] if waited_ms else ()))
+        packed = _encode((asked, counts, [write.submitted_at for write in writes] if waited_ms else ()))
         page.sent.frombytes(_pack_sent(first, *sent, waited_ms, len(page.parts), len(packed)))
         page.parts += packed
         if len(page.parts) > JOURNAL_PAGE_BYTES:

@@ -3,7 +3,7 @@
 An entry's moment is when it was applied here. `runs` has the messages: those of one channel that have consecutive ids
 are one run. A channel is known by the hash of its name, which is this process' own. For what this node's clients sent,
 `sent` has the batch, and `parts` what each of them asked for. That is three lists in MessagePack: who it was; how many
-messages, unless it is one each; and, if the batch was late, the deadline of each, which says how long it had waited.
+messages, unless it is one each; and, if the batch was late, the time at which each was submitted.
 """
 
 from __future__ import annotations
@@ -104,11 +104,11 @@ class EntryPage:
             return None
         first, moment, leader, term, why, waited_ms, at, size = self.sent[place * SENT : (place + 1) * SENT]
         before = sum(self._run(number).length for number in range(first, run.at)) + id_.seq - run.first.seq
-        askers, counts, deadlines = msgspec.msgpack.decode(self.parts[at : at + size])
+        askers, counts, submitted = msgspec.msgpack.decode(self.parts[at : at + size])
         for part, count in enumerate(counts or [1] * len(askers)):
             before -= count
             if before < 0:
                 if waited_ms:  # it is that of the first part
-                    waited_ms = max(0, waited_ms - round((deadlines[part] - deadlines[0]) * 1000))
+                    waited_ms = max(0, waited_ms - round((submitted[part] - submitted[0]) * 1000))
                 return SentBatch(moment, leader, term, why), askers[part], waited_ms
         return None  # another node's batch stands behind it in the same entry

@@ -294,6 +294,11 @@ class Limits(Section):
         default=0, ge=0, description="the same for all connections of a user together"
     )
     user_bytes_per_second: Bytes = Field(default=0, description="the same for all connections of a user together")
+    failover_wait: Milliseconds = Field(
+        default=int(limits.FAILOVER_WAIT_S * 1000),
+        ge=int(limits.COMMAND_DEADLINE_S * 1000),
+        description="how long a command waits for a leader while the node reaches a majority; an edge follows its home",
+    )
     snapshot_log: Bytes = Field(
         default=limits.LOG_TRAILING_BYTES,
         gt=0,

@@ -58,7 +58,7 @@ class OnlineBackup:
         while True:
             fresh: asyncio.Future[BusError | None] = self._loop.create_future()
             self._take(self._engine.await_read_index, range(len(self._engine.shards)), partial(_tell, fresh))
-            if (error := await fresh) is None:  # it takes COMMAND_DEADLINE_S to fail
+            if (error := await fresh) is None:  # it takes at least COMMAND_DEADLINE_S to fail
                 return self._content(on_whole)
             if self._loop.time() > give_up_at:
                 raise error

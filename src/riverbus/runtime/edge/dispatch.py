@@ -29,7 +29,7 @@ from riverbus.runtime.edge.routing import Route
 from riverbus.runtime.http_refusals import HttpRefusal
 from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
 
-ANSWER_S = 1.0  # if a handler takes longer, the client gets a 504
+ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
 _SCHEME_AND_HOST = re.compile(r"\A[A-Za-z]+://[^/?]*(?=/)")  # the absolute form of RFC 9112, section 3.2.2
 log = structlog.get_logger()
 
@@ -144,15 +144,16 @@ class EdgeConnection(HttpConnection):
         except Exception as error:  # noqa: BLE001
             exchange.fail(error)
             return
+        timeout_s = self.port.edge.registry.backend.wait_s + ANSWER_S
         if isinstance(response, Response):
             exchange.respond(response)
         elif response is not None:
             self.set_timeout(inf)
-            task = self._loop.create_task(_respond_with(exchange, response))
+            task = self._loop.create_task(_respond_with(exchange, response, timeout_s))
             self.server.tasks.add(task)
             task.add_done_callback(self.server.tasks.discard)
         elif self.exchange is exchange:
-            self.set_timeout(ANSWER_S)
+            self.set_timeout(timeout_s)
 
     def on_timeout(self) -> None:
         if self.exchange is None:
@@ -185,9 +186,9 @@ def _check_size(size: int, route: Route) -> None:
         raise BadRequest(413, f"a request's body has at most {route.body_max} bytes")
 
 
-async def _respond_with(exchange: Exchange, response: Awaitable[Response]) -> None:
+async def _respond_with(exchange: Exchange, response: Awaitable[Response], timeout_s: float) -> None:
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(timeout_s):
             exchange.respond(await response)
     except Exception as error:  # noqa: BLE001
         exchange.fail(error)

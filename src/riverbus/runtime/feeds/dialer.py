@@ -1,6 +1,6 @@
 """Finds a home for an edge. The homes are tried in a random order, so edges spread over them, and the last one last.
 
-A write has less than a second for a change of home. So the next home is tried as soon as one has failed or has been
+Writes wait during a change of home. So the next home is tried as soon as one has failed or has been
 silent for HEAD_START_S. The slow attempt goes on, for the home may just be far away, and the first to succeed is taken.
 A home that fails, or whose link ends at once, is left alone for a time that doubles.
 """

@@ -149,7 +149,7 @@ class Compactor:
         if shard.replica.applied_index > shard.keeper.last_index:
             shard.keeper.take(lambda _: None)
         else:  # a snapshot is named by its index, so it needs a new entry
-            shard.route.submit(Write([Sweep()], lambda _: None), now + limits.COMMAND_DEADLINE_S)
+            shard.route.submit(Write([Sweep()], lambda _: None), now)
         self._mark(shard.number)
 
 

@@ -1,10 +1,8 @@
-"""Takes batches into the log of a shard that this node leads: those that peers forward, and those of gateways.
+"""Takes the batches of other nodes and of gateways into the log of a shard that this node leads.
 
-A gateway numbers its batches for each shard, and sends them again when it may have lost some, perhaps through another
-home. The leader takes each number once in its term, and none before its predecessor. That needs no replicated state:
-a gateway moves a batch to another term only when the log shows that it was lost (core/consensus/route.py).
-
-Between nodes a gateway's batch travels under a ticket in place of the home's own number.
+A sender numbers its batches for each shard, and sends them again when a link may have lost some. The leader takes each
+number once in its term, and none before its predecessor. That needs no replicated state: a sender moves a batch to
+another term only when the log shows that it was lost (route.py).
 """
 
 from __future__ import annotations
@@ -15,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.consensus.route import writes_in
+from riverbus.core.consensus.tickets import IS_FIRST, TICKET, feed_of
 from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
 from riverbus.messages import BusError, NotAccepted
 
@@ -23,17 +22,6 @@ if TYPE_CHECKING:
     from riverbus.core.consensus.group_commit import ShardTurns
     from riverbus.core.consensus.shard import Shard
     from riverbus.peer_messages import Forward
-
-TICKET, _IS_FIRST = 1 << 62, 1 << 61
-FEED_NUMBERS, SEQ_MASK = 1 << 28, (1 << 32) - 1
-
-
-def ticket_of(feed: int, seq: int, is_first: bool) -> int:
-    return TICKET | _IS_FIRST * is_first | feed << 32 | seq & SEQ_MASK
-
-
-def feed_of(ticket: int) -> int:
-    return (ticket >> 32) % FEED_NUMBERS
 
 
 def header_of(batch: bytes) -> tuple[int, int]:
@@ -64,7 +52,7 @@ class Intake:
             return refusal
         replica.submit(peer, forward.seq, forward.batch)
         group_commit = self._turns.group_commit
-        (group_commit.on_batch if forward.seq & TICKET else group_commit.on_arrival)(
+        (group_commit.on_batch if feed_of(forward.seq) else group_commit.on_arrival)(
             count, len(forward.batch) + count * limits.WRITE_BYTES
         )
         self._turns.mark(forward.shard)
@@ -75,10 +63,10 @@ class Intake:
         key, seq = (forward.shard, origin), seq & ~IN_MEMORY
         term, last = self._taken.get(key, (0, 0))
         last = last if term == forward.term else 0
-        if seq <= last or not (seq == last + 1 or forward.seq & _IS_FIRST):
+        if seq <= last or not (seq == last + 1 or forward.seq & IS_FIRST):
             return False
         self._taken[key] = forward.term, seq
         self._taken.move_to_end(key)
-        if len(self._taken) > limits.GATEWAY_NUMBERS_MAX:
+        if len(self._taken) > limits.SENDERS_MAX:
             self._taken.popitem(last=False)
         return True

@@ -1,9 +1,9 @@
-"""A leader takes each batch of a gateway once, and in order, by whichever home it comes."""
+"""A leader takes each batch once, and in order, by whichever link it comes."""
 
 import pytest
 
 from riverbus.commands import Publish
-from riverbus.core.feeds.intake import ticket_of
+from riverbus.core.consensus.tickets import ticket_of
 from riverbus.core.state.entries import OF_GATEWAY, encode_batch
 from riverbus.peer_messages import Forward
 from tests.core.gateway.rig import Home
