@@ -89,6 +89,7 @@ class Submit(Record, tag=13):
     term: Number
     is_first: bool
     batch: bytes
+    users_index: Number = 0  # see core/consensus/rights_check.py
 
 
 class Request(Record):

@@ -29,6 +29,16 @@ class Forward(NamedTuple):
     batch: bytes
 
 
+class CheckedForward(NamedTuple):
+    """A `Forward` whose writes were judged by the users as of this index (core/consensus/rights_check.py)."""
+
+    shard: int
+    term: int
+    seq: int
+    users_index: int
+    batch: bytes
+
+
 class Proposed(NamedTuple):
     """Answers `Forward`: the batch is in the leader's log at (index, term). It may not be committed yet."""
 
@@ -155,6 +165,7 @@ class SubscriberCounts(NamedTuple):
 PeerMessage: TypeAlias = (
     RaftMessage
     | Forward
+    | CheckedForward
     | Proposed
     | Rejected
     | Ask

@@ -33,7 +33,7 @@ from riverbus.core.state.restore import Restore
 from riverbus.core.writes import Write
 from riverbus.limits import LINGER_S
 from riverbus.messages import Message, MessageId, NotAccepted, Repeated
-from riverbus.peer_messages import Forward, PeerMessage, RaftMessage
+from riverbus.peer_messages import CheckedForward, PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.identity import SimIdentity
 from riverbus.sim.network import SimLinks
@@ -174,7 +174,7 @@ def forwarded_in_any_term() -> Iterator[None]:
     """A leader proposes what was forwarded to it in an earlier term. Its sender sends it again, for it seems lost."""
     on_forward = Engine._on_forward
 
-    def lenient(engine: Engine, peer: int, forward: Forward) -> None:
+    def lenient(engine: Engine, peer: int, forward: CheckedForward) -> None:
         on_forward(engine, peer, forward._replace(term=engine.shards[forward.shard].replica.term))
 
     with patch.object(Engine, "_on_forward", lenient):

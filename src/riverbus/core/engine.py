@@ -16,7 +16,7 @@ from functools import partial
 from riverbus import limits
 from riverbus._native import BadMessage, Log, Raft
 from riverbus.commands import RosterSet, Transaction
-from riverbus.core.access.users import Access
+from riverbus.core.access.users import USERS_SHARD, Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.budget import Capacity
@@ -27,7 +27,8 @@ from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.consensus.shard import Settings, Shard, open_shard
+from riverbus.core.consensus.rights_check import RightsCheck
+from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
 from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
@@ -61,6 +62,7 @@ from riverbus.core.writes import Write, split_by_shard
 from riverbus.peer_messages import (
     Answer,
     Ask,
+    CheckedForward,
     Forward,
     Health,
     Held,
@@ -110,7 +112,7 @@ class Engine:
         self.edge = Edge(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
-        self.flushed_batch, self.completed_batch = _bootstrap(settings, log)
+        self.flushed_batch, self.completed_batch = bootstrap(settings, log)
         counters = self.registry.counters
         self.shards: list[Shard] = [
             open_shard(number, settings, log, links, snapshots, self, self.fanout, counters, self._journal)
@@ -135,6 +137,9 @@ class Engine:
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
+        users = self.shards[USERS_SHARD].replica
+        for shard in self.shards:
+            shard.route.rights = RightsCheck(self, lambda: users.applied_index, partial(self.mark, shard.number))
         self.feeds = Feeds(self, touch)
         self.upkeep.gateway_origins = self.feeds.lives.origins
         self._cache = self.upkeep.history.cache
@@ -211,7 +216,7 @@ class Engine:
 
     def _on_message(self, peer: int, message: PeerMessage) -> None:
         match message:
-            case Forward():
+            case Forward() | CheckedForward():
                 self._on_forward(peer, message)
             case Proposed(number, seq, index):
                 self.on_proposed(self._shard(number).number, seq, index)
@@ -260,7 +265,7 @@ class Engine:
             shard.replica.raft.step(data, peer)
         self.replicas.groups.touch(shard.number)
 
-    def _on_forward(self, peer: int, forward: Forward) -> None:
+    def _on_forward(self, peer: int, forward: Forward | CheckedForward) -> None:
         self._shard(forward.shard)
         if (refusal := self.intake.take(peer, forward)) is not None:
             self.links.send(peer, Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
@@ -378,6 +383,8 @@ class Engine:
             if shard.number == ROSTER_SHARD and RosterSet in map(type, batch.ops):
                 self._look_who_belongs()
         self.registry.applied.on_entry(applied)
+        if replica.machine.keyspace.users.changed_index == index:
+            self.intake.users_changed = index
         if is_fed:
             self.feeds.end_entry(replica, index, applied)
         self._apply_room -= applied.work + self.fanout.take_pattern_work()
@@ -464,6 +471,7 @@ class Engine:
         self.upkeep.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
+        self.intake.users_changed = self.shards[USERS_SHARD].replica.applied_index
         self._look_who_belongs()
         self._on_memory_rules(shard)
         report_replacement(self.registry, replica.shard, old, replica.machine)
@@ -586,13 +594,3 @@ class Engine:
         assert self.local.machines == self.machines
         self.local.invariants()
         self.feeds.invariants()
-
-
-def _bootstrap(settings: Settings, log: Log) -> tuple[int, int]:
-    """Founds the shards of a new log. Returns the log's last batch, and its last one on disk."""
-    for number in range(settings.shards):
-        if not settings.is_joining and not Raft.is_bootstrapped(log, number):
-            Raft.bootstrap(log, number, list(settings.members.voters))
-    flushed = log.flush()
-    log.sync()
-    return flushed, log.completed()

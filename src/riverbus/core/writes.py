@@ -31,6 +31,11 @@ class Client(Protocol):
     is_closed: bool
     published: int
     published_bytes: int
+    rights_changed_at: float
+
+    def refusal_of(self, command: Command) -> ErrorReply | None:
+        """Judges a command that was submitted before its user's rights changed."""
+        ...
 
 
 class Write(msgspec.Struct, eq=False):
@@ -63,7 +68,7 @@ class Write(msgspec.Struct, eq=False):
         self.results, self.is_held = results, True
         self.done(self)
 
-    def fail(self, error: BusError) -> None:
+    def fail(self, error: BusError | ErrorReply) -> None:
         self.results, self.may_have_errors, self.is_final = [error] * len(self.commands), True, True
         self.done(self)
 

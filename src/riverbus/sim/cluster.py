@@ -59,7 +59,8 @@ class SimCluster:
         if options.publishes_per_s is not None:
             self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
         self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
-        self.swarm = replace(self.swarm, wait_s=Random(f"wait of {options.seed}").choice(WAITS_S))
+        own = Random(f"wait of {options.seed}")
+        self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]

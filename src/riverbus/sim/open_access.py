@@ -1,12 +1,17 @@
-"""`Access` of core/ports.py for the simulator: there is only the user `default`, who may do everything."""
+"""`Access` of core/ports.py for the simulator: no user is configured, and no password is right."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from riverbus.wire.redis.table import ROWS
+from riverbus.wire.redis.users import categories_of
+
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
+
+_CATEGORIES = categories_of(ROWS)
 
 
 class OpenAccess:
@@ -17,7 +22,7 @@ class OpenAccess:
         return {}
 
     def categories(self) -> Mapping[str, frozenset[str]]:
-        return {}
+        return _CATEGORIES
 
     def check_password(
         self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]

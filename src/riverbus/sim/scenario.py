@@ -176,7 +176,7 @@ class Story:
             "strays": 0,
             "stored_bytes": int(wanted.get("stored", 0)),
             "storage": UNSET,
-            "wait_s": limits.FAILOVER_WAIT_S,
+            "wait_s": float(wanted.get("wait", limits.FAILOVER_WAIT_S)),
             "drift": 0.0,
             "turn_s": 0.0001,
             "fault_kinds": ("crash",),

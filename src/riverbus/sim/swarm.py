@@ -128,6 +128,7 @@ class Swarm:
     flush_s: float = math.inf  # each start draws a time between snapshots up to this
     has_history_client: bool = False
     wait_s: float = limits.FAILOVER_WAIT_S  # limits.failover_wait
+    has_administrator: bool = False  # a client that changes users
     gateways: int = 0
     workers: int = 0  # so many of the gateways belong to one node, and end with their link
     gateway_fault_kinds: tuple[str, ...] = ()

@@ -369,3 +369,22 @@ class Reader(Reconnecting):
         if (on_done := self._on_done) is not None:
             self._on_done = None
             on_done(False)
+
+
+class Administrator(Reconnecting):
+    """Changes a user that nobody logs in as. Leaders then send the batches of nodes and gateways that lag back."""
+
+    def __init__(self, world: SimCluster, name: str, seeds: Random) -> None:
+        super().__init__(world, name, seeds)
+        self._pause_s = self.random.choice((0.05, 1.0))
+        self._change()
+
+    def _change(self) -> None:
+        if not self.is_stopped:
+            self.world.clock.after(self.random.uniform(0.0, self._pause_s), self._change)
+            if self.connection is not None:
+                self.send(command(b"ACL", b"SETUSER", b"nobody", self.random.choice((b"on", b"off"))))
+
+    def on_connected(self) -> None: ...
+
+    def on_reply(self, reply: object) -> None: ...

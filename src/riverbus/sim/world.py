@@ -44,7 +44,7 @@ from riverbus.sim.transaction_checker import check_transactions
 from riverbus.sim.transaction_workload import Transactor
 from riverbus.sim.upgrader import Upgrader
 from riverbus.sim.wait_checker import ANSWER_S
-from riverbus.sim.workload import Follower, Listener, Publisher, Reader, parse_id
+from riverbus.sim.workload import Administrator, Follower, Listener, Publisher, Reader, parse_id
 
 ELECTION_S = limits.TICK_S * limits.ELECTION_TICKS * 2
 FOUNDING_S = 15.0
@@ -272,6 +272,8 @@ class World(SimCluster):
         if swarm.stored_bytes and swarm.has_history_client:
             self.clients.append(HistoryClient(self, self.observer.reference, Random(self.options.seed * 11 + 1)))
         self.clients += gateway_clients(self, Random(f"clients of gateways of {self.options.seed}"))
+        if swarm.has_administrator:
+            self.clients.append(Administrator(self, "a", Random(f"administrator of {self.options.seed}")))
         self.pages.begin()
         self.listeners.begin()
 

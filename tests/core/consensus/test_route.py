@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
+from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.route import Route, writes_in
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
@@ -42,6 +43,7 @@ class Waiter:
     def __init__(self) -> None:
         self.outcomes: list[object] = []  # ids, replies, errors
         self.is_closed = False
+        self.rights_changed_at = -1.0
         self.id = self.published = self.published_bytes = 0
 
     def done(self, write: Write) -> None:
@@ -75,7 +77,9 @@ class Log:
 def new_route(pending_bytes_max: int = MIB) -> Route:
     audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
     machine = StateMachine(Rules())
-    return Route(ORIGIN, Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal())
+    route = Route(ORIGIN, Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal())
+    route.rights = RightsCheck(Mock(), lambda: 5, Mock())
+    return route
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), now: float = 0.0) -> Waiter:

@@ -132,3 +132,18 @@ def test_a_gateway_of_the_release_before_gets_users_only_as_it_can_read_them(mon
     assert UsersChanged.__struct_config__.tag not in [record[0] for record in records]
     [view] = [msgspec.convert(record, View) for record in records if record[0] == View.__struct_config__.tag]
     assert [name for name, _ in msgspec.msgpack.decode(view.users)] == ["bob", "default"]
+
+
+@pytest.mark.parametrize(("change", "kept"), [(NEW_BOB, []), (["ACL SETUSER bob resetchannels &open"], [b"1", b"3"])])
+def test_a_gateway_that_lags_publishes_nothing_with_a_lost_right(home, linked, admin, change, kept):
+    bob, other, listener = bob_at(linked), linked.connect(), home.connect()
+    listener.do("SUBSCRIBE open secret other")
+    linked.down.is_stalled = True
+    admin.do(*change)
+    bob.do("PUBLISH open 1", "PUBLISH secret 2", "PUBLISH open 3")
+    other.do("PUBLISH other 4")
+    linked.down.is_stalled = False
+    home.advance(0.2)
+    assert listener.messages() == [*kept, b"4"]
+    assert "NOPERM" in str(bob.read()[1])
+    assert other.read() == [1]

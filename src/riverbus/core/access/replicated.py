@@ -37,11 +37,11 @@ class AclState:
         self._sizes: dict[str, int] = {}
         self._bytes = 0
         self._recent: deque[tuple[AclSetUser | AclDelUser, str, User | None]] = deque()
-        self._index = 0  # of the entry that `_recent` is about
+        self.changed_index = 0  # of the last entry with an operation on users, which `_recent` is about
 
     def apply(self, command: AclSetUser | AclDelUser, index: int, has_versions: bool) -> Reply:
-        if index != self._index:
-            self._index = index
+        if index != self.changed_index:
+            self.changed_index = index
             self._recent.clear()
         return self.set_user(command, has_versions) if isinstance(command, AclSetUser) else self.delete_users(command)
 
@@ -57,7 +57,7 @@ class AclState:
         if base is None:
             if len(self.users) >= ACL_USERS_MAX:
                 return ErrorReply(f"ERR there are {ACL_USERS_MAX} users already")
-            base = default_user() if name == DEFAULT else User(name, created=self._index)
+            base = default_user() if name == DEFAULT else User(name, created=self.changed_index)
         try:
             user = changed(base, map(text_of, command.rules))
         except RuleError as error:

@@ -23,7 +23,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import Contact, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.tickets import ticket_of
+from riverbus.core.consensus.tickets import for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.ports import Links
 from riverbus.core.timers import Timer, Timers
@@ -37,7 +37,7 @@ from riverbus.limits import (
     LONG_LINGER_S,
     LONG_LINGER_WRITES_MIN,
 )
-from riverbus.peer_messages import Forward
+from riverbus.peer_messages import CheckedForward
 
 _IDLE_TICKS = 10  # of them, a shard without work is looked at in one
 
@@ -271,7 +271,9 @@ class ShardTurns:
                     replica.submit(None, batch[0], batch[1])
         elif shard.is_current and replica.leader and self._links.is_up(replica.leader):
             while (batch := route.next_batch((replica.leader, replica.term))) is not None:
-                ticket = ticket_of(0, batch[0], route.is_first(batch[0]))
-                self._links.send(replica.leader, Forward(shard.number, replica.term, ticket, batch[1]))
+                seq, data = batch
+                ticket = ticket_of(0, seq, route.is_first(seq))
+                forward = CheckedForward(shard.number, replica.term, ticket, route.users_index(seq), data)
+                self._links.send(replica.leader, for_level(forward, self._members.roster.level))
         else:
             route.why = FOR_LEADER

@@ -12,16 +12,18 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.consensus.rights_check import UNCHECKED, StaleRights
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import IS_FIRST, TICKET, feed_of
 from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
 from riverbus.messages import BusError, NotAccepted
+from riverbus.peer_messages import CheckedForward, Forward
 
 if TYPE_CHECKING:
     from riverbus.core.consensus.disk_watch import DiskWatch
     from riverbus.core.consensus.group_commit import ShardTurns
     from riverbus.core.consensus.shard import Shard
-    from riverbus.peer_messages import Forward
 
 
 def header_of(batch: bytes) -> tuple[int, int]:
@@ -37,15 +39,25 @@ class Intake:
         self._turns = turns
         self._disk = disk
         self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
+        self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
 
-    def take(self, peer: int | None, forward: Forward) -> BusError | None:
+    def take(self, peer: int | None, forward: Forward | CheckedForward) -> BusError | None:
         """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
         replica = self._shards[forward.shard].replica
         if not replica.is_leader or replica.term != forward.term:
             is_only_copy = not forward.seq & TICKET
             return NotAccepted("the leader changed before the command was proposed") if is_only_copy else None
-        if forward.seq & TICKET and not self._is_next(forward):
-            return None
+        if forward.seq & TICKET:
+            origin, seq = header_of(forward.batch)
+            key, number = (forward.shard, origin), (forward.term, seq & ~IN_MEMORY)
+            if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):
+                return None
+            if type(forward) is CheckedForward and UNCHECKED != forward.users_index < self.users_changed:
+                return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
+            self._taken[key] = number
+            self._taken.move_to_end(key)
+            if len(self._taken) > limits.SENDERS_MAX:
+                self._taken.popitem(last=False)
         if isinstance(count := writes_in(forward.batch), BusError):
             return count
         if (refusal := self._disk.refusal(forward.batch)) is not None:
@@ -58,15 +70,8 @@ class Intake:
         self._turns.mark(forward.shard)
         return None
 
-    def _is_next(self, forward: Forward) -> bool:
-        origin, seq = header_of(forward.batch)
-        key, seq = (forward.shard, origin), seq & ~IN_MEMORY
-        term, last = self._taken.get(key, (0, 0))
-        last = last if term == forward.term else 0
-        if seq <= last or not (seq == last + 1 or forward.seq & IS_FIRST):
-            return False
-        self._taken[key] = forward.term, seq
-        self._taken.move_to_end(key)
-        if len(self._taken) > limits.SENDERS_MAX:
-            self._taken.popitem(last=False)
-        return True
+    def _is_next(self, key: tuple[int, int], number: tuple[int, int], is_first: bool) -> bool:
+        term, seq = number
+        last_term, last = self._taken.get(key, (0, 0))
+        last = last if last_term == term else 0
+        return seq == last + 1 or (seq > last and is_first)

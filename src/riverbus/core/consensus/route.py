@@ -24,6 +24,7 @@ from riverbus.commands import Command, Receivers, Transaction, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.rights_check import RightsCheck, StaleRights
 from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
@@ -35,7 +36,7 @@ from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_ba
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.replies import Deferred
-from riverbus.core.writes import Write, hand_out, payloads_of, split
+from riverbus.core.writes import Client, Write, hand_out, payloads_of, split
 from riverbus.messages import (
     BusError,
     DiskFull,
@@ -74,6 +75,7 @@ class _Batch(msgspec.Struct, eq=False):
     sent: SentBatch
     data: bytes = b""
     submitted_at: float = 0.0  # of its first write
+    users_index: int = 0  # see rights_check.py
     is_refused: bool = False  # by a leader that led no more: the next one gets it
     is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
     is_held: bool = False  # a majority has it in memory
@@ -93,6 +95,7 @@ class BaseRoute(ABC):
     """
 
     _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
+    rights: RightsCheck  # whoever flushes the route sets it
 
     def __init__(
         self, origin: int, counters: Counters, pending_bytes_max: int, under_way_bytes_min: int, journal: Journal
@@ -110,6 +113,7 @@ class BaseRoute(ABC):
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._flying_work = 0  # `extra_work` of those
+        self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
         self._estimate: Estimate | None = None  # knows what the writes under way add to their keys
         self._estimate_until: Write | None = None  # it is dropped with this write, to forget what is applied
         self._pace = Pace(under_way_bytes_min)
@@ -162,6 +166,9 @@ class BaseRoute(ABC):
         if self._level >= RESENDS:
             self._again = deque(self._flying)
 
+    def users_index(self, seq: int) -> int:
+        return self._flying[seq & SEQ_MASK].users_index
+
     def is_first(self, seq: int) -> bool:
         """The leader need not wait for the batch before this one."""
         return seq & SEQ_MASK == next(iter(self._flying)) or self._level < RESENDS
@@ -178,6 +185,9 @@ class BaseRoute(ABC):
         while self._again:
             if (batch := self._flying.get(self._again.popleft())) is not None:
                 return batch.seq, batch.data
+        if self._has_hole and (self._flying or self.rights.is_catching_up):
+            return None
+        self._has_hole = False
         if self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK:
             self.why = FOR_ROOM  # more heavy work could end up in the same entry
             return None
@@ -193,6 +203,8 @@ class BaseRoute(ABC):
                 self._refuse_invalid(writes)
                 continue
             batch.data, batch.submitted_at = encoded, writes[0].submitted_at
+            if self._level >= RESENDS:  # below it, the leader would take the batches behind a stale one
+                batch.users_index = self.rights.index_for(batch.submitted_at)
             self._flying[batch.seq & SEQ_MASK] = batch
             self._last_seq += 1
             self.flying_bytes += batch.charge_bytes
@@ -204,12 +216,18 @@ class BaseRoute(ABC):
     def _fill(self, batch: _Batch) -> None:
         # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
         queue, separates = self._queue, self.is_disk_tight or self._is_leader_full
+        checked_before = self.rights.checked_before
         while queue:
             write = queue[0]
-            if write.client is not None and write.client.is_closed and not write.is_held:
-                self.pending_bytes -= queue.popleft().charge_bytes
-                write.fail(NotAccepted("the connection was closed before the command was proposed"))
-                continue
+            if (client := write.client) is not None and not write.is_held:
+                if client.is_closed:
+                    self.pending_bytes -= queue.popleft().charge_bytes
+                    write.fail(NotAccepted("the connection was closed before the command was proposed"))
+                    continue
+                if write.submitted_at <= client.rights_changed_at and self._is_replaced(client):
+                    continue
+            if batch.writes and batch.writes[0].submitted_at < checked_before <= write.submitted_at:
+                break
             if separates and _is_mixed(write.commands):
                 queue.extendleft(reversed(self._singles(queue.popleft())))
                 continue
@@ -221,6 +239,15 @@ class BaseRoute(ABC):
             batch.commands += write.commands
             batch.charge_bytes += write.charge_bytes
             batch.extra_work += write.extra_work
+
+    def _is_replaced(self, client: Client) -> bool:
+        """Judges the first write in the queue again. True if that is refused, or is split to be judged in parts."""
+        if len(commands := self._queue[0].commands) > 1:
+            self._queue.extendleft(reversed(self._singles(self._queue.popleft())))
+            return True
+        if (refusal := client.refusal_of(commands[0])) is not None:
+            self._fail_write(self._queue.popleft(), refusal)
+        return refusal is not None
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
@@ -266,9 +293,16 @@ class BaseRoute(ABC):
         """The leader did not propose the batch, so it is in no log."""
         batch = self._flying.get(seq & SEQ_MASK)
         if batch is None:
+            if code == StaleRights.code:  # it has run out of time, and the leader ignores those behind it
+                self.send_again()
             return
         if code == NotAccepted.code:
             batch.is_refused = True
+            return
+        if code == StaleRights.code:
+            self._take_back(batch.seq & ~IN_MEMORY)
+            self._has_hole = True
+            self.rights.catch_up()
             return
         if code == DiskFull.code:
             self._is_leader_full = True
@@ -309,18 +343,20 @@ class BaseRoute(ABC):
         if self._at_index:
             self._at_index.pop(index, None)
         if self._flying and term > self._target[1]:
+            for seq in [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]:
+                self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
+            self._at_index.clear()
             self._take_back()
         return bool(self._queue)
 
-    def _take_back(self) -> None:
-        """What is flying is lost: the next leader gets it, before all that waits."""
-        for seq in [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]:
-            self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
-        lost = [write for batch in self._flying.values() for write in batch.unanswered()]
-        self._queue.extendleft(reversed(lost))
-        self._flying.clear()
-        self._at_index.clear()
-        self.flying_bytes = self._flying_work = 0
+    def _take_back(self, first_seq: int = 0) -> None:
+        """These batches are in no log, and never will be. Their writes go before all that waits."""
+        lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
+        for batch in lost:
+            del self._flying[batch.seq & SEQ_MASK]
+            self.flying_bytes -= batch.charge_bytes
+            self._flying_work -= batch.extra_work
+        self._queue.extendleft(reversed([write for batch in lost for write in batch.unanswered()]))
 
     def on_snapshot(self, index: int) -> None:
         """A snapshot has replaced the log up to `index`. It doesn't say which batches were in these entries."""
@@ -378,7 +414,7 @@ class BaseRoute(ABC):
             for write in batch.unanswered():
                 self._fail_write(write, error)
 
-    def _fail_write(self, write: Write, error: BusError) -> None:
+    def _fail_write(self, write: Write, error: BusError | ErrorReply) -> None:
         self.pending_bytes -= write.charge_bytes
         write.fail(error)
         self._note_refusals(write)

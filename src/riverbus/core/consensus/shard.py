@@ -139,6 +139,16 @@ class Shard:
         self.route.invariants()
 
 
+def bootstrap(settings: Settings, log: Log) -> tuple[int, int]:
+    """Founds the shards of a new log. Returns the log's last batch, and its last one on disk."""
+    for number in range(settings.shards):
+        if not settings.is_joining and not Raft.is_bootstrapped(log, number):
+            Raft.bootstrap(log, number, list(settings.members.voters))
+    flushed = log.flush()
+    log.sync()
+    return flushed, log.completed()
+
+
 def begin_group(log: Log, section: Section, node: int) -> None:
     """Begin a shard of a new cluster, whose only node this is, behind a state that its disk has as a snapshot."""
     term = section.term or BOOTSTRAP_TERM

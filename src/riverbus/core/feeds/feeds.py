@@ -18,7 +18,7 @@ from riverbus._native import BadMessage, Runs
 from riverbus.commands import Attend, Command, Dismiss, PagesLost
 from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
-from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, ticket_of
+from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.lives import Lives
 from riverbus.core.feeds.proxies import Parse, Proxies
@@ -42,11 +42,12 @@ from riverbus.feed_messages import (
     Welcome,
 )
 from riverbus.messages import BusError
-from riverbus.peer_messages import Forward
+from riverbus.peer_messages import CheckedForward
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
     from riverbus.core.consensus.group_commit import ShardTurns
+    from riverbus.core.consensus.members import Members
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.delivery.questions import Questions
@@ -65,6 +66,7 @@ class HomeNode(Protocol):
     registry: Registry
     edge: Edge
     links: Links
+    members: Members
     shards: list[Shard]
     turns: ShardTurns
     intake: Intake
@@ -147,7 +149,8 @@ class Feeds:
         if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
             raise BadMessage("a batch of another origin, or for no shard")
         replica, links = self._node.shards[submit.shard].replica, self._node.links
-        forward = Forward(submit.shard, submit.term, ticket_of(feed.number, seq, submit.is_first), submit.batch)
+        ticket = ticket_of(feed.number, seq, submit.is_first)
+        forward = CheckedForward(submit.shard, submit.term, ticket, submit.users_index, submit.batch)
         if replica.is_leader:
             if (refusal := self._node.intake.take(None, forward)) is not None:
                 self.on_rejected(submit.shard, forward.seq, refusal.code, refusal.reason)
@@ -159,7 +162,7 @@ class Feeds:
                 writes_in(submit.batch), BusError
             ):
                 raise BadMessage("a batch that no node can take")
-            links.send(replica.leader, forward)
+            links.send(replica.leader, for_level(forward, self._node.members.roster.level))
 
     def on_rejected(self, shard: int, ticket: int, code: str, reason: str) -> None:
         if (feed := self._open.get(feed_of(ticket))) is not None:

@@ -18,8 +18,10 @@ from riverbus import feed_messages as feed
 from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.core import queries
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.deadline import Deadline
 from riverbus.core.consensus.group_commit import GroupCommit
+from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.counters import Counters
 from riverbus.core.edge.edge import Edge
 from riverbus.core.explain.at_gateway import add_explain
@@ -212,6 +214,9 @@ class Gateway:
             self._cluster_id, shards = welcome.cluster_id, welcome.shards
             self._set_shards(shards)
             self.routes = [GatewayRoute(n, shards, self.origin, self._home, self.registry) for n in range(shards)]
+            positions = self.follower.positions
+            for route in self.routes:
+                route.rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, route))
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
         else:

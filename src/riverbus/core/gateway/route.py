@@ -55,7 +55,8 @@ class GatewayRoute(BaseRoute):
         if not self._flying or self._again:
             self._sent_at = self._backend.time()
         while self.term and (batch := self.next_batch((0, self.term))) is not None:
-            self._home.send(Submit(self._shard, self.term, self.is_first(batch[0]), batch[1]))
+            seq, data = batch
+            self._home.send(Submit(self._shard, self.term, self.is_first(seq), data, self.users_index(seq)))
 
     def on_term(self, term: int) -> None:
         """0: no leader is in reach."""

@@ -9,6 +9,7 @@ After `on_closed`, only commands that are still being carried out refer to the s
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus.commands import (
@@ -19,6 +20,7 @@ from riverbus.commands import (
     Order,
     Publish,
     Subscribe,
+    Transaction,
     name_of,
     without_database,
 )
@@ -56,6 +58,7 @@ class Session(Subscriber):
         "pipeline",
         "protocol",
         "rights",
+        "rights_changed_at",
         "tracking",
         "transaction",
         "user_created",
@@ -101,6 +104,7 @@ class Session(Subscriber):
         self.database = 0
         self.is_authenticated = self.registry.users.is_open()
         self.take_user("default")
+        self.rights_changed_at = -inf
         self.transaction: QueuedTransaction | None = None
         self.watched: dict[bytes, int] = {}  # versions by key
         self.watched_bytes = 0  # about the memory that they take, while there are any
@@ -197,8 +201,18 @@ class Session(Subscriber):
     def _take_rights(self, rights: Rights | None) -> None:
         if self.tracking is not None and rights is not self.rights:
             self.tracking.forget_all()  # invalidations would show when a key changes
-        self.rights = rights
+        self.rights, self.rights_changed_at = rights, self.backend.time()
         self.pipeline.update_plain()
+
+    def refusal_of(self, command: Command) -> ErrorReply | None:
+        """For a write that is not in the log yet. The rest of a transaction that has begun in another shard goes on."""
+        if isinstance(command, Transaction):
+            refusals = () if command.ignores_memory else map(self.refusal_of, command.commands)
+            return next(filter(None, refusals), None)
+        if self.rights is None or not name_of(command) or not (denial := self.rights.denial(without_database(command))):
+            return None
+        self.on_denied(denial, "toplevel")
+        return denial.reply(self.user)
 
     def _may_listen(self, rights: Rights) -> bool:
         if self in self.registry.monitors and rights.denial(Monitor()) is not None:
@@ -208,7 +222,7 @@ class Session(Subscriber):
     def _judge_unanswered(self) -> None:
         """A command that waits for a read index, the disk or data would show what was written after the change.
 
-        So reads are refused after all, and so are commands that block. A write that is submitted keeps its result.
+        So reads are refused after all, and so are commands that block. Its route judges a write that is submitted.
         """
         if (rights := self.rights) is None:
             return

@@ -229,6 +229,7 @@ _LAYOUTS = (
     _Layout(28, messages.Recalled, "HQQ"),
     _Layout(29, messages.WatchCounts, "B", _watch_counts),
     _Layout(30, messages.SubscriberCounts, "QBQ*", _subscriber_counts),
+    _Layout(31, messages.CheckedForward, "HQQQ*"),
     _Layout(32, control.Ping, "Q"),
     _Layout(33, control.Pong, "Q"),
     _Layout(34, Founded, "16s*", _founded, lambda it: (bytes.fromhex(it.cluster_id), _pack_known(it.known))),
