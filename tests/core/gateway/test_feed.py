@@ -220,7 +220,9 @@ def test_a_publish_without_a_home_fails_in_time_and_has_no_effect(home, linked):
     client = linked.connect()
     linked.cut()
     client.send("PUBLISH a 1")
-    home.advance(0.9)
+    home.advance(limits.EDGE_CUT_OFF_S - 0.2)
+    assert client.read() == []
+    home.advance(0.4)
     assert str(client.read()[0]).startswith("CLUSTERDOWN this gateway has no home")
     linked.link()
     assert client.do("BUS.LEN a") == 0

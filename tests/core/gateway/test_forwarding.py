@@ -58,7 +58,7 @@ def test_a_forwarded_command_without_a_home_gets_an_error_in_time(home, linked):
     client = linked.connect()
     linked.cut()
     client.send("MULTI", "PUBLISH a 1")
-    home.advance(0.9)
+    home.advance(limits.EDGE_CUT_OFF_S + 0.2)
     [error] = client.read()
     assert str(error).startswith("CLUSTERDOWN")
     assert client.is_cut

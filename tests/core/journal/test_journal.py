@@ -18,7 +18,7 @@ from riverbus.core.results import AppliedEntry, BatchResult
 from riverbus.core.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.limits import COMMAND_DEADLINE_S, JOURNAL_PAGE_BYTES, KIB
+from riverbus.limits import JOURNAL_PAGE_BYTES, KIB
 from riverbus.messages import Kind, MessageId
 from tests.core.state.batches import BatchBuilder, results_in
 from tests.golden.record import entry_of
@@ -30,9 +30,9 @@ ORIGIN, OTHER = 1, 2
 class Item:
     """A write of one command, which has appended so many messages."""
 
-    def __init__(self, by: int, messages: int, deadline: float) -> None:
+    def __init__(self, by: int, messages: int, submitted_at: float) -> None:
         self.client, self.id = self, by
-        self.deadline = deadline
+        self.submitted_at = submitted_at
         self.messages = messages
 
 
@@ -66,8 +66,8 @@ def test_each_message_is_found_with_who_published_it(
             first, place = MessageId(index, 1000 * at), 0
             for messages in counts if kind != "write" else [sum(counts)]:
                 by, early_ms = next(numbers), max(0, waited_ms - len(items))
-                deadline = index - early_ms / 1000 + COMMAND_DEADLINE_S + 1e-6
-                items.append(Item(by, 0 if kind == "refused" else messages, deadline))
+                submitted_at = index - early_ms / 1000 + 1e-6
+                items.append(Item(by, 0 if kind == "refused" else messages, submitted_at))
                 if kind != "refused":
                     known = (index, by, early_ms if waited_ms > 1 else 0)
                     expected |= {(channel, first.plus(place + each)): known for each in range(messages)}

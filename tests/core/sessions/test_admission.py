@@ -22,7 +22,7 @@ def node_with_a_full_shard(make_node) -> FakeNode:
 
 
 def make_room(node: FakeNode) -> None:
-    node.shards[node.shard_of(KEY)].route.on_tick(node.now, None)
+    node.shards[node.shard_of(KEY)].route.on_tick(node.now, node.now - 1, None)
 
 
 def let_in(node: FakeNode) -> int:

@@ -42,7 +42,7 @@ def test_a_connection_that_ends_before_its_replies_is_freed(node, client, lines,
         del leaver
         node.settle()
         for shard in node.shards:
-            shard.route.on_tick(node.now, None)
+            shard.route.on_tick(node.now, node.now - 1, None)
         assert Session not in map(type, gc.get_objects(0))
     finally:
         gc.enable()

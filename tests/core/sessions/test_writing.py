@@ -44,6 +44,7 @@ FORMS = ["PUBLISH {} m{}", "PUBLISH {} m{}", "SPUBLISH {} m{}", "BUS.PUBLISH {} 
 TRIMS = ["MAXLEN 3", "MAXLEN ~ 2", "MAXLEN ~ 0 LIMIT 3", "MAXLEN 0", "MINID 1", "NOMKSTREAM MAXLEN 3", "ACKED MAXLEN 1"]
 CAPPED = "XADD {} MAXLEN 5 * f m{}"
 NUMBERED = "BUS.PUBLISHRUN {0} producer {1} m{1}"
+IMPATIENT = f"{SETUP[0]} wait=0.8"
 
 
 def say(story: Story, text: str) -> list[str]:
@@ -272,12 +273,14 @@ def test_a_fault_reaches_each_write_and_each_transaction(faults: list[str], form
     ],
 )
 def test_a_fault_reaches_each_publish(names: list[str], faults: list[str], answer: str) -> None:
-    assert answer in str(compare(*RULES, *faults, f"ann: {in_turn(names, 9)}")[10:])
+    assert answer in str(compare(*RULES, *faults, f"ann: {in_turn(names, 9)}", cluster=IMPATIENT)[10:])
 
 
 def test_durability_memory_is_answered_while_all_disks_hang() -> None:
     stuck = [f"disk {node} stuck" for node in (1, 2, 3)]
-    said = compare(*RULES, "ann: PUBLISH quick2 first", "wait 1", *stuck, f"ann: {in_turn(QUICK, 8)}")
+    said = compare(
+        *RULES, "ann: PUBLISH quick2 first", "wait 1", *stuck, f"ann: {in_turn(QUICK, 8)}", cluster=IMPATIENT
+    )
     assert "(error)" not in str(said)
 
 

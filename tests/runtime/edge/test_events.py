@@ -10,6 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from riverbus import limits
 from riverbus.core.edge import publishing
 from riverbus.messages import ID_MIN
 from riverbus.runtime.edge import api, dispatch
@@ -23,7 +24,7 @@ async def test_each_request_without_an_outcome_has_its_own_deadline(monkeypatch:
         monkeypatch.setattr(publishing, "publish", lambda *asked: waiting.put_nowait(asked[-1]))
         requests, tells = [], []
         for seconds in (0.3, 0.3, 0.5, 30):
-            monkeypatch.setattr(dispatch, "ANSWER_S", seconds)
+            monkeypatch.setattr(dispatch, "ANSWER_S", seconds - limits.FAILOVER_WAIT_S)
             requests.append(asyncio.create_task(backend.post("/events", EVENT)))
             tells.append(await waiting.get())
         assert [(await each).status_code for each in requests[:3]] == [504] * 3

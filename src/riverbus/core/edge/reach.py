@@ -17,17 +17,15 @@ if TYPE_CHECKING:
 class Reach:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._unanswered = 0  # they are counted, not timed: a stopped process has asked nobody
+        self._failures = 0  # failures in a row. They are counted, not timed: a stopped process has asked nobody.
 
     @property
     def is_alone(self) -> bool:
-        return self._unanswered > PAGE_ALONE_S
+        return self._failures >= PAGE_ALONE_S
 
     def look(self) -> None:
         """Call it once a second."""
-        self._unanswered += 1
         self._backend.await_read_index((0,), self._on_answer)
 
     def _on_answer(self, error: BusError | None) -> None:
-        if error is None:
-            self._unanswered = 0
+        self._failures = 0 if error is None else self._failures + 1

@@ -7,6 +7,7 @@ the home ends only the connections whose proxy was busy or pinned.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from riverbus import limits
@@ -69,7 +70,7 @@ class Forwarding:
         has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
         if self._home.is_attached and not self.is_held and has_room:
             return True
-        self._homeless.setdefault(waiter, now)
+        self._homeless.setdefault(waiter, now if has_room else -inf)  # no use in waiting for room
         return False
 
     def send(self, session: Session, commands: Sequence[Command], subscriptions: list[Any]) -> Forwarder:
