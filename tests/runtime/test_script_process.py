@@ -9,7 +9,7 @@ import pytest
 from riverbus.commands import Eval
 from riverbus.core.interpreter import Script
 from riverbus.messages import ErrorReply
-from riverbus.runtime.scripts import interpreter
+from riverbus.runtime.scripts import interpreter, sandbox
 from riverbus.runtime.scripts.interpreter import ScriptProcess
 
 pytestmark = pytest.mark.uvloop
@@ -86,6 +86,65 @@ async def test_commands_where_lua_can_not_yield(process):
         f"return select(2, xpcall(error, function() return {GET} end))",
     ]
     assert await results(*[Caller(process, text) for text in texts]) == ["k"] * len(texts)
+
+
+async def test_huge_ranges_are_errors_that_a_script_can_catch(process):
+    ranges = ["0, 2^31 - 1", "-2^31, 2^31 - 1", "-2^31", "2^32, 2^32 + 2^31 - 1", "'0', '2147483647'", "1, 8000"]
+    texts = [f"error(select(2, pcall(unpack, {{}}, {each})), 0)" for each in ranges]
+    for result in await results(*[Caller(process, text) for text in texts]):
+        assert result.startswith("ERR too many results to unpack script")
+    counts = [
+        "cjson.decode('[' .. ('1,'):rep(7998) .. '1]')",
+        "{1, 2, 3}, 2",
+        "{}, nil, 4",
+        "{}, 2^31 - 1, 2^31 - 1",
+        "{1}, 3, 2",
+    ]
+    callers = [Caller(process, f"return select('#', unpack({each}))") for each in counts]
+    assert await results(*callers) == [":7999", ":2", ":4", ":1", ":0"]
+
+
+HELPERS = {
+    "to_bytes": "struct.pack('d', 1)",
+    "of_bytes": "cmsgpack.unpack('\\204a')",
+    "bitwise": "bit.bor(1)",
+    "sha1hex": "redis.sha1hex('')",
+    "rand48": "math.random()",
+    "Sandbox._exchange": "redis.pcall('get', 'k')",
+}
+CATCHERS = [
+    "select(2, pcall(fail))",
+    "select(2, xpcall(fail, function(problem) return problem end))",
+    "select(2, coroutine.resume(coroutine.create(fail)))",
+    "select(2, pcall(coroutine.wrap(fail)))",
+    "select(2, pcall(string.gsub, 'a', 'a', fail))",
+    "select(2, pcall(function() return setmetatable({}, {__index = fail}).a end))",
+]
+
+
+@pytest.mark.parametrize("helper", HELPERS)
+@pytest.mark.parametrize("fault", [lambda *_: 1 / 0, lambda *_: object()], ids=["raises", "returns an object"])
+def test_a_failure_in_python_reaches_a_script_as_a_string(monkeypatch, helper, fault):
+    monkeypatch.setattr(f"{sandbox.__name__}.{helper}", fault)
+    box = sandbox.Sandbox(2**24)
+    for catcher in CATCHERS:
+        text = f"local function fail() return {HELPERS[helper]} end return type(({catcher}))"
+        assert box._start(1, text.encode(), b"", 2, True, box._table(), box._table()) == (b"d", b"$6\r\nstring\r\n")
+
+
+async def test_struct_refuses_positions_and_sizes_that_are_no_numbers(process):
+    calls = ["'d', '12345678', 0/0", "'dc0d', struct.pack('d', 0/0) .. '12345678'", "'bc0', '\\255abc'"]
+    texts = [f"error(select(2, pcall(struct.unpack, {each})), 0)" for each in calls]
+    for result in await results(*[Caller(process, text) for text in texts]):
+        assert "(data string too short)" in result
+
+
+def test_lua_can_not_use_a_python_object():
+    lua = sandbox.new_lua(2**24)
+    assert lua.execute(b"return python, package.loaded.python") == (None, None)
+    for use in (b"return it.__class__", b"it.args = 1"):
+        with pytest.raises(AttributeError, match="no access"):
+            lua.execute(b"local it = ... " + use, ValueError())
 
 
 @pytest.mark.full

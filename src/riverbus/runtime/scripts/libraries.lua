@@ -121,7 +121,7 @@ function struct.unpack(text, data, start)
     local zero = option == "s" and find(data, "\0", at + 1, true)
     if zero == nil then fail("unfinished string in data") end
     size = zero and zero - at or size
-    if at + size > #data then fail("bad argument #2 to 'unpack' (data string too short)") end
+    if not (size >= 0 and at + size <= #data) then fail("bad argument #2 to 'unpack' (data string too short)") end
     if option ~= "x" then
       local part = sub(data, at + 1, at + size - (zero and 1 or 0))
       count = count + 1

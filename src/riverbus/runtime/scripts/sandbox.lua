@@ -19,6 +19,7 @@ local compile, collect, frame = loadstring, collectgarbage, debug.getinfo
 local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
 
 local NO_MEMORY, NO_YIELD = "not enough memory", "attempt to yield across metamethod/C-call boundary"
+local C_STACK_MAX = 8000 -- the arguments and results of a C function
 local job -- the state of the running script: see `start`
 
 -- --- RESP ------------------------------------------------------------------------------------------------------------
@@ -302,12 +303,22 @@ local function caught(is_done, problem, ...)
   return is_done, problem, ...
 end
 
+-- Lua's own check of the count overflows, and then the process crashes. Each argument takes room from the results.
+local function checked_unpack(items, first, last)
+  if type(items) ~= "table" then error("bad argument #1 to 'unpack' (table expected, got " .. type(items) .. ")", 2) end
+  first, last = first and integer("unpack", 2, first), last and integer("unpack", 3, last)
+  if (last or #items) - (first or 1) + 1 >= C_STACK_MAX then error("too many results to unpack", 2) end
+  if last then return unpack(items, first or 1, last) end
+  if first then return unpack(items, first) end
+  return unpack(items)
+end
+
 local functions = {
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
   pcall = function(...) return caught(protected(...)) end,
   xpcall = function(action, handler) return handled(handler, protected(action)) end,
   rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable, tonumber = tonumber,
-  tostring = tostring, type = type, unpack = unpack, gcinfo = gcinfo, _VERSION = _VERSION,
+  tostring = tostring, type = type, unpack = checked_unpack, gcinfo = gcinfo, _VERSION = _VERSION,
   collectgarbage = function() return collect("count") end,
 }
 

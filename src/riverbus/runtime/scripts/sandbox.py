@@ -17,7 +17,7 @@ from math import copysign, inf, isfinite
 from pathlib import Path
 from struct import Struct, pack, unpack
 from time import process_time
-from typing import Any, cast
+from typing import Any, NoReturn, cast
 
 from lupa.lua51 import LuaRuntime
 from msgspec import msgpack
@@ -37,6 +37,16 @@ BITWISE: dict[bytes, Callable[[int, int], int]] = {
     b"rol": lambda value, count: value << count % BITS | value >> -count % BITS,
     b"ror": lambda value, count: value >> count % BITS | value << -count % BITS,
 }
+
+# Makes a Lua function of a Python one. lupa raises a Python exception as an object, whose attributes lead anywhere.
+GUARD = b"""
+local helper = ...
+return function(...)
+  local is_ok, result = pcall(helper, ...)
+  if type(result) == "userdata" then error("bad argument to a library function", 0) end
+  if not is_ok then error(result, 0) end
+  return result
+end"""
 
 
 # --- what libraries.lua asks; it says what the forms are --------------------------------------------------------------
@@ -88,16 +98,35 @@ def receive() -> Any:
     return msgpack.decode(sys.stdin.buffer.read(*SIZE.unpack(size)))
 
 
+def refuse_attribute(_object: object, _name: object, _is_setting: bool) -> NoReturn:
+    raise AttributeError("Lua has no access to Python's objects")
+
+
+def new_lua(memory_bytes: int) -> Any:
+    """A Lua in which a Python object would be of no use, should one ever reach a script."""
+    lua = LuaRuntime(
+        encoding=None,
+        register_eval=False,
+        register_builtins=False,
+        attribute_filter=refuse_attribute,
+        max_memory=memory_bytes,
+    )
+    lua.execute(b"python, package.loaded.python = nil, nil")
+    return lua
+
+
 class Sandbox:
     """A message from the node has a script's number, the script or the reply to its request, and more CPU time."""
 
     def __init__(self, memory_bytes: int) -> None:
-        lua = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=memory_bytes)
-        here = Path(__file__)
-        libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(to_bytes, of_bytes, bitwise)
+        lua, here = new_lua(memory_bytes), Path(__file__)
+        guarded = lua.compile(GUARD)
+        libraries = lua.compile(here.with_name("libraries.lua").read_bytes())(
+            *map(guarded, (to_bytes, of_bytes, bitwise))
+        )
         new_cjson = lua.compile(here.with_name("cjson.lua").read_bytes())()
         program = lua.compile(here.with_suffix(".lua").read_bytes())
-        self._start, self._continue = program(self._exchange, sha1hex, rand48, new_cjson, *libraries)
+        self._start, self._continue = program(*map(guarded, (self._exchange, sha1hex, rand48)), new_cjson, *libraries)
         self._table = lua.table
         self._left_s: dict[int, float] = {}  # processor time, by suspended script
         self._number = 0  # of the script that started last
