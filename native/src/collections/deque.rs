@@ -18,6 +18,8 @@ const ELEMENT_COST: usize = 48;
 /// A vector with more elements than this has allocated a chunk.
 const INLINE_ELEMENTS: usize = 3;
 const CHUNK_COST: usize = 1024;
+/// So many elements fill half of a chunk.
+const FEW_ELEMENTS: usize = 32;
 /// Redis calls a list of up to so many bytes a listpack.
 const LISTPACK_BYTES: usize = 8192;
 
@@ -57,7 +59,8 @@ impl Deque {
 
     /// Replaces a range by what `edit` returns. It gets the old elements, and leaves there those that are removed.
     fn splice(&mut self, start: usize, stop: usize, edit: impl FnOnce(&mut Vec<Element>) -> Vec<Element>) {
-        let behind = self.elements.len() - stop;
+        let length = self.elements.len();
+        let behind = length - stop;
         let left = start < behind;
         let outer = self.detach(start.min(behind), left);
         let mut removed = self.detach(stop - start, left);
@@ -66,6 +69,14 @@ impl Deque {
         }
         removed.iter().for_each(|element| self.totals.subtract((element, &[])));
         reclaim::free(removed.len(), removed);
+        self.shrink(length);
+    }
+
+    /// A vector that was long keeps four chunks, however short it gets. A new one has one chunk, or none.
+    fn shrink(&mut self, old_length: usize) {
+        if [INLINE_ELEMENTS, FEW_ELEMENTS].iter().any(|bound| (self.elements.len()..old_length).contains(bound)) {
+            self.elements = self.elements.iter().cloned().collect();
+        }
     }
 
     fn check_index(&self, index: usize) -> PyResult<()> {
@@ -131,6 +142,7 @@ impl Deque {
 
     fn pop<'py>(&mut self, py: Python<'py>, count: usize, left: bool) -> Vec<Bound<'py, PyBytes>> {
         let popped = self.detach(count, left);
+        self.shrink(self.elements.len() + popped.len());
         popped.iter().for_each(|element| self.totals.subtract((element, &[])));
         popped.iter().map(|element| PyBytes::new(py, element)).collect()
     }

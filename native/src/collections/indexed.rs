@@ -6,20 +6,19 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use imbl::OrdSet;
 use siphasher::sip::SipHasher13;
 
-use super::ranked::{Element, Ranked};
+use super::ranked::Ranked;
 use super::Pair;
 
 /// Lua prints 14 digits of a number, and JavaScript keeps 53 bits. A cursor survives both.
 const CURSOR_BITS: u32 = 46;
 
 /// Compared by `order`, and then by name.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Entry {
     order: u64,
-    /// u32 name length, name, value. Empty in an entry that only marks where an `order` begins.
+    /// u32 name length, name, value.
     bytes: Arc<[u8]>,
 }
 
@@ -37,8 +36,8 @@ impl Entry {
     }
 
     pub fn pair(&self) -> Pair<'_> {
-        let parts = self.bytes.split_first_chunk();
-        parts.map_or((&[], &[]), |(length, rest)| rest.split_at(u32::from_le_bytes(*length) as usize))
+        let (length, rest) = self.bytes.split_first_chunk().expect("an entry begins with a length");
+        rest.split_at(u32::from_le_bytes(*length) as usize)
     }
 }
 
@@ -63,12 +62,6 @@ impl PartialEq for Entry {
 
 impl Eq for Entry {}
 
-impl Element for Entry {
-    fn to_bound(&self) -> Entry {
-        Entry::new(self.order, (self.pair().0, &[]))
-    }
-}
-
 pub fn score_of(value: &[u8]) -> f64 {
     f64::from_le_bytes(value.try_into().expect("a score has 8 bytes"))
 }
@@ -87,16 +80,16 @@ pub struct Indexed {
     /// By score in a sorted set, else by name.
     ranked: Ranked<Entry>,
     /// Only in a sorted set. Its entries share their bytes with those of `ranked`.
-    names: Option<OrdSet<Entry>>,
+    names: Option<Ranked<Entry>>,
 }
 
 impl Indexed {
     pub fn new(has_scores: bool) -> Indexed {
-        Indexed { ranked: Ranked::default(), names: has_scores.then(OrdSet::new) }
+        Indexed { ranked: Ranked::new(), names: has_scores.then(Ranked::new) }
     }
 
-    fn names(&self) -> &OrdSet<Entry> {
-        self.names.as_ref().unwrap_or(self.ranked.set())
+    fn names(&self) -> &Ranked<Entry> {
+        self.names.as_ref().unwrap_or(&self.ranked)
     }
 
     pub fn len(&self) -> usize {
@@ -139,7 +132,7 @@ impl Indexed {
     /// The next cursor, or 0 at the end, and a page. A page never ends between names of one hash.
     pub fn scan(&self, cursor: u64, count: usize, bytes_max: usize) -> (u64, Vec<Pair<'_>>) {
         let (mut page, mut bytes, mut last) = (Vec::new(), 0, cursor);
-        for entry in self.names().range(Entry { order: cursor, ..Entry::default() }..) {
+        for entry in self.names().iter_from(self.names().rank(&Entry::new(cursor, (&[], &[])))) {
             if (page.len() >= count || bytes >= bytes_max) && entry.order != last {
                 return (entry.order, page);
             }
