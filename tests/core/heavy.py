@@ -290,7 +290,6 @@ def delete_expiring(meter, keys):
     with meter:
         for at in range(keys * 6 // 10):
             meter.begin()
-            del there[b"%d" % at]
-            expiries.leave(there.get)
+            expiries.leave(there.pop(b"%d" % at), there.get)
             meter.end()
     assert len(expiries.heap) + len(expiries.old) < keys

@@ -38,7 +38,7 @@ def test_what_is_due_comes_in_order_once(steps: list[tuple[str, object]], tidy_s
         def delete(name: bytes) -> None:
             key = there.pop(name, None)
             if key is not None and key.expire_ms != NO_EXPIRY:
-                keys.leave(there.get)
+                keys.leave(key, there.get)
 
         for what, about in steps:
             if isinstance(about, bytes):
@@ -66,7 +66,7 @@ def test_what_is_due_comes_in_order_once(steps: list[tuple[str, object]], tidy_s
                     assert popped is not None
                     assert (popped.expire_ms, popped.name) == place
                     del there[popped.name]
-                    keys.leave(there.get)
+                    keys.leave(popped, there.get)
                 assert keys.pop_due(now_ms, there.get) is None
             expiring = [key for key in there.values() if key.expire_ms != NO_EXPIRY]
             keys.invariants(list(expiring))

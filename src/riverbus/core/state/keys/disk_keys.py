@@ -94,7 +94,7 @@ class DiskKeys:
         if (key := self.of(channel)) is not None and key.expire_ms != NO_EXPIRY:
             self.absent_expiring += 1
             self.next_due = min(self.next_due, (key.expire_ms, key.name))
-            self._expiries.leave(self._find_resident)
+            self._expiries.leave(key, self._find_resident)
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 

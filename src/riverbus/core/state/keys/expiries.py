@@ -3,7 +3,8 @@
 Each key that expires has a place in a heap, at its time or before it. The place is corrected when it comes to the top,
 so a key whose expiry is renewed all the time costs its heap nothing. The old places of changed and deleted keys are
 stale. Once these are more than half, a new heap begins, and each change moves a few places from the end of the old one:
-what is left of it is a heap all the while. To move a million places at once would take 1.7 s.
+what is left of it is a heap all the while. To move a million places at once would take 1.7 s. A stale place
+keeps its name in memory, so one with a long name counts as several.
 
 keyspace.py decides what expiry does. Replicas may differ in their stale places, which have no effect.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from heapq import heappop, heappush
 
-from riverbus.core.state.keys.key import NO_EXPIRY, Key
+from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key
 
 SLACK = 1024  # so many stale places are always allowed
 TIDY_STEPS = 16  # places that a change takes from the old heap, which so shrinks faster than the new one grows
@@ -28,6 +29,7 @@ class Expiries:
         self.heap: list[tuple[int, bytes]] = []
         self.old: list[tuple[int, bytes]] = []
         self._number = 0  # the number of `heap`: a key has the number of the heap that its place is in
+        self._surplus = 0  # what the long names of stale places add to their count
         self.garbage: list[list[tuple[int, bytes]]] = []  # old heaps, to be freed in parts
 
     def enter(self, key: Key) -> None:
@@ -35,9 +37,10 @@ class Expiries:
         self.count += 1
         self._place(key)
 
-    def leave(self, find: Find) -> None:
+    def leave(self, key: Key, find: Find) -> None:
         """A key that expires was taken out of the keyspace."""
         self.count -= 1
+        self._surplus += len(key.name) // KEY_COST
         self._tidy(find)
 
     def change(self, key: Key, expire_ms: int, find: Find) -> None:
@@ -45,6 +48,8 @@ class Expiries:
         was_queued = key.expire_ms != NO_EXPIRY
         self.count += (expire_ms != NO_EXPIRY) - was_queued
         key.expire_ms = expire_ms
+        if was_queued and expire_ms < key.queued_ms:  # NO_EXPIRY is, too
+            self._surplus += len(key.name) // KEY_COST
         if expire_ms == NO_EXPIRY:
             key.queued_ms = NO_EXPIRY
         elif not was_queued or expire_ms < key.queued_ms:
@@ -92,9 +97,9 @@ class Expiries:
 
     def _tidy(self, find: Find) -> None:
         if not self.old:
-            if len(self.heap) <= 2 * self.count + SLACK:
+            if len(self.heap) + self._surplus <= 2 * self.count + SLACK:
                 return
-            self.old, self.heap = self.heap, []
+            self.old, self.heap, self._surplus = self.heap, [], 0
             self._number += 1
         old = self.old
         for _ in range(min(TIDY_STEPS, len(old))):

@@ -320,7 +320,7 @@ class Keyspace:
         if self.others:
             self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
-            self._expiries.leave(self._find_resident)
+            self._expiries.leave(key, self._find_resident)
 
     # --- all of them --------------------------------------------------------------------------------------------------
 

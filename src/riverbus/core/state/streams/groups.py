@@ -6,6 +6,9 @@ has read, as far as that can be known. deliveries.py hands out entries; inspecti
 
 from __future__ import annotations
 
+from sys import getsizeof
+from typing import TypeVar
+
 import msgspec
 
 from riverbus._native import Excerpt
@@ -30,6 +33,9 @@ from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply
 
 _STREAM_IS_APART = ErrorReply('ERR this channel can have no group: a stream has its name, with streams = "apart"')
+
+Name = TypeVar("Name")
+Item = TypeVar("Item")
 
 
 class Place(msgspec.Struct, gc=False):
@@ -121,6 +127,11 @@ def _group_growth(estimate: Estimate, command: XGroupCreate | ChannelGroupCreate
     estimate.forecasts[command.key].groups += 1
 
 
+def _shrunk(table: dict[Name, Item]) -> dict[Name, Item]:
+    """A dict keeps the room of deleted items. A copy replaces it once it is larger than the rest is charged."""
+    return dict(table) if getsizeof(table) > CONSUMER_COST * (len(table) + 1) else table
+
+
 def xgroup_destroy(space: Keyspace, command: XGroupDestroy) -> Reply:
     found = find(space, command.key)
     if not isinstance(found, Found):
@@ -129,6 +140,7 @@ def xgroup_destroy(space: Keyspace, command: XGroupDestroy) -> Reply:
         return 0
     space.touch(found.key)
     space.charge_stream(found.key, -found.key.groups.pop(command.group).memory)
+    found.key.groups = _shrunk(found.key.groups)
     space.event("t", "xgroup-destroy", command.key)
     return 1
 
@@ -154,6 +166,7 @@ def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
     if consumer is None:
         return 0
     del group.numbers[consumer.number]
+    group.consumers, group.numbers = _shrunk(group.consumers), _shrunk(group.numbers)
     if consumer.pending:
         group.pending.remove_consumer(consumer.number)
     held = CONSUMER_COST + len(consumer.name) + PENDING_COST * consumer.pending
