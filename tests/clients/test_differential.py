@@ -81,7 +81,7 @@ class Comparison:
 
     def run(self, count: int) -> None:
         while self.sent < count:
-            flags = b"KEA" if self._listener is not None else b""
+            flags = b"KEAn" if self._listener is not None else b""
             self._send([[b"FLUSHALL"], [b"CONFIG", b"SET", b"notify-keyspace-events", flags]], Names(), Names())
             self._epoch(min(self.sent + EPOCH_COMMANDS, count))
 

@@ -229,7 +229,7 @@ def test_rename_brings_groups_and_the_published_name_goes_on_with_rising_ids(sha
     shard.do(XReadGroup(b"g", b"c", (b"s",), (None,), 1))
     published = shard.publish(b"t", b"hello")
     assert shard.do(Rename(b"s", b"t")) == "OK"
-    assert shard.events == [("g", "rename_from", b"s"), ("g", "rename_to", b"t")]
+    assert shard.events == [("n", "new", b"t"), ("g", "rename_from", b"s"), ("g", "rename_to", b"t")]
     assert everything(shard, b"t") == entries(["1", "2"])
     assert shard.ask(XPending(b"t", b"g")) == [1, b"1-0", b"1-0", [[b"c", b"1"]]]
     later = shard.publish(b"t", b"again")

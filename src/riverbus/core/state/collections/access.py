@@ -44,9 +44,7 @@ def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[ob
         return refusal_to_grow(space, key, strings) or key
     if key is not None:
         return replies.WRONG_TYPE
-    if not space.admits(COLLECTION_COST + len(name) + size_of(strings) + ELEMENT_COST_MAX * len(strings)):
-        return replies.OUT_OF_MEMORY
-    return create(space, name, kind)
+    return refusal_to_create(space, name, strings) or create(space, name, kind)
 
 
 def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
@@ -55,6 +53,11 @@ def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
     created = kind(name, space.store.epoch, space.index, kind.new_items())
     space.add(created)
     return created
+
+
+def refusal_to_create(space: Keyspace, name: bytes, strings: tuple[object, ...]) -> ErrorReply | None:
+    memory = COLLECTION_COST + len(name) + size_of(strings) + ELEMENT_COST_MAX * len(strings)
+    return None if space.admits(memory) else replies.OUT_OF_MEMORY
 
 
 def refusal_to_grow(space: Keyspace, key: CollectionKey, strings: tuple[object, ...]) -> ErrorReply | None:

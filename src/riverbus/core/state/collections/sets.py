@@ -8,12 +8,15 @@ from riverbus.commands import SAdd, SCard, SIsMember, SMembers, SMIsMember, SMov
 from riverbus.core.state import replies
 from riverbus.core.state.collections.access import (
     changed,
+    create,
     for_adding,
     for_changing,
     for_reading,
     note_growth,
     picks_work,
     read_work,
+    refusal_to_create,
+    refusal_to_grow,
 )
 from riverbus.core.state.collections.reading import (
     gathered,
@@ -87,11 +90,15 @@ def smove(space: Keyspace, command: SMove) -> Reply:
         return target
     if target is source or member not in source.items:
         return int(member in source.items)
-    if isinstance(target := for_adding(space, new_name, SetKey, (member,)), ErrorReply):
-        return target
-    source.items.remove((member,))
+    strings = (member,)
+    refusal = refusal_to_create(space, new_name, strings) if target is None else refusal_to_grow(space, target, strings)
+    if refusal is not None:
+        return refusal
+    source.items.remove(strings)
     changed(space, source, "srem")
-    if target.items.add((member,)):
+    if target is None:
+        target = create(space, new_name, SetKey)  # only now, for the order of Redis' events
+    if target.items.add(strings):
         changed(space, target, "sadd")
     return 1
 

@@ -207,6 +207,7 @@ def _rename_growth(estimate: Estimate, command: Rename | Move) -> None:
 
 def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     """The new name has no key. If a stream takes over a channel, its messages go, and its ids are not reused."""
+    space.event("n", "new", new_name)
     if isinstance(key, StringKey):
         space.leave(key)
         space.adopt(
@@ -308,10 +309,11 @@ def set_(space: Keyspace, noun: SetString) -> Reply:
         expire_ms = key.expire_ms
     if type(key) is StringKey:
         space.replace_value(key, value)
-    else:
-        if key is not None:
-            space.remove(key)
+    elif key is None:
         key = space.new_string(name, value)
+    else:
+        space.remove(key)
+        space.adopt(key := StringKey(name, space.store.epoch, space.index, value))
     if expire_ms != key.expire_ms:
         space.set_expiry(key, expire_ms)
     if space.wants_events:

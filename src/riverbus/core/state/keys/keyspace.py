@@ -296,7 +296,7 @@ class Keyspace:
             self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
 
     def adopt(self, key: Key) -> None:
-        """Takes a key from a snapshot, or under a new name."""
+        """Like `add`, without the event: the key is from a snapshot, is renamed, or replaces one of another type."""
         self._enter(key)
         if key.expire_ms != NO_EXPIRY:
             self._expiries.enter(key)
