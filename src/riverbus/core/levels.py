@@ -42,6 +42,7 @@ LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, an
 USER_VERSIONS = 10  # from this level on, a user has the index of its creation, and a count of its changes
 ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages
 CHECKED_WRITES = 10  # from this level on, a forwarded batch says which changes of users its sender knows
+UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

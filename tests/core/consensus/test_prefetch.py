@@ -11,7 +11,6 @@ from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Volume
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.levels import LEVEL
 from riverbus.core.rules import ChannelRule, Rules
-from riverbus.core.state.keys.estimate import BOUND
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH, XADD, MessageId
 from tests.core.state.shard import body, machine_at
@@ -180,7 +179,7 @@ def test_long_trims_skip_messages_among_holes(seed, monkeypatch):
     assert both.machine.range(b"s", ID_MIN, ID_MAX) == both.warm.range(b"s", ID_MIN, ID_MAX)
 
 
-def test_a_claim_holds_and_reads_few_of_the_pending_entries(monkeypatch):
+def test_a_claim_holds_few_of_the_pending_entries_at_once():
     both, size = Replicas(), 30_000
     both.do(1, [b"jobs", XADD, [body(bytes(size))] * 400], c.XGroupCreate(b"jobs", b"g", ID_MIN), read_jobs(None, 400))
     make_cold(both.machine)
@@ -191,9 +190,3 @@ def test_a_claim_holds_and_reads_few_of_the_pending_entries(monkeypatch):
         assert tracemalloc.get_traced_memory()[1] < 100 * size
     finally:
         tracemalloc.stop()
-    monkeypatch.setattr(limits, "PREFETCH_BYTES_MAX", 51 * size)
-    counts = [
-        BOUND[type(each)](lambda _: both.machine.keyspace, each, 1)[0].limit
-        for each in (claim, read_jobs(ID_MIN, None))
-    ]
-    assert counts == [5, 50]

@@ -7,6 +7,7 @@ import pytest
 from riverbus import limits
 from riverbus._native import Volume
 from riverbus.commands import StoredShare
+from riverbus.core.levels import LEVEL
 from riverbus.core.storage import Storage
 from riverbus.core.writes import Write
 from tests.core.fakes import FakeNode, ask, error_text
@@ -28,9 +29,9 @@ class Node(FakeNode):
 
     is_reading = True
 
-    def __init__(self, volume):
+    def __init__(self, volume, level=LEVEL):
         self.storage = HeldStorage(volume)
-        super().__init__(shards=2)
+        super().__init__(shards=2, level=level)
 
     def _open_engine(self, settings):
         return super()._open_engine(replace(settings, storage=self.storage))

@@ -47,7 +47,9 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
     if (bound := BOUND.get(type(command))) is None:
         return command
     registry, command = session.registry, with_node_size(session, command)
-    command, looked_up = bound(lambda name: machine_of(registry, name).keyspace, command, among)
+    command, looked_up = bound(
+        lambda name: machine_of(registry, name).keyspace, command, among, session.backend.wall_ms
+    )
     if looked_up:
         registry.queue.spend(LOOKUP_US * looked_up)
     return command

@@ -28,7 +28,7 @@ class LocalState:
         self.machines: list[StateMachine] = []
         self.shard_of = shard_of
         self.view = ClusterView(shards, shard_of)
-        self._time_ms = time_ms
+        self.time_ms = time_ms
 
     def attach(self, machines: list[StateMachine]) -> None:
         """Call it at the start, and when a shard has another state machine."""
@@ -47,7 +47,7 @@ class LocalState:
             view.users, view.settings = keyspace.users, keyspace.settings
 
     def query(self, shard: int, query: Any) -> Any:
-        return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self._time_ms(shard))
+        return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self.time_ms(shard))
 
     def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
         return self.machines[self.shard_of(channel)].read_after(channel, after, None, bytes_max, kinds)

@@ -80,8 +80,9 @@ class Warmer:
         shards: dict[int, list[Use]] = {}
         for use in uses:
             shards.setdefault(self._state.shard_of(use[0]), []).append(use)
-        machines = self._state.machines
-        return [it for shard, some in shards.items() if (it := probe(machines[shard].keyspace, some, None, tries))]
+        machines, time_ms = self._state.machines, self._state.time_ms
+        found = [probe(machines[shard].keyspace, some, None, tries, time_ms(shard)) for shard, some in shards.items()]
+        return list(filter(None, found))
 
     def _task(self, uses: list[Use], wake: Callable[[], object]) -> Task[None]:
         """Yields only to wait for `wake`. What it has fetched takes effect in its last step, so none is evicted."""

@@ -8,7 +8,6 @@ reads. A wrong guess costs a blocking read, and never changes a result.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
 from typing import Any, NamedTuple
 
 from riverbus import commands, limits
@@ -20,7 +19,7 @@ from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys.estimate import ByType, Estimate
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
-from riverbus.core.state.streams.deliveries import candidates, measure
+from riverbus.core.state.streams.deliveries import candidates, foresee, measure
 from riverbus.core.state.streams.done import read_done
 from riverbus.core.state.sweeping import count_to_cut
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
@@ -70,8 +69,11 @@ class Missing(NamedTuple):
         return True
 
 
-def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0) -> Missing | None:
-    """None if nothing is missing. With `time_ms`, it includes the keys that expire at the end of an entry."""
+def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0, now_ms: int = 0) -> Missing | None:
+    """None if nothing is missing. With `time_ms`, it includes the keys that expire at the end of an entry.
+
+    `now_ms` is the time of a command that is in no entry yet.
+    """
     store, needed = space.store, dict(uses)
     unknown: list[bytes] = []
     store.catalog.archive.begin_probe()
@@ -84,7 +86,7 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0)
         if cold and store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
         if cold and (cold := _may_be_read(uses, cold)):
-            _Probe(space, time_ms or space.time_ms).run(uses, cold)
+            _Probe(space, time_ms or max(now_ms, space.time_ms)).run(uses, cold)
     finally:
         job = store.catalog.archive.end_probe(
             unknown, _PAGES_AHEAD << min(tries, _DOUBLINGS_MAX), limits.PREFETCH_BYTES_MAX
@@ -214,7 +216,8 @@ def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -
         return
     after, place = command.after[command.keys.index(key.name)], (channel.name, command.group)
     if after is not None or command.claim_ms is not None:
-        measure(channel, sorted(candidates(Estimate(lambda _: probe.space).expect(key.name), command, after)))
+        estimate = Estimate(lambda _: probe.space)
+        measure(channel, sorted(candidates(estimate, estimate.expect(key.name), command, after)))
     group = key.groups.get(command.group)
     if after is None and (position := probe.positions.get(place, None if group is None else group.last_id)):
         most = command.limit or limits.READ_GROUP_ENTRIES_MAX
@@ -231,9 +234,8 @@ def _place_group(
 
 @_READS.register
 def _xautoclaim(probe: _Probe, command: commands.XAutoClaim, channel: Channel) -> None:
-    if channel.stream is not None and (group := channel.stream.groups.get(command.group)) is not None:
-        most = min(max(command.limit, 1) * limits.ATTEMPTS_PER_CLAIM, limits.READ_GROUP_PENDING_MAX)
-        measure(channel, [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)])
+    reads = foresee(probe.space, channel, command, probe.time_ms)
+    measure(channel, sorted(reads.returned + reads.checked))
 
 
 @_READS.register

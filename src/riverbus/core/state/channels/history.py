@@ -18,6 +18,7 @@ from riverbus.commands.bounds import I64_MAX
 from riverbus.core.cold_reads import fetching, without_blocking
 from riverbus.core.history import ReadResult
 from riverbus.core.steps import entries_per_quantum
+from riverbus.limits import READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Message, MessageId
 
 _new = tuple.__new__  # makes a named tuple in half the time
@@ -151,10 +152,20 @@ def read_after(
     return ReadResult(gap_until, runs, cursor, cursor < channel.last_id)
 
 
+def is_bulky(channel: Channel) -> bool:
+    """Is it on disk, with messages so large that a command can't read all the pending ones that it may look at?
+
+    XAUTOCLAIM depends on it, so a change needs a new level.
+    """
+    fitting = READ_GROUP_BYTES_MAX * max(channel.length, READ_GROUP_PENDING_MAX) // READ_GROUP_PENDING_MAX
+    return channel.is_on_disk and channel.retained_bytes > fitting
+
+
 def read_ids(channel: Channel, ids: Sequence[MessageId]) -> Iterator[Stored | None]:
     """The message of each id, if it exists. Those on disk are copies, so only a few are read ahead."""
-    for offset in range(0, len(ids), _IDS_AHEAD):
-        rising = sorted(set(some := ids[offset : offset + _IDS_AHEAD]))
+    ahead = 1 if is_bulky(channel) else _IDS_AHEAD
+    for offset in range(0, len(ids), ahead):
+        rising = sorted(set(some := ids[offset : offset + ahead]))
         found = {
             rising[at]: _new(Stored, (rising[at], kind, memoryview(chunk)[start:end]))
             for at, kind, chunk, start, end in _native.find_messages(channel, rising)

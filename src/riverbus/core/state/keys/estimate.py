@@ -22,6 +22,7 @@ from riverbus.core.state.keys.key import CollectionKey, Group, StreamKey, String
 from riverbus.core.state.keys.keyspace import Keyspace
 
 KeyspaceOf: TypeAlias = Callable[[bytes], Keyspace]
+Clock: TypeAlias = Callable[[], int]  # the wall clock, in milliseconds
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -42,7 +43,7 @@ WORK: ByType[Callable[[Estimate, Any], int]] = ByType()
 GROWTH: ByType[Callable[[Estimate, Any], None]] = ByType()
 # Cuts down a command that may leave work for its next call. The number says how many such share one operation.
 # Returns the command, and how many stored entries were looked up for it.
-BOUND: ByType[Callable[[KeyspaceOf, Any, int], tuple[Any, int]]] = ByType()
+BOUND: ByType[Callable[[KeyspaceOf, Any, int, Clock], tuple[Any, int]]] = ByType()
 # How many of a command's first ids fit into one operation.
 IDS_MAX: ByType[Callable[[Keyspace, Any], int]] = ByType()
 

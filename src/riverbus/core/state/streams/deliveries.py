@@ -8,22 +8,23 @@ bytes (limits.READ_GROUP_BYTES_MAX); the rest is left for the next one.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice, zip_longest
-from typing import Any
+from math import inf
+from typing import Any, NamedTuple
 
 from riverbus import limits
 from riverbus._native import Excerpt
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
 from riverbus.commands.fields import field_count
-from riverbus.core.levels import ALL_OR_NOTHING, STREAMS_OF_8_8
+from riverbus.core.levels import ALL_OR_NOTHING, STREAMS_OF_8_8, UNREAD_ATTEMPTS
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.entries import message_fields
-from riverbus.core.state.keys.estimate import BOUND, GROWTH, IDS_MAX, WORK, Estimate, Expected, KeyspaceOf
-from riverbus.core.state.keys.key import UNKNOWN, Consumer
+from riverbus.core.state.keys.estimate import BOUND, GROWTH, IDS_MAX, WORK, Clock, Estimate, Expected, KeyspaceOf
+from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
 from riverbus.core.state.replies import Deferred, Outcome
@@ -34,6 +35,7 @@ from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, XADD, Entries, EntryRun, ErrorReply, MessageId, Reply
 
 _new = tuple.__new__  # makes a named tuple in half the time
+_UNREAD = history.Stored(ID_MIN, XADD, memoryview(b""))  # stands for a message that exists
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------
 
@@ -302,15 +304,16 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
     now_ms = space.time_ms
     consumer.seen_ms = now_ms
     budget = _Budget(max(command.limit, 1), READ_GROUP_PENDING_MAX)
-    attempts_max = min(budget.entries * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
-    attempts = list(islice(group.pending.entries(command.start, ID_MAX), attempts_max))
+    attempts, must_read = _attempts(group, command), _must_read(space, place.channel, command, now_ms)
+    messages = history.read_ids(place.channel, [entry.id for entry in attempts if must_read(entry)])
     found: list[Reply] = []
     deleted: list[Reply] = []
     at = 0
-    for entry, message in _with_messages(place, attempts):
+    for entry in attempts:
         if budget.is_spent:
             break
         at += 1
+        message = next(messages) if must_read(entry) else _UNREAD
         if message is None:
             acknowledge(space, place.key, command.group, [entry.id])
             deleted.append(entry.id.to_bytes())
@@ -330,6 +333,20 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
     return [next_id.to_bytes(), found, deleted]
 
 
+def _attempts(group: Group, command: XAutoClaim) -> list[PendingEntry]:
+    """The pending entries that it may look at."""
+    most = min(max(command.limit, 1) * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
+    return list(islice(group.pending.entries(command.start, ID_MAX), most))
+
+
+def _must_read(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int) -> Callable[[PendingEntry], bool]:
+    """It reads the entries that it returns, and those that may have been trimmed or deleted."""
+    if space.level < UNREAD_ATTEMPTS or not history.is_bulky(channel):
+        return lambda _: True
+    first_id, max_deleted, idle_since_ms = channel.first_id, channel.stream.max_deleted, now_ms - command.min_idle_ms
+    return lambda it: it.id < first_id or it.id <= max_deleted or (not command.just_id and it.time_ms <= idle_since_ms)
+
+
 # --- work and bounds --------------------------------------------------------------------------------------------------
 
 
@@ -339,7 +356,8 @@ def _xreadgroup_work(estimate: Estimate, command: XReadGroup) -> int:
     for name, after in zip(command.keys, command.after, strict=False):
         stream = estimate.expect(name)
         if after is not None or command.claim_ms is not None:
-            work += _copy_work(estimate, stream, candidates(stream, command, after), most, READ_GROUP_BYTES_MAX)
+            ids = candidates(estimate, stream, command, after)
+            work += _copy_work(estimate, stream, ids, most, READ_GROUP_BYTES_MAX)
             continue
         channel, group, coming = stream.channel, stream.groups.get(command.group), stream.coming
         size = min(coming.size, most * coming.largest)
@@ -366,34 +384,85 @@ def _claim_work(estimate: Estimate, command: XClaim | XAutoClaim) -> int:
     stream = estimate.expect(command.key)
     if isinstance(command, XClaim):
         return _copy_work(estimate, stream, command.ids, len(command.ids), stream.size)
-    return _copy_work(estimate, stream, candidates(stream, command, None), command.limit, READ_GROUP_BYTES_MAX)
+    ids = candidates(estimate, stream, command, None)
+    work = _copy_work(estimate, stream, ids, command.limit, READ_GROUP_BYTES_MAX)
+    if estimate.is_cautious and stream.channel is not None and history.is_bulky(stream.channel):
+        # It has no clock, so more entries may be idle than it has measured.
+        size = min(command.limit * stream.size // stream.channel.length, READ_GROUP_BYTES_MAX)
+        return max(work, size // estimate.unit_bytes)
+    return work
 
 
 def _copy_work(estimate: Estimate, stream: Expected, ids: Sequence[MessageId], most: int, bytes_max: int) -> int:
     """The work to reply with the `most` largest of these entries, and with entries that are still coming."""
-    size, fields = (sum(sorted(each, reverse=True)[:most]) for each in measure(stream.channel, ids))
+    size, fields = (sum(sorted(each, reverse=True)[:most]) for each in measure(stream.channel, ids, bytes_max))
     size = min(size, bytes_max) + min(stream.coming.size, most * stream.coming.largest)
     fields += min(stream.coming.entries, most) * stream.coming.widest
     return size // estimate.unit_bytes + fields // limits.FIELDS_OF_WRITE
 
 
-def measure(channel: Channel | None, ids: Sequence[MessageId]) -> tuple[list[int], list[int]]:
-    """For each id: the bytes of its entry, and how many names and values it has."""
+def measure(
+    channel: Channel | None, ids: Sequence[MessageId], bytes_max: float = READ_GROUP_BYTES_MAX
+) -> tuple[list[int], list[int]]:
+    """For each id: the bytes of its entry, and how many names and values it has.
+
+    A bulky stream is read only until the sum exceeds `bytes_max`, where commands stop too. The rest counts as 0.
+    """
     sizes, fields = [0] * len(ids), [0] * len(ids)
-    for at, each in enumerate(() if channel is None else history.read_ids(channel, ids)):
+    if channel is None:
+        return sizes, fields
+    room = bytes_max if history.is_bulky(channel) else inf
+    for at, each in enumerate(history.read_ids(channel, ids)):
         if each is not None:
             sizes[at], fields[at] = len(each.body), field_count(each.body) if each.kind == XADD else 0
+            if (room := room - sizes[at]) < 0:
+                break
     return sizes, fields
 
 
-def candidates(stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None) -> list[MessageId]:
-    """The ids of which the command takes some. Any entry may be idle by the time that it is applied."""
+class Foreseen(NamedTuple):
+    """The messages that an XAUTOCLAIM will read."""
+
+    returned: list[MessageId]
+    checked: list[MessageId]  # only to see whether they exist
+    limit: int  # its COUNT; a lower one if `checked` would not fit into a prefetch otherwise
+
+
+def foresee(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int) -> Foreseen:
+    """Reads no message. Only for a bulky stream does it go by the time; of others, it lists all attempts."""
+    group = None if channel.stream is None else channel.stream.groups.get(command.group)
+    attempts = [] if group is None else _attempts(group, command)
+    if not history.is_bulky(channel) or not attempts:
+        return Foreseen([], [entry.id for entry in attempts], command.limit)
+    now_ms, first_id = max(now_ms, space.time_ms), channel.first_id
+    must_read = _must_read(space, channel, command, now_ms)
+    checked_max = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes
+    found, taken = Foreseen([], [], command.limit), 0
+    for at, entry in enumerate(attempts):
+        is_idle, is_trimmed = now_ms - entry.time_ms >= command.min_idle_ms, entry.id < first_id
+        if is_idle and not command.just_id:
+            found.returned.append(entry.id)
+        elif not is_trimmed and must_read(entry):
+            if len(found.checked) >= checked_max:
+                return found._replace(limit=max(taken, at // ATTEMPTS_PER_CLAIM, 1))
+            found.checked.append(entry.id)
+        if (taken := taken + (is_idle or is_trimmed)) >= command.limit:
+            break
+    return found
+
+
+def candidates(
+    estimate: Estimate, stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None
+) -> list[MessageId]:
+    """The ids of which the command takes some. Unless the stream is bulky, any entry may be idle by then."""
     group, most = stream.groups.get(command.group), command.limit or READ_GROUP_PENDING_MAX
     if stream.channel is None or after == ID_MAX:
         return []
     if group is None:  # a write ahead may create it
         return list(Excerpt(stream.channel, ID_MIN, most, READ_GROUP_BYTES_MAX).ids()) if stream.coming.groups else []
     if isinstance(command, XAutoClaim):
+        if history.is_bulky(stream.channel):
+            return foresee(estimate.keyspace_of(command.key), stream.channel, command, estimate.now_ms).returned
         most = min(most * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX) if command.min_idle_ms else most
         return [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)]
     if after is None and command.claim_ms is not None:
@@ -405,7 +474,7 @@ def candidates(stream: Expected, command: XAutoClaim | XReadGroup, after: Messag
 
 
 @BOUND.register
-def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int) -> tuple[XReadGroup, int]:
+def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int, _: Clock) -> tuple[XReadGroup, int]:
     """It also loses its BLOCK. COUNT holds for each stream; with CLAIM, for all streams together."""
     group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
     is_new = claim_ms is None and not any(afters)
@@ -414,32 +483,24 @@ def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int) 
     command = _new(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
     if is_new:
         return command, 0
-    return _of_few_fields(keyspace_of, _of_few_bytes(keyspace_of, command, 1), among * len(keys))
+    return _of_few_fields(Estimate(keyspace_of), command, among * len(keys))
 
 
 @BOUND.register
-def _bound_xautoclaim(keyspace_of: KeyspaceOf, command: XAutoClaim, among: int) -> tuple[XAutoClaim, int]:
+def _bound_xautoclaim(keyspace_of: KeyspaceOf, command: XAutoClaim, among: int, clock: Clock) -> tuple[XAutoClaim, int]:
     command = command._replace(limit=min(command.limit, limits.WRITE_ITEMS_MAX // among or 1))
-    command = _of_few_bytes(keyspace_of, command, ATTEMPTS_PER_CLAIM)
-    return (command, 0) if command.just_id else _of_few_fields(keyspace_of, command, among)
+    space, estimate = keyspace_of(command.key), Estimate(keyspace_of, clock())
+    if (channel := space.store.log_of(command.key)) is not None and history.is_bulky(channel):
+        command = command._replace(limit=foresee(space, channel, command, estimate.now_ms).limit)
+    return (command, 0) if command.just_id else _of_few_fields(estimate, command, among)
 
 
-def _of_few_bytes(keyspace_of: KeyspaceOf, command: Any, attempts: int) -> Any:
-    """Lowers COUNT until the entries that it may read from disk fit into the prefetch, by their mean size."""
-    for name in keys_of(command):
-        channel = keyspace_of(name).store.log_of(name)
-        if channel is not None and channel.is_on_disk and channel.retained_bytes > limits.PREFETCH_BYTES_MAX:
-            fitting = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes // attempts
-            command = command._replace(limit=min(command.limit, fitting or 1))
-    return command
-
-
-def _of_few_fields(keyspace_of: KeyspaceOf, command: Any, among: int) -> tuple[Any, int]:
+def _of_few_fields(estimate: Estimate, command: Any, among: int) -> tuple[Any, int]:
     """Lowers COUNT until even the widest of the entries that it may take have few enough fields."""
-    estimate, looked_up = Estimate(keyspace_of), 0
+    looked_up = 0
     for name, after in zip_longest(keys_of(command), getattr(command, "after", ())):
         stream = estimate.expect(name)
-        _, fields = measure(stream.channel, candidates(stream, command, after))
+        _, fields = measure(stream.channel, candidates(estimate, stream, command, after))
         most = _fitting(sorted(fields, reverse=True), limits.COPIED_FIELDS_MAX // among)
         command = command._replace(limit=min(command.limit, most))
         looked_up += len(fields)
@@ -448,9 +509,8 @@ def _of_few_fields(keyspace_of: KeyspaceOf, command: Any, among: int) -> tuple[A
 
 @IDS_MAX.register
 def _xclaim_ids_max(space: Keyspace, command: XClaim) -> int:
-    _, fields = measure(
-        space.store.log_of(command.key), () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX]
-    )
+    ids = () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX]
+    _, fields = measure(space.store.log_of(command.key), ids, inf)
     return _fitting(fields, limits.COPIED_FIELDS_MAX)
 
 

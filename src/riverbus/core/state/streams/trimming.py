@@ -15,7 +15,7 @@ from riverbus.commands import BusAck, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
 from riverbus.core.levels import DERIVED_NODES, STREAMS_OF_8_8
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Estimate, KeyspaceOf
+from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Clock, Estimate, KeyspaceOf
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import PENDING_COST
@@ -194,7 +194,7 @@ def _ids_max(space: Keyspace, command: BusAck | XAckDel | XDelEx) -> int:
 
 
 @BOUND.register
-def _bound_trim(keyspace_of: KeyspaceOf, command: XAdd | XTrim, among: int) -> tuple[XAdd | XTrim, int]:
+def _bound_trim(keyspace_of: KeyspaceOf, command: XAdd | XTrim, among: int, _: Clock) -> tuple[XAdd | XTrim, int]:
     """Such entries go one by one, even with `~`, as in Redis 8.6: the trim gets nodes of one entry, and a limit."""
     if (trim := command.trim) is None or trim.references == "keepref":
         return command, 0
