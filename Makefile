@@ -53,13 +53,18 @@ $(VENV)/.installed: $(VENV)/.built requirements.lock
 CLIENTS := .venv-clients
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python node programs go php ruby suites)
+clients: $(addprefix $(CLIENTS)/., python queues node programs go php ruby suites)
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
 	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
 	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --upgrade \
 		--target $(CLIENTS)/redis5 $(REDIS_5)
+	@touch $@
+
+$(CLIENTS)/.queues: tests/programs/requirements.lock | $(CLIENTS)/.python
+	$(PYTHON) -m venv $(CLIENTS)/queues
+	$(CLIENTS)/queues/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
 	@touch $@
 
 $(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)

@@ -1,8 +1,8 @@
 """Writes requirements.lock: all that pyproject.toml asks for, directly or not, at the versions pip picks now.
 
-And requirements-run.lock, the part of it that running needs; and tests/clients/requirements.lock, of the
-requirements.txt beside it. Versions only: no index and no hash, so that any mirror can serve them. Run by `make lock`;
-with names of lock files, writes only those.
+And requirements-run.lock, the part of it that running needs; and the locks of tests/clients and tests/programs, each of
+the requirements.txt beside it. Versions only: no index and no hash, so that any mirror can serve them. Run by
+`make lock`; with names of lock files, writes only those.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ ROOT = Path(__file__).resolve().parent.parent
 INSTALLER = "pip>=25.1,<27"  # what a new venv brings may be too old for dependency groups, which maturin hands to it
 OURS = Path("requirements.lock")
 RUN = Path("requirements-run.lock")
-CLIENTS = Path("tests/clients/requirements.lock")
+CLIENTS = (Path("tests/clients/requirements.lock"), Path("tests/programs/requirements.lock"))
 HEADS = {
     OURS: "# Made by `make lock` from pyproject.toml. Installed by `make setup`.\n",
     RUN: "# Made by `make lock` from pyproject.toml. Installed by `make run`.\n",
-    CLIENTS: "# Made by `make lock` from requirements.txt. Installed by `make clients`.\n",
+    **dict.fromkeys(CLIENTS, "# Made by `make lock` from requirements.txt. Installed by `make clients`.\n"),
 }
 
 
@@ -34,7 +34,7 @@ def resolve(wanted: list[str]) -> dict[str, str]:
 
 
 def wanted(lock: Path) -> list[str]:
-    if lock == CLIENTS:
+    if lock in CLIENTS:
         lines = (ROOT / lock).with_suffix(".txt").read_text().splitlines()
         return [line for line in lines if line and not line.startswith("#")]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())

@@ -1,4 +1,4 @@
-"""The scenario of channels_redis' standard layer. test_programs.py describes its input and output.
+"""The scenario of channels_redis' standard layer. scenario.py describes its input and output.
 
 Of a group's two consumers, one reads only at the end, and must get everything. The other reads all the time. The layer
 delivers at most once, so that one may lose a message with each `receive` that fails.

@@ -1,29 +1,22 @@
 """Other people's programs, unmodified, lose nothing that was acknowledged while each of three nodes is killed in turn.
 
-A scenario drives one program, and gets the addresses as JSON. It writes numbers until its input ends, and prints
-`acknowledged N` for each. Then it prints `found` and the numbers that it finds in each place, and makes its own checks.
-All scenarios share a cluster. Each must make progress while a node is down; nothing depends on how fast.
+Their scenarios (scenario.py) share a cluster. Each must make progress while a node is down, however slowly.
 """
 
 import asyncio
-import json
 import shutil
-from contextlib import AsyncExitStack, asynccontextmanager
-from pathlib import Path
+from contextlib import AsyncExitStack
 
 import pytest
 import pytest_asyncio
 
 from benchmarks import peers
 from benchmarks.harness import PEERS
-from tests.kit.cluster import die_with_parent, running, until
+from tests.kit.cluster import running
 from tests.kit.haproxy import HAPROXY, haproxy
+from tests.programs.scenario import CLIENTS, HERE, PATIENCE_S, started
 
-HERE = Path(__file__).parent
-CLIENTS = HERE.parents[1] / ".venv-clients"
 NODE = CLIENTS / "programs"
-PATIENCE_S = 150
-WRITES = 8  # of each program, between two events
 COMMANDS = {
     "channels_redis": (CLIENTS / "bin/python", HERE / "channel_layer.py"),
     "centrifugo": ("node", NODE / "centrifugo.mjs"),
@@ -41,44 +34,6 @@ pytestmark = [
     pytest.mark.needs("node", NODE / "node_modules", PEERS / "centrifugo", HAPROXY),
     pytest.mark.timeout(600),
 ]
-
-
-class Scenario:
-    def __init__(self, process, output):
-        self.process, self.output = process, output
-
-    def printed(self, word):
-        lines = self.output.read_text().split("\n")[:-1]
-        return [json.loads(line.removeprefix(word)) for line in lines if line.startswith(word)]
-
-    async def progress(self):
-        """Waits for more acknowledgements. One that has ended fails its own test only."""
-        wanted = len(self.printed("acknowledged")) + WRITES
-        await until(
-            lambda: self.process.returncode is not None or len(self.printed("acknowledged")) >= wanted,
-            f"progress in {self.output}",
-            PATIENCE_S,
-        )
-
-
-@asynccontextmanager
-async def started(name, given, path):
-    with (path / f"{name}.log").open("ab") as output:
-        process = await asyncio.create_subprocess_exec(
-            *(*COMMANDS[name], json.dumps(given | {"name": name})),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=output,
-            stderr=output,
-            preexec_fn=die_with_parent,
-        )
-    scenario = Scenario(process, Path(output.name))
-    try:
-        yield scenario
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-            print(f"--- {name} did not end ---\n{scenario.output.read_text()[-2000:]}")
 
 
 async def kill_each(nodes, scenarios):
@@ -120,7 +75,10 @@ async def scenarios(request, tmp_path_factory):
             if shards > 1:
                 address = f"redis+cluster://{nodes}"  # only then has Centrifugo hash tags
         given["centrifugo"] = [stack.enter_context(peers.centrifugo(address, CHANNELS)).pages for _ in range(2)]
-        by_name = {name: await stack.enter_async_context(started(name, given, path)) for name in COMMANDS}
+        by_name = {
+            name: await stack.enter_async_context(started(command, name, given, path))
+            for name, command in COMMANDS.items()
+        }
         await kill_each([leader, *followers], by_name.values())
         await cluster.wait_ready(PATIENCE_S)
         await stack.aclose()

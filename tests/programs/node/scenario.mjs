@@ -1,4 +1,4 @@
-// The frame of every scenario. test_programs.py describes its input and output.
+// The frame of every scenario. scenario.py describes its input and output.
 import { setTimeout as sleep } from "node:timers/promises";
 
 const WRITES_MAX = 3000;
