@@ -7,6 +7,7 @@
 pub mod archive;
 mod cache;
 mod compaction;
+pub mod damage;
 pub mod export;
 mod files;
 pub mod flush;

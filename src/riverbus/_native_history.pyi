@@ -34,6 +34,7 @@ class Tree:
     id: int
     bytes: int
     flushes: tuple[int, int]
+    damage: str | None  # that a read has met, with the file's name. A `verify` that succeeds clears it
     def verify(self) -> Job: ...
 
 @final
@@ -50,7 +51,9 @@ class Volume:
         """The same trees, as a new process finds them."""
     def ids(self) -> list[int]: ...
     def open_tree(self, id_: int, flushes: tuple[int, int], /) -> Tree:
-        """Raises HistoryDamaged."""
+        """Raises HistoryDamaged, also for known damage. An `Import` of that id then replaces the tree in place."""
+    def open_remains(self, id_: int, flushes: tuple[int, int], /) -> Tree:
+        """Also opens a tree with missing or shortened files. While it is held, an archive can be opened with it."""
     def collect(self) -> Job:
         """Removes the trees that nothing refers to."""
 

@@ -72,6 +72,11 @@ class Message(NamedTuple):
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
+def unreadable(damage: str) -> str:
+    """The reason that a client gets for a failed read of history, in one line."""
+    return " ".join(["this node can't read its history:", *damage.split()])
+
+
 class BusError(Exception):
     """A command's refusal, said to its client. `code` is the first word of a Redis error; retry safety is per class."""
 

@@ -76,6 +76,13 @@ class SnapshotStatus(NamedTuple):
     is_ok: bool
 
 
+class StateCopy(NamedTuple):
+    """A damaged replica asks for a copy of the shard's state, with the index 0. The answer has that of a snapshot."""
+
+    shard: int
+    log_index: int
+
+
 class Stage(IntEnum):
     """A stage of a node's life. Nobody hands leadership to a node that does not serve."""
 
@@ -171,6 +178,7 @@ PeerMessage: TypeAlias = (
     | Ask
     | Answer
     | SnapshotStatus
+    | StateCopy
     | Health
     | Relay
     | Received

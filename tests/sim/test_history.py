@@ -118,7 +118,7 @@ def test_a_follower_catches_up_though_the_leader_has_a_damaged_tree():
     follower = engines(after(story, "start 3", "wait 20"))[2]
     assert follower.shards[0].install.failed
     assert len(follower.machines[0].range(b"s", ID_MIN, ID_MAX)) == 10
-    assert "damaged history" in leader.engine.warnings()
+    assert leader.engine.shards[0].install.installed
 
 
 def test_a_node_that_stays_stalled_does_not_lead():

@@ -9,11 +9,11 @@ use crate::channel::chunks::id_at;
 use crate::channel::cold::{Cold, Goal};
 use crate::channel::read::ID_MAX;
 use crate::channel::Channel;
+use crate::history::damage::unless_damaged;
 use crate::history::export::Export;
 use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::Extent;
 use crate::history::volume::{SortedMap, Volume};
-use crate::history::HistoryDamaged;
 use crate::nouns::Id;
 use crate::payloads::damaged;
 
@@ -34,12 +34,6 @@ impl Span {
     fn touches(&self, is_segment: bool, low: &[u8], high: &[u8]) -> bool {
         self.is_segment == is_segment && *self.after < *high && *low < *self.before
     }
-}
-
-/// Other errors, such as a lack of descriptors, are no reason to give up rows.
-fn unless_damaged<T>(result: PyResult<T>) -> Option<PyResult<T>> {
-    let is_damage = |error: &PyErr| Python::attach(|py| error.is_instance_of::<HistoryDamaged>(py));
-    (!result.as_ref().is_err_and(is_damage)).then_some(result)
 }
 
 /// The key, as a number of PROBE_BYTES, plus a power of two.

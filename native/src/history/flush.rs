@@ -6,6 +6,7 @@ use pyo3::types::PyBytes;
 
 use crate::channel::Channel;
 use crate::history::archive::Archive;
+use crate::history::damage::unless_damaged;
 use crate::history::job::{Job, Progress};
 use crate::history::rows::{self, catalog_partition, expiry_key, live_pieces, record_key, SegmentWriter};
 use crate::history::version::Version;
@@ -98,11 +99,13 @@ impl Flush {
             all.push((rows::first_key(*number), rows::pack(&[first.0, first.1])));
             all.extend(holes.iter().map(|id| (rows::key(rows::HOLE, *number, *id).into(), rows::PRESENT.into())));
         }
-        let has_expiries = base.has_any(rows::EXPIRY)?;
+        // A damaged layer must not stop flushes. An outdated expiry may stay then, which readers pass over.
+        let has_expiries = unless_damaged(base.has_any(rows::EXPIRY)).unwrap_or(Ok(true))?;
         self.records.sort_unstable();
         for (key, record) in self.records {
             if has_expiries {
-                all.extend(base.get(&key)?.and_then(|old| expiry_key(&key, &old)).map(|old| (old, Vec::new())));
+                let old = unless_damaged(base.get(&key)).unwrap_or(Ok(None))?;
+                all.extend(old.and_then(|old| expiry_key(&key, &old)).map(|old| (old, Vec::new())));
             }
             all.extend(expiry_key(&key, &record).map(|new| (new, rows::PRESENT.into())));
             all.push((key, record));

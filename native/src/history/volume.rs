@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use lsm_tree::Slice;
 use pyo3::prelude::*;
 
+use crate::history::damage::{damage_in, unless_damaged, Lost, Watched};
 use crate::history::files::Directory;
 use crate::history::job::{Job, Progress};
 use crate::history::memory::Memory;
@@ -39,7 +40,7 @@ pub trait Medium: Send + Sync {
     /// The tree is durable when this returns. After an error, nothing of it is left.
     fn write(&self, id: u64, kind: Kind, fill: Fill<'_>) -> PyResult<()>;
     fn open(&self, id: u64) -> PyResult<Box<dyn SortedMap>>;
-    /// For a salvage: a part that is missing or cut short fails only the reads of that part.
+    /// A part that is missing or cut short fails only the reads of that part.
     fn open_remains(&self, id: u64) -> PyResult<Box<dyn SortedMap>> {
         self.open(id)
     }
@@ -53,7 +54,7 @@ pub trait Medium: Send + Sync {
 }
 
 /// Empty while its tree is being written or removed.
-type Claim = OnceLock<Box<dyn SortedMap>>;
+type Claim = OnceLock<Watched>;
 
 #[pyclass(frozen, from_py_object, module = "riverbus._native")]
 #[derive(Clone)]
@@ -68,7 +69,11 @@ pub struct Tree {
 
 impl Tree {
     pub fn map(&self) -> &dyn SortedMap {
-        self.claim.get().expect("only open trees are handed out").as_ref()
+        self.watched()
+    }
+
+    fn watched(&self) -> &Watched {
+        self.claim.get().expect("only open trees are handed out")
     }
 }
 
@@ -77,6 +82,11 @@ impl Tree {
     #[getter]
     fn bytes(&self) -> u64 {
         self.map().bytes()
+    }
+
+    #[getter]
+    fn damage(&self) -> Option<String> {
+        self.watched().damage()
     }
 
     fn verify(&self) -> Job {
@@ -117,7 +127,7 @@ impl Volume {
 
     fn opened(&self, id: u64, flushes: (u64, u64), claim: Arc<Claim>) -> PyResult<Tree> {
         let map = self.0.medium.open(id)?;
-        claim.get_or_init(|| map);
+        claim.get_or_init(|| Watched::new(map, None));
         Ok(Tree { id, flushes, claim })
     }
 
@@ -126,9 +136,13 @@ impl Volume {
         self.write_as(self.0.next_id.fetch_add(1, Relaxed), kind, flushes, fill)
     }
 
-    /// An id stands for the same messages and records on every node. It replaces the remains of an earlier try.
+    /// An id stands for the same messages and records on every node. It replaces the remains of an earlier try,
+    /// or a damaged tree.
     pub fn write_as(&self, id: u64, kind: Kind, flushes: (u64, u64), fill: Fill<'_>) -> PyResult<Option<Tree>> {
-        let (claim, mut is_empty) = (self.claim(id).map_err(|_| busy(id))?, true);
+        let (claim, mut is_empty) = match self.claim(id) {
+            Ok(claim) => (claim, true),
+            Err(claim) => return self.rewrite(Tree { id, flushes, claim }, kind, fill),
+        };
         if self.ids()?.contains(&id) {
             self.0.medium.remove(id, None)?;
         }
@@ -143,6 +157,29 @@ impl Volume {
             return self.0.medium.remove(id, None).map(|()| None);
         }
         self.opened(id, flushes, claim).map(Some)
+    }
+
+    /// What is left of a damaged tree stays until all of its replacement is on the disk.
+    fn rewrite(&self, tree: Tree, kind: Kind, fill: Fill<'_>) -> PyResult<Option<Tree>> {
+        let (id, medium) = (tree.id, &self.0.medium);
+        let damage = tree.claim.get().and_then(Watched::damage).ok_or_else(|| busy(id))?;
+        let Some(copy) = self.write(kind, tree.flushes, fill)? else { return Ok(None) };
+        tree.watched().replace(Box::new(Lost(damage.clone())), Some(damage));
+        medium.remove(id, None)?;
+        let mut rows = copy.map().range(&[0], &[u8::MAX]);
+        let fill = |put: Put<'_>| rows.try_for_each(|row| row.and_then(|(key, value)| put(&key, &value)));
+        medium.write(id, kind, Box::new(fill))?;
+        tree.watched().replace(medium.open(id)?, None);
+        Ok(Some(tree))
+    }
+
+    fn remains(&self, id: u64, flushes: (u64, u64)) -> PyResult<Tree> {
+        let whole = self.tree(id, flushes);
+        let Some(damage) = damage_in(&whole) else { return whole };
+        let claim = self.claim(id).map_err(|_| busy(id))?;
+        let map = unless_damaged(self.0.medium.open_remains(id)).transpose()?;
+        claim.get_or_init(|| Watched::new(map.unwrap_or_else(|| Box::new(Lost(damage.clone()))), Some(damage)));
+        Ok(Tree { id, flushes, claim })
     }
 
     pub fn tree(&self, id: u64, flushes: (u64, u64)) -> PyResult<Tree> {
@@ -195,7 +232,12 @@ impl Volume {
     }
 
     fn open_tree(&self, py: Python<'_>, id: u64, flushes: (u64, u64)) -> PyResult<Tree> {
-        py.detach(|| self.tree(id, flushes))
+        let tree = py.detach(|| self.tree(id, flushes))?;
+        tree.damage().map_or(Ok(tree), |text| Err(HistoryDamaged::new_err(text)))
+    }
+
+    fn open_remains(&self, py: Python<'_>, id: u64, flushes: (u64, u64)) -> PyResult<Tree> {
+        py.detach(|| self.remains(id, flushes))
     }
 
     fn collect(&self) -> Job {

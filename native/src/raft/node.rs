@@ -491,6 +491,7 @@ impl Node {
             return Err(Error::Value(format!("applied {index} is not within [{}, {}]", bounds.0, bounds.1)));
         }
         let (before, persisted) = (log.applied, log.persisted);
+        self.handed = self.handed.max(index); // a peer's copy of the state may be ahead
         self.applied_later = (index > persisted).then_some(index);
         let index = index.min(persisted);
         if index <= before {

@@ -11,6 +11,8 @@ from typing import NamedTuple
 from riverbus.commands.bounds import Count
 from riverbus.commands.facts import command
 
+REPAIRS = 10  # as in core/levels.py
+
 
 @command("", log=94)
 class RosterSet(NamedTuple):
@@ -32,3 +34,10 @@ class Tear(NamedTuple):
 
     This entry's time is above them all (core/state/channels/tears.py). Reply: 1, or 0 if no tear is due.
     """
+
+
+@command("", log=230, level=REPAIRS)
+class Refused(NamedTuple):
+    """Stands for an operation that needs a damaged file of history. It changes nothing. Reply: an error."""
+
+    damage: str

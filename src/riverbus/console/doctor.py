@@ -173,9 +173,10 @@ TROUBLES = (
         "history_damaged",
         signs.each(signs.history_damaged),
         "the history of node {node} is damaged: {damage}",
-        "its clients get errors for that part, and the node stops if a write needs it",
-        "look at the disk (dmesg), and keep a copy of the data directory. Only while all other nodes run and are "
-        "undamaged: riverbus member replace {number}. For a node that is alone, see docs/operate/backup.md",
+        "commands that need that part fail at this node",
+        "look at the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the others. If "
+        "that fails, and only while all other nodes run and are undamaged: riverbus member replace {number}. Without "
+        "other nodes: put the file back, or see docs/operate/backup.md",
         severity="broken",
     ),
     Trouble(

@@ -18,7 +18,7 @@ from functools import partial
 from riverbus import limits
 from riverbus._native import Job, NotYet, Volume
 from riverbus.core.steps import Made, Task
-from riverbus.messages import ErrorReply, NotAccepted
+from riverbus.messages import ErrorReply, NotAccepted, unreadable
 
 Wake = Callable[[], object]
 _WARNING_S = 600  # a failure may pass, as a lack of descriptors does
@@ -183,7 +183,7 @@ class ColdReads:
         """Makes a warning of a failed read, and returns the error for its client."""
         if isinstance(error, DiskStuck):
             return STUCK_REPLY  # nothing is damaged
-        text = " ".join(["this node can't read its history:", *str(error).split()])
+        text = unreadable(str(error))
         self.warnings, self._warned_s = {"unreadable history": text}, 0.0
         return ErrorReply(f"ERR {text}")
 

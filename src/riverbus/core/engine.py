@@ -75,6 +75,7 @@ from riverbus.peer_messages import (
     Rejected,
     Relay,
     SnapshotStatus,
+    StateCopy,
     SubscriberCounts,
     WatchCounts,
 )
@@ -236,6 +237,8 @@ class Engine:
             case SnapshotStatus(number, is_ok):
                 self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
                 self.replicas.groups.touch(number)
+            case StateCopy(number, index):
+                self.upkeep.repair.on_message(peer, self._shard(number), index)
             case Received(number, term, index):
                 self._shard(number).memory_acks.on_received(peer, term, index)
             case Held(number, term, index):
@@ -467,7 +470,7 @@ class Engine:
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
-        shard.keeper.on_installed(replica.applied_index)
+        shard.keeper.on_installed(shard.install.index)
         self.upkeep.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
@@ -565,7 +568,7 @@ class Engine:
 
     def is_unfit(self) -> bool:
         """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
-        is_cut_off = self.edge.reach.is_alone or not self.turns.has_majority
+        is_cut_off = self.edge.reach.is_alone or not self.turns.has_majority or self.upkeep.repair.is_halted
         return bool(is_cut_off or self.leaving.unready() or self.regrouping.unready() or self.disk.unready())
 
     def warnings(self) -> dict[str, str]:
@@ -583,6 +586,7 @@ class Engine:
             **self.leaving.warnings(),
             **self.disk.warnings(),
             **self.upkeep.history.warnings(),
+            **self.upkeep.repair.warnings(),
             **snapshot_warnings(self.shards),
             **mixed_warnings((each.replica.machine.keyspace, self.time_ms(each.number)) for each in self.shards),
             **self.noticed,

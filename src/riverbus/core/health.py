@@ -226,9 +226,10 @@ def unready_reasons(
     ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
     if ruleless:
         reasons.append(f"the channel rules of shards {ruleless} are not agreed yet")
-    installing = [s.number for s in shards if s.install.is_under_way]
+    installing = [s.number for s in shards if s.install.is_behind]
     if installing:
         reasons.append(f"receiving a snapshot of shards {installing}")
+    reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
     returning = [s.number for s in shards if s.recovery.is_under_way]
     if returning:
         reasons.append(f"may have forgotten what it had in memory, and asks the leaders of shards {returning}")

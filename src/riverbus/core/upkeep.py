@@ -23,6 +23,7 @@ from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.departed import Departed
 from riverbus.core.consensus.disk_budget import DiskBudget
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.history.repair import Repair, damage_of
 from riverbus.core.consensus.history.upkeep import HistoryUpkeep
 from riverbus.core.consensus.membership import read_group
 from riverbus.core.consensus.reclaiming import Reclaiming
@@ -66,6 +67,7 @@ class Upkeep:
         self._unready = unready
         self._next_at = self._unstalled_at = 0.0
         self.history = HistoryUpkeep(shards, settings.storage, timers, disk, mark)
+        self.repair = Repair(shards, settings.members, links, timers, mark)
         self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
         self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
         self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
@@ -204,6 +206,7 @@ class Upkeep:
             self._follow_budget()
         self.cleaning.on_tick(now)
         self.history.on_tick()
+        self.repair.on_tick()
         if not self._next_at or not any(shard.replica.is_stalled for shard in self._shards):
             self._unstalled_at = now
         if self._health.stage == Stage.STARTS and not self._unready():
@@ -213,6 +216,7 @@ class Upkeep:
         self._next_at = now + _PERIOD_S
         self._resting.clear()
         is_writable = is_well and not self._disk.is_full and now - self._unstalled_at < _STALLED_S
+        is_writable = is_writable and not self.repair.is_halted
         self.agreement.tell_silent()
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then leaving.py hands over
@@ -256,7 +260,7 @@ class Upkeep:
         members, successors, may_lead = self._settings.members, self.successors, self._clocks.may_lead
         preferred = members.preferred_leader(shard.number)
         is_copying = self._owes_history(shard)  # a copy begins anew under another leader
-        is_urgent = not is_writable or not may_lead(members.node) or (is_copying and self.history.is_damaged(shard))
+        is_urgent = not is_writable or not may_lead(members.node) or (is_copying and bool(damage_of(shard)))
         reach = {peer: successors.reach(shard, peer) for peer in (members.node, *members.peers)}
 
         def rank(peer: int) -> tuple[bool, int, bool]:

@@ -84,7 +84,6 @@ class Driver(Turning):
         if len(members) == 1 and not identity.is_bootstrapped and not self.config.node.join:
             identity.bootstrap({number: identity.incarnation}, LEVEL)
         snapshots = self._snapshot_store = SnapshotStore(self.loop, data, limits.SNAPSHOT_BYTES_PER_S)
-        snapshots.on_damaged = self._on_trees_damaged
         snapshots.on_written = self._on_snapshot_written
         self._opened.callback(snapshots.close)
         self.storage = DiskStorage(data, self.take, cache_of(self.config))
@@ -250,10 +249,6 @@ class Driver(Turning):
         if 0 < self._timed_batch <= engine.completed_batch:
             self._timed_batch = 0
             self.flushes.observe(started - self._timed_since)
-
-    def _on_trees_damaged(self, trees: list[int]) -> None:
-        if self.engine is not None:
-            self.engine.upkeep.history.scrub.suspect(trees)
 
     def _on_snapshot_written(self, shard: int) -> None:
         if self.engine is not None:

@@ -186,11 +186,7 @@ class SimSnapshots:
                 try:
                     held.append(volume.open_tree(tree.id, tree.flushes))
                 except HistoryDamaged:
-                    try:
-                        held.append(Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id))
-                    except HistoryDamaged:
-                        source.engine.upkeep.history.scrub.suspect([tree.id])
-                        raise
+                    held.append(Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id))
         except OSError as error:
             return str(error)
         finally:

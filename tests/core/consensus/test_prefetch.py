@@ -7,7 +7,7 @@ import pytest
 
 from riverbus import commands as c
 from riverbus import limits
-from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Volume
+from riverbus._native import ENTRY_NORMAL, Volume
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.levels import LEVEL
 from riverbus.core.rules import ChannelRule, Rules
@@ -29,7 +29,7 @@ class Replicas:
         self.machine, self.warm = StateMachine(RULES, volume=self.volume), machine_at(LEVEL, RULES)
         self.machine.keyspace.level = LEVEL
         self.log, self.jobs = [], []
-        self.prefetcher = Prefetcher(0, self, self.jobs.append, self.machine)
+        self.prefetcher = Prefetcher(0, self, self.jobs.append, lambda: False, {}, self.machine)
         self.do(1, c.StoredShare(PLENTY))
 
     def last_index(self, shard):
@@ -138,12 +138,16 @@ def test_an_entry_reads_at_once_what_exceeds_a_limit(monkeypatch, limit):
     assert both.volume.blocking_reads
 
 
-def test_a_failed_read_names_the_entry_and_the_file(tmp_path):
+def test_an_entry_that_needs_a_damaged_file_halts_and_names_it(tmp_path):
     both = cold_replicas(Volume.open(tmp_path, 0, 0))
     for file in filter(lambda path: path.is_file(), tmp_path.rglob("*")):
         file.write_bytes(bytes(file.stat().st_size))
-    with pytest.raises(HistoryDamaged, match=f"entry 3 of shard 0 cannot be applied: .*{tmp_path}"):
-        both.do(2, c.XAdd(b"s", BODY))
+    data = entry_of(2, c.XAdd(b"s", BODY))
+    assert not both.prefetcher.is_ready(3, data)
+    both.jobs.pop().run()
+    assert not both.prefetcher.is_ready(3, data)
+    assert str(tmp_path) in both.prefetcher.halt
+    assert not both.jobs
 
 
 @pytest.mark.parametrize("seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))])

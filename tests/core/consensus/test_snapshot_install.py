@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
-from typing import Any, cast
 
 import pytest
 from hypothesis import given
@@ -31,6 +30,7 @@ class Follower:
     """It is the install's replica, the Raft of that, and its snapshots."""
 
     shard = applied_index = 0
+    is_early_paused = False
 
     def __init__(self) -> None:
         self.raft = self
@@ -40,7 +40,7 @@ class Follower:
         self.installed: StateMachine | None = None
         self.done: Callable[[str | None], None]
         self.install = SnapshotInstall(
-            cast(Any, self), cast(Any, self), Volume.in_memory(0), lambda _, it: self.said.append(it)
+            self, None, self, Volume.in_memory(0), lambda _, it: self.said.append(it), lambda: None
         )
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(snapshot_install, "Raft", SimpleNamespace(peek_snapshot=lambda _: (INDEX,)))

@@ -103,13 +103,11 @@ async def test_a_block_without_rows_does_not_end_a_tree(tmp_path, monkeypatch):
 
 
 async def test_a_damaged_tree_is_named_and_not_copied(tmp_path):
-    async with fetching(tmp_path) as (machine, first, second):
-        suspects = set()
-        first.store.on_damaged = suspects.update
+    async with fetching(tmp_path) as (machine, _, second):
         damaged = machine.catalog.archive.segments[1].id
         flip(tmp_path / "served" / f"{damaged:016x}", 0.8)
         assert f"{damaged:016x}" in await fetch(second)
-        assert suspects == {damaged}
+        assert [tree.id for tree in machine.catalog.archive.segments if tree.damage] == [damaged]
         assert damaged not in second.store.volume.ids()
         assert second.store.indexes(5) == []
 

@@ -52,7 +52,8 @@ class EarlyApplier:
             return
         self.may_flush_wait = self._read_fit(replica.machine.applied_index + len(fit)) and not is_hurried
         while fit and fit[0][0] <= held and replica.may_apply_early and replica.prefetcher.is_ready(*fit[0]):
-            replica.apply_early(*fit.popleft())
+            if not replica.apply_early(*fit.popleft()):
+                fit.clear()
 
     def _read_fit(self, after: int) -> bool:
         """Reads the next entries while they are fit. True if it has reached the end of the log.

@@ -246,10 +246,14 @@ class ShardTurns:
             shard.early.hurry()
             replica.advance()
         if replica.has_submitted and disk.may_propose and (time_ms := self._clocks.stamp(shard.number)) is not None:
-            if disk.is_tight:
-                self._proposed_bytes += replica.submitted_bytes
-            self.group_commit.on_begun(self._timers.now, shard.memory_acks.is_on)
-            replica.propose(time_ms)  # while another node takes over, proposals wait for the next tick
+            is_screened = replica.prefetcher.catalog.has_cold and replica.is_alone
+            if (count := shard.screen.passed(time_ms) if is_screened else len(replica.submitted)) is not None:
+                if disk.is_tight:
+                    self._proposed_bytes += replica.submitted_bytes
+                self.group_commit.on_begun(self._timers.now, shard.memory_acks.is_on)
+                replica.propose(time_ms, count)  # while another node takes over, proposals wait for the next tick
+                if replica.submitted:
+                    self.mark(shard.number)
         if shard.install.has_work or (shard.keeper.writer is not None and shard.keeper.is_busy):
             shard.keeper.on_turn()
             shard.install.on_turn()

@@ -3,6 +3,9 @@
 It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
 applied it probes again (state/probing.py). If something is missing then, the entry waits, and what it has is kept from
 eviction. One job runs at a time.
+
+An entry that needs a damaged file halts the replica until it has a peer's state (history/repair.py). A lone replica
+goes on without that part (state/quarantine.py).
 """
 
 from __future__ import annotations
@@ -15,7 +18,13 @@ from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
 from riverbus.core.results import AppliedEntry
 from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
+from riverbus.core.state.quarantine import Failures, Quarantine, note_failure
+
+
+class BrokenState(Exception):
+    """An entry has met damage halfway. The state has to be built anew, and the next try will foresee that damage."""
 
 
 class _Decoded(NamedTuple):
@@ -27,7 +36,18 @@ class _Decoded(NamedTuple):
 class Prefetcher:
     """Of one state machine. `start` runs a job, and has the replica go on after it."""
 
-    def __init__(self, shard: int, log: Log, start: Callable[[Job], None], machine: StateMachine) -> None:
+    def __init__(
+        self,
+        shard: int,
+        log: Log,
+        start: Callable[[Job], None],
+        is_alone: Callable[[], bool],
+        failures: Failures,
+        machine: StateMachine,
+    ) -> None:
+        self.halt = ""  # the damage that the next entry needs
+        self._is_alone = is_alone
+        self._failures = failures
         self._shard = shard
         self._log = log
         self._start = start
@@ -39,10 +59,11 @@ class Prefetcher:
         self._fetch: Missing | None = None
         self._is_waiting = False  # the next entry
         self._jobs = self._bytes = 0  # that it has waited for
+        self._has_failed = False  # one of those jobs
 
     def look_ahead(self) -> None:
         """Takes the next entries, once the replica has come to those that it took last."""
-        if self._is_waiting or not self.catalog.has_cold or not self._finish():
+        if self._is_waiting or self.halt or not self.catalog.has_cold or not self._finish():
             return
         applied, uses, self._again = self._machine.applied_index, self._again, []
         if uses and applied + 1 < self._step.stop:
@@ -62,6 +83,14 @@ class Prefetcher:
             if len(uses) >= limits.APPLIED_PER_TURN or size >= limits.ENTRY_BYTES_TARGET:
                 break
         return uses
+
+    def unapplied_ops(self) -> list[AnyCommand]:
+        ops: list[AnyCommand] = []
+        for index in range(self._machine.applied_index + 1, self._log.last_index(self._shard) + 1):
+            _, kind, data = self._log.entry(self._shard, index)
+            if kind == ENTRY_NORMAL and (decoded := self._decode(index, data)) is not None:
+                ops += [op for batch in decoded.entry.batches for op in batch.ops]
+        return ops
 
     def _decode(self, index: int, data: bytes) -> _Decoded | None:
         if (known := self._decoded.get(index)) is None or known.data != data:
@@ -84,21 +113,23 @@ class Prefetcher:
             self._fetch = None
             self._bytes += fetch.job.bytes_done if self._jobs else 0
             if not fetch.finish() and self._jobs:
-                self._jobs = limits.PREFETCH_JOBS_MAX
+                self._jobs, self._has_failed = limits.PREFETCH_JOBS_MAX, True
         return self._fetch is None
 
     def is_ready(self, index: int, data: bytes) -> bool:
-        """May the next entry be applied? If not, a job runs."""
+        """May the next entry be applied? If not, a job runs, or the replica is halted."""
+        if self.halt and not self._is_alone():
+            return False
         if not self.catalog.has_cold or (decoded := self._decode(index, data)) is None:
             return True
         if not self._finish() and self._is_waiting:
             return False
         if self._jobs >= limits.PREFETCH_JOBS_MAX or self._bytes >= limits.PREFETCH_BYTES_MAX:
-            return True
+            return self._may_go_on(index, decoded.entry)
         time_ms = max(self._machine.time_ms, decoded.entry.time_ms)
         fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._jobs)
         if fetch is None:
-            return True
+            return not (self._failures or self.catalog.quarantine) or self._may_go_on(index, decoded.entry)
         self._is_waiting = True
         self.catalog.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
         if self._fetch is None:
@@ -106,16 +137,29 @@ class Prefetcher:
             self._begin(fetch)
         return False
 
+    def _may_go_on(self, index: int, entry: Entry) -> bool:
+        is_at_risk = self._has_failed or index in self._failures or self.catalog.quarantine is not None
+        is_checked = is_at_risk and not self._is_alone()
+        self.halt = Quarantine.of(self._machine).obstacle(entry, self._failures.get(index, {})) if is_checked else ""
+        return not self.halt
+
     def apply(self, index: int, data: bytes, wants_events: bool) -> AppliedEntry:
-        """Whatever is missing now is read at once."""
+        """Whatever is missing now is read at once. Raises BrokenState."""
         known = self._decoded.pop(index, None)
         entry = known.entry if known is not None and known.data == data else None
+        is_at_risk = self._has_failed or index in self._failures or self.catalog.quarantine is not None
         try:
-            applied = self._machine.apply(index, data, wants_events, entry)
+            if is_at_risk and entry is not None and self._is_alone():
+                quarantine, self.halt = Quarantine.of(self._machine), ""
+                applied = quarantine.apply(index, entry, data, wants_events, self._failures.get(index, {}))
+            else:
+                applied = self._machine.apply(index, data, wants_events, entry)
         except OSError as error:
+            if isinstance(error, HistoryDamaged) and note_failure(self._failures, self._machine, index, error):
+                raise BrokenState from error
             raise HistoryDamaged(f"entry {index} of shard {self._shard} cannot be applied: {error}") from error
         if self._is_waiting:
-            self._is_waiting, self._jobs, self._bytes = False, 0, 0
+            self._is_waiting, self._has_failed, self._jobs, self._bytes = False, False, 0, 0
             self.catalog.hold((), 0)
         if known is not None:
             self.look_ahead()

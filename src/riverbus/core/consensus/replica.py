@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol, cast
 from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.consensus.prefetch import Prefetcher
+from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.ports import Links
 from riverbus.core.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry
@@ -158,7 +158,7 @@ class Replica:
         self._changed_in = 0  # the log's batch that has this change
         self._committed: deque[tuple[int, int, int, bytes]] = deque()  # entries that are not applied yet
         self._committed_bytes = 0
-        self._submitted: list[tuple[int | None, int, bytes]] = []
+        self.submitted: list[tuple[int | None, int, bytes]] = []
         self._wants_clock_entry = False
         self.is_transferring = False  # another node is taking over: until then Raft takes no proposals
         self._campaigns_in = 0  # ticks; 0: not before its election timeout
@@ -176,6 +176,11 @@ class Replica:
         return self.electorate.peers if is_on_disk else self.electorate.peers | self._former
 
     @property
+    def is_alone(self) -> bool:
+        """No other node has this shard."""
+        return self.electorate.halves == ((self.node,),) and not self.electorate.learners
+
+    @property
     def running_hash(self) -> bytes:
         """Of the state at `applied_index`."""
         return self.early[0].hash_before if self.early else self.machine.running_hash
@@ -184,7 +189,7 @@ class Replica:
 
     def submit(self, peer: int | None, seq: int, batch: bytes) -> None:
         """Have a batch proposed at the end of the turn. `peer` forwarded it; None if it is this node's own."""
-        self._submitted.append((peer, seq, batch))
+        self.submitted.append((peer, seq, batch))
 
     def want_clock_entry(self) -> None:
         """Propose an empty entry if there is nothing else: its time lets messages and keys expire."""
@@ -193,19 +198,19 @@ class Replica:
     @property
     def has_submitted(self) -> bool:
         """There is something to propose now."""
-        return not self.is_transferring and (bool(self._submitted) or self._wants_clock_entry)
+        return not self.is_transferring and (bool(self.submitted) or self._wants_clock_entry)
 
     @property
     def submitted_bytes(self) -> int:
-        return sum(len(batch) for _, _, batch in self._submitted)
+        return sum(len(batch) for _, _, batch in self.submitted)
 
-    def propose(self, time_ms: int) -> None:
-        """Make entries of about ENTRY_BYTES_TARGET from the submitted batches, in order of arrival.
+    def propose(self, time_ms: int, count: int) -> None:
+        """Make entries of about ENTRY_BYTES_TARGET from the first `count` submitted batches, in order of arrival.
 
         Without any, it makes one empty entry. `Replicas.advance` has to follow.
         """
         self._host.replicas.groups.touch(self.shard)
-        submitted, self._submitted = self._submitted, []
+        submitted, self.submitted = self.submitted[:count], self.submitted[count:]
         if not submitted:
             self._wants_clock_entry = False
         start = size = 0
@@ -220,10 +225,10 @@ class Replica:
         try:
             index, _ = self.raft.propose(encode_entry(time_ms, [batch for _, _, batch in submitted]))
         except NotLeader:
-            self._reject(submitted, NotAccepted.code, "this node no longer leads the shard")
+            self.reject(submitted, NotAccepted.code, "this node no longer leads the shard")
             return
         except ProposalDropped:
-            self._reject(submitted, Overloaded.code, "too much is waiting to be replicated")
+            self.reject(submitted, Overloaded.code, "too much is waiting to be replicated")
             return
         self.proposed_index = index
         for peer, seq, _ in submitted:
@@ -275,7 +280,7 @@ class Replica:
         if self.is_transferring and self.raft.status()["transferee"] is None:
             self.is_transferring = False
 
-    def _reject(self, submitted: list[tuple[int | None, int, bytes]], code: str, reason: str) -> None:
+    def reject(self, submitted: list[tuple[int | None, int, bytes]], code: str, reason: str) -> None:
         for peer, seq, _ in submitted:
             if peer is None:
                 self._host.on_rejected(self.shard, seq, code, reason)
@@ -327,9 +332,9 @@ class Replica:
         self._look_at_term()
         self.is_leader = role == LEADER
         self.is_transferring = False
-        if self._submitted and (is_new or not self.is_leader):  # a batch is for one term: see route.py
-            submitted, self._submitted = self._submitted, []
-            self._reject(submitted, NotAccepted.code, "this node no longer leads the shard")
+        if self.submitted and (is_new or not self.is_leader):  # a batch is for one term: see route.py
+            submitted, self.submitted = self.submitted, []
+            self.reject(submitted, NotAccepted.code, "this node no longer leads the shard")
         self._host.on_leader(self)
 
     def _apply(self, newly_committed: list[tuple[int, int, int, bytes]]) -> None:
@@ -363,7 +368,15 @@ class Replica:
                 host.on_committed(self, index, self.early.popleft().applied)
             else:
                 applier = self.prefetcher if self.prefetcher.catalog.has_cold else self.machine
-                host.on_applied(self, index, applier.apply(index, data, host.wants_events()))
+                try:
+                    applied = applier.apply(index, data, host.wants_events())
+                except BrokenState:
+                    committed.appendleft((index, term, kind, data))
+                    self._committed_bytes += len(data)
+                    self.applied_index -= 1
+                    self._rewind(self.applied_index)
+                    continue
+                host.on_applied(self, index, applied)
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
@@ -377,11 +390,17 @@ class Replica:
             return False
         return self._host.may_apply(self.shard)
 
-    def apply_early(self, index: int, data: bytes) -> None:
+    def apply_early(self, index: int, data: bytes) -> bool:
+        """False if the entry has broken off: then the state has no early entries any more."""
         before = self.machine.running_hash
-        applied = self.prefetcher.apply(index, data, self._host.wants_events())
+        try:
+            applied = self.prefetcher.apply(index, data, self._host.wants_events())
+        except BrokenState:
+            self._rewind(self.applied_index)
+            return False
         self.early.append(_new(Early, (self.term, applied, before)))
         self._host.on_applied(self, index, applied)
+        return True
 
     def replace_machine(self, machine: StateMachine) -> StateMachine:
         """Returns the old one."""
@@ -389,19 +408,28 @@ class Replica:
         return old
 
     def _rewind(self, index: int) -> None:
-        """The early entries are lost: a majority has lost its memory. This takes as long as a start."""
+        """An entry has broken off, or the early ones are lost with a majority's memory. It takes as long as a start."""
         old = self.replace_machine(self.state_at(index))
-        assert self.machine.running_hash == self.early[0].hash_before, "the disk gives the state that there was"
+        if self.early and self.machine.catalog.quarantine is None:
+            assert self.machine.running_hash == self.early[0].hash_before, "the disk gives the state that there was"
         self.early.clear()
         self._host.on_rewound(self, old)
 
-    def _install(self, index: int) -> None:
+    def take_copy(self, machine: StateMachine, changes: list[tuple[int, int, bytes]]) -> None:
+        """Takes a peer's state at a committed entry, and the changes of members up to there that are not applied."""
+        for change in changes:
+            self._former, self._changed_in = self.relied_on, self._host.flushed_batch + 1
+            self.raft.apply_conf(*change)
+        self._install(machine.applied_index, machine)
+        self.apply_rest()
+
+    def _install(self, index: int, machine: StateMachine | None = None) -> None:
         """Raft took a snapshot. Its state was restored before, and is the replica's state from now on."""
-        old = self.replace_machine(self._take_restored(index))
+        old = self.replace_machine(machine or self._take_restored(index))
         self.hashes.clear()  # they are of the old state
         self.early.clear()
-        self._committed.clear()  # the snapshot has these entries
-        self._committed_bytes = 0
+        while self._committed and self._committed[0][0] <= index:  # the snapshot has these entries
+            self._committed_bytes -= len(self._committed.popleft()[3])
         self._pause_or_go_on()
         self.raft.applied(index)
         self.applied_index = index
@@ -425,5 +453,5 @@ class Replica:
 
     def invariants(self) -> None:
         assert self.machine.applied_index == self.applied_index + len(self.early)
-        assert self.is_leader or not self._submitted
+        assert self.is_leader or not self.submitted
         assert self.is_leader == (self.leader == self.node)

@@ -1,7 +1,8 @@
 """One shard on one node: its replica, and the parts that work for it.
 
 `open_shard` brings them up from the data on disk: the newest snapshot, then the log behind it. Raft replays that log as
-it learns what is committed. Damaged data raises an error that says what is damaged.
+it learns what is committed. A damaged log or snapshot raises an error that says what is damaged. Damaged history does
+not keep a shard from opening.
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from riverbus import limits
-from riverbus._native import ENTRY_NORMAL, Log, LogDamaged, Raft, Volume
+from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.early import EarlyApplier
+from riverbus.core.consensus.history.screen import Screen
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.prefetch import Prefetcher
@@ -30,7 +32,8 @@ from riverbus.core.rules import Rules
 from riverbus.core.state.backup import Section
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import DamagedSnapshot, restore_all
+from riverbus.core.state.quarantine import Failures, note_failure, replay
+from riverbus.core.state.restore import DamagedSnapshot, fed_with
 from riverbus.core.storage import Storage
 from riverbus.messages import BusError
 
@@ -72,6 +75,7 @@ class Shard:
     memory_acks: MemoryAcks
     early: EarlyApplier
     recovery: Recovery
+    screen: Screen
 
     @property
     def store(self) -> Store:
@@ -80,7 +84,7 @@ class Shard:
     @property
     def is_current(self) -> bool:
         """Its state has all entries of earlier terms."""
-        return self.replica.has_committed_in_term and not self.install.is_under_way
+        return self.replica.has_committed_in_term and not self.install.is_behind
 
     @property
     def is_in_charge(self) -> bool:
@@ -162,17 +166,29 @@ def _restored(shard: int, log: Log, snapshots: Snapshots, volume: Volume) -> Sta
     if descriptor is None:
         return StateMachine(Rules(), BOOTSTRAP_INDEX if Raft.is_bootstrapped(log, shard) else 0, volume)
     try:
-        return restore_all(snapshots.read(shard, descriptor.index), volume)
+        restore = fed_with(snapshots.read(shard, descriptor.index), volume)
+        if restore.archive is not None:
+            restore.archive.open_remains()
+        return restore.finish()
     except (OSError, ValueError, DamagedSnapshot) as error:
         raise LogDamaged(f"snapshot {descriptor.index} of shard {shard} cannot be read: {error}") from error
 
 
-def _state_at(shard: int, log: Log, snapshots: Snapshots, volume: Volume, index: int) -> StateMachine:
-    """The state after a committed entry, which is not older than the newest snapshot."""
+def _state_at(
+    shard: int, log: Log, snapshots: Snapshots, volume: Volume, failures: Failures, index: int
+) -> StateMachine:
+    """The state after a committed entry, which is not older than the newest snapshot. It may have a quarantine."""
     machine = _restored(shard, log, snapshots, volume)
-    for each in range(machine.applied_index + 1, index + 1):
+    while (each := machine.applied_index + 1) <= index:
         _, kind, data = log.entry(shard, each)
-        machine.apply(each, data if kind == ENTRY_NORMAL else b"")
+        try:
+            replay(machine, each, data if kind == ENTRY_NORMAL else b"", failures)
+        except HistoryDamaged as error:
+            if not note_failure(failures, machine, each, error):
+                raise
+            while machine.release_some():
+                pass
+            machine = _restored(shard, log, snapshots, volume)
     return machine
 
 
@@ -202,7 +218,8 @@ def open_shard(
         max_committed_size_per_ready=limits.RAFT_COMMITTED_BYTES_PER_READY,
     )
     prefetch = partial(settings.storage.run, lane="apply", done=lambda: host.apply_later(number))
-    replica = Replica(
+    failures: Failures = {}
+    replica: Replica = Replica(
         number,
         settings.node,
         raft,
@@ -210,10 +227,10 @@ def open_shard(
         links,
         host,
         lambda index: install.take_restored(index),
-        partial(_state_at, number, log, snapshots, volume),
-        partial(Prefetcher, number, log, prefetch),
+        partial(_state_at, number, log, snapshots, volume, failures),
+        partial(Prefetcher, number, log, prefetch, lambda: replica.is_alone, failures),
     )
-    install = SnapshotInstall(replica, snapshots, volume, links.send)
+    install = SnapshotInstall(replica, log, snapshots, volume, links.send, failures.clear)
     flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
@@ -224,4 +241,5 @@ def open_shard(
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)
     memory_acks.on_rules()
-    return Shard(number, replica, route, barriers, keeper, install, memory_acks, early, recovery)
+    screen = Screen(replica, partial(settings.storage.run, lane="apply", done=lambda: host.mark(number)))
+    return Shard(number, replica, route, barriers, keeper, install, memory_acks, early, recovery, screen)

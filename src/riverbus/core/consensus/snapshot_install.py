@@ -6,14 +6,19 @@ its trees are on disk, Raft is given the message, and `Replica` takes the new st
 the same batch of the log.
 
 The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
+
+A damaged replica gets a *copy* in the same way, from any peer (history/repair.py). Raft takes no part in that. The new
+state follows this node's own log until it has reached the old one, and then takes its place.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import cast
 
-from riverbus._native import BadMessage, Raft, Volume
+from riverbus import limits
+from riverbus._native import ENTRY_CONF_CHANGE, ENTRY_NORMAL, BadMessage, Log, Raft, Volume
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.ports import Snapshots
 from riverbus.core.rules import Rules
@@ -25,14 +30,25 @@ from riverbus.peer_messages import PeerMessage, SnapshotStatus
 class SnapshotInstall:
     """Of one replica. At most one snapshot is under way."""
 
-    def __init__(self, replica: Replica, snapshots: Snapshots, volume: Volume, say: Callable[[int, PeerMessage], None]):
+    def __init__(
+        self,
+        replica: Replica,
+        log: Log,
+        snapshots: Snapshots,
+        volume: Volume,
+        say: Callable[[int, PeerMessage], None],
+        on_new_trees: Callable[[], None],
+    ) -> None:
         self._replica = replica
+        self._log = log
+        self._on_new_trees = on_new_trees
+        self._copied_from: int | None = None  # while a copy is under way: the replica's `logged_bytes` at its begin
         self._snapshots = snapshots
         self._volume = volume
         self._say = say
         self._message: bytes | None = None
         self._leader = 0
-        self._index = 0
+        self.index = 0  # of the snapshot that is under way, or was last
         self._is_fetching = False
         self._slices: Iterator[bytes] | None = None
         self._restore: Restore | None = None
@@ -45,10 +61,16 @@ class SnapshotInstall:
 
     @property
     def is_under_way(self) -> bool:
+        return self._message is not None or self._copied_from is not None
+
+    @property
+    def is_behind(self) -> bool:
+        """The replica waits for its leader's snapshot."""
         return self._message is not None
 
     def brings(self, index: int) -> bool:
-        return self.is_under_way and index == self._index
+        """A copy needs the log behind it, so it stands for any index."""
+        return self._copied_from is not None or (self.is_under_way and index == self.index)
 
     @property
     def is_restoring(self) -> bool:
@@ -61,27 +83,43 @@ class SnapshotInstall:
         if described is None or described[0] <= self._replica.applied_index:
             self._replica.raft.step(raft_message, leader)
             return
+        if self._copied_from is not None:
+            if self._is_fetching:
+                return  # the leader sends it again
+            self._fail("the log does not reach the copy")
         if self._message is not None:
-            if described[0] == self._index and leader == self._leader:
+            if described[0] == self.index and leader == self._leader:
                 self._message = raft_message  # the leader sent it again, perhaps in a newer term
             return
-        self._message, self._leader, self._index = raft_message, leader, described[0]
+        self._message, self._leader, self.index = raft_message, leader, described[0]
         index = described[0]
         if index in self._snapshots.indexes(self._replica.shard):
             self._begin_restore(self._snapshots.read(self._replica.shard, index))
             return
+        self._fetch(leader, index)
+
+    def on_copy_offered(self, peer: int, index: int) -> None:
+        """The index must be above that of this node's own snapshot."""
+        if not self.is_under_way:
+            self._copied_from, self.index = self._replica.logged_bytes, index
+            self._fetch(peer, index)
+
+    def _fetch(self, peer: int, index: int) -> None:
         self._is_fetching = True
-        if arriving := self._snapshots.fetch(leader, self._replica.shard, index, partial(self._on_fetched, index)):
+        if arriving := self._snapshots.fetch(peer, self._replica.shard, index, partial(self._on_fetched, index)):
             self._begin_restore(arriving)
 
     def on_tick(self) -> None:
         """More slices may have arrived."""
-        self.has_work = self._slices is not None or bool(self._freeing)
+        self.has_work = self._slices is not None or self._restored is not None or bool(self._freeing)
+        self._replica.is_early_paused |= self._restored is not None
 
     def on_turn(self) -> None:
         if self._freeing and not self._freeing[0]():
             del self._freeing[0]
         has_fed = self._slices is not None and self._restore is not None and self._build(self._slices, self._restore)
+        if self._restored is not None:
+            has_fed = self._catch_up(self._restored)
         self.has_work = has_fed or bool(self._freeing)
 
     def _build(self, slices: Iterator[bytes], restore: Restore) -> bool:
@@ -95,17 +133,55 @@ class SnapshotInstall:
             if self._is_fetching:
                 self._give_up_restore()  # a second try of the fetch may have begun another file: wait for its end
             else:
-                self._snapshots.delete(self._replica.shard, self._index)
-                self._fail(f"snapshot {self._index} of shard {self._replica.shard}: {error}")
+                self._snapshots.delete(self._replica.shard, self.index)
+                self._fail(f"snapshot {self.index} of shard {self._replica.shard}: {error}")
             return False
         if framed is None:
-            self._tell_raft()
+            self._slices = self._restore = None
+            if self._copied_from is None:
+                self._tell_raft()
         return bool(framed)
+
+    def _catch_up(self, copy: StateMachine) -> bool:
+        """Applies some entries to the copy, or installs it. False if it has to wait."""
+        replica, work = self._replica, 0
+        assert self._copied_from is not None
+        if replica.logged_bytes - self._copied_from > limits.LOG_TRAILING_BYTES:
+            self._fail("the copy is outdated")  # nothing of it can be flushed. The next one needs only the new trees
+            return False
+        try:
+            while (index := copy.applied_index + 1) <= replica.applied_index:
+                if work >= 2 * limits.APPLIED_PER_TURN:
+                    return True
+                _, kind, data = self._log.entry(replica.shard, index)
+                work += 1 + copy.apply(index, data if kind == ENTRY_NORMAL else b"").work
+        except OSError as error:
+            self._fail(f"the copy of shard {replica.shard}: {error}")
+            return False
+        if copy.applied_index >= replica.machine.applied_index:
+            self._maybe_take(copy)
+        return False
+
+    def _maybe_take(self, copy: StateMachine) -> None:
+        replica, status, changes = self._replica, self._replica.raft.status(), []
+        skipped = range(replica.applied_index + 1, copy.applied_index + 1)
+        if skipped and min(cast("int", status["commit"]), cast("int", status["persisted"])) < copy.applied_index:
+            return
+        if replica.raft.conf_state(self.index) is None:
+            self._fail("the members have changed since the copy was made")
+            return
+        for index in skipped:
+            _, kind, data = self._log.entry(replica.shard, index)
+            changes += [(index, kind, data)] * (kind == ENTRY_CONF_CHANGE)
+        self._restored = self._copied_from = self.last_failure = None
+        self.installed += 1
+        self._on_new_trees()
+        replica.take_copy(copy, changes)
 
     def _tell_raft(self) -> None:
         assert self._message is not None
         message, leader = self._message, self._leader
-        self._slices = self._restore = self._message = None
+        self._message = None
         try:
             self._replica.raft.step(message, leader)
         except BadMessage as error:
@@ -131,6 +207,7 @@ class SnapshotInstall:
         restored, self._restored = self._restored, None
         assert restored is not None, "Raft installs only what was restored"
         assert restored.applied_index == index, "what was restored is the snapshot that Raft installs"
+        self._on_new_trees()
         return restored
 
     def _begin_restore(self, slices: Iterator[bytes]) -> None:
@@ -145,7 +222,7 @@ class SnapshotInstall:
         self._slices = self._restore = self._restored = None
 
     def _on_fetched(self, index: int, failure: str | None) -> None:
-        if self._message is None or index != self._index:
+        if not self.is_under_way or index != self.index:
             return
         self._is_fetching = False
         if failure is not None:
@@ -157,5 +234,6 @@ class SnapshotInstall:
         self.failed += 1
         self.last_failure = reason
         self._give_up_restore()
-        self._message = None
-        self._say(self._leader, SnapshotStatus(self._replica.shard, False))
+        if self._copied_from is None:
+            self._say(self._leader, SnapshotStatus(self._replica.shard, False))
+        self._message = self._copied_from = None

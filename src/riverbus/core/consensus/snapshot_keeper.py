@@ -258,6 +258,11 @@ class SnapshotKeeper:
         machine = self._state_without_early(now) if replica.early else replica.machine
         if machine is None:
             return False
+        if machine.catalog.quarantine is not None and (damage := machine.catalog.quarantine.lacking):
+            self._drop_writer()
+            self._retry_at = now + limits.FLUSH_RETRY_S
+            self._fail(f"only the log has the writes that need a damaged file ({damage.replace(': ', ', ')})")
+            return False
         term = replica.raft.term_of(replica.applied_index)
         assert term is not None, "the applied entry's term is known until its log is compacted"
         self._taking = Descriptor(replica.applied_index, term, conf_state)
@@ -283,7 +288,7 @@ class SnapshotKeeper:
         return self._copy
 
     def on_installed(self, index: int) -> None:
-        """A newer state has come from the leader. Its snapshot takes the place of the one that was being taken."""
+        """A newer state has come from a peer. Its snapshot takes the place of the one that was being taken."""
         self.abort()
         self._marks.clear()
         raft = self._replica.raft

@@ -17,9 +17,11 @@ from riverbus.commands import Sweep
 from riverbus.core.cold_reads import Fetch
 from riverbus.core.consensus.ages import Ages
 from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.history.repair import damage_of
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.rules import DISK, MEMORY, UNLIMITED
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.quarantine import Quarantine
 from riverbus.core.state.scanning import Page, Scanner
 from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short
 from riverbus.core.steps import Task
@@ -161,9 +163,19 @@ class _ShardSweeper:
         before = store.last_sweep
         while store.last_sweep is before or store.last_sweep != sweep:
             if is_due := node.timers.now >= again_at and not self._shard.replica.is_transferring:
+                if again_at and not (sweep := self._readable(sweep)).names:
+                    return
                 again_at = node.timers.now + _PROPOSE_AGAIN_S
                 node.propose(self._shard, sweep)
             yield _WORKED if is_due else _WAITED
+
+    def _readable(self, sweep: Sweep) -> Sweep:
+        """A lone node refuses a sweep that needs a damaged file. The other channels must not wait for that."""
+        if not damage_of(self._shard):
+            return sweep
+        singles = [sweep._replace(names=(name,)) for name in sweep.names]
+        found = Quarantine.of(self._shard.replica.machine).damage_for(singles, self._now_ms)
+        return sweep._replace(names=tuple(name for name, damage in zip(sweep.names, found, strict=True) if not damage))
 
     # --- disk channels ------------------------------------------------------------------------------------------------
 
@@ -205,7 +217,9 @@ class _ShardSweeper:
 
         yield from self._scan(picks)
         self._due_ms = max(due_ms, self._now_ms + int(1000 * _REST_S))
-        if store.past_cuts.changes:
+        if damage_of(self._shard):
+            self._rest(_REST_AFTER_FAILURE_S)  # it may have left channels out
+        elif store.past_cuts.changes:
             self._node.propose(self._shard, Sweep(scanned_ms=began_ms))
             self._rest(_REST_S)
 

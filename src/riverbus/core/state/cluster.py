@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from riverbus.commands import LevelSet, RosterSet, Tear
+from riverbus.commands import LevelSet, Refused, RosterSet, Tear
 from riverbus.core import roster
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.messages import Reply
+from riverbus.messages import ErrorReply, Reply, unreadable
 
 
 def roster_set(space: Keyspace, command: RosterSet) -> Reply:
@@ -23,6 +23,10 @@ def roster_set(space: Keyspace, command: RosterSet) -> Reply:
 def level_set(space: Keyspace, command: LevelSet) -> Reply:
     space.level = max(space.level, command.level)
     return space.level
+
+
+def refused(space: Keyspace, command: Refused) -> Reply:
+    return ErrorReply(f"ERR {unreadable(command.damage)}")
 
 
 def tear(space: Keyspace, command: Tear) -> Reply:

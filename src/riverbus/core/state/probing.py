@@ -9,15 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from riverbus import commands, limits
-from riverbus._native import Channel, ChannelStore, Excerpt, Job, NotYet, Run
+from riverbus._native import Channel, ChannelStore, Excerpt, HistoryDamaged, Job, NotYet, Run
 from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by
+from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys.estimate import ByType, Estimate
+from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
 from riverbus.core.state.streams.deliveries import candidates, foresee, measure
 from riverbus.core.state.streams.done import read_done
@@ -28,6 +31,7 @@ Use = tuple[bytes, Any]  # a name, and an operation on it or None
 
 _PAGES_AHEAD = 3  # in one job. It doubles with each of the first tries
 _DOUBLINGS_MAX = 4
+_ASK_FOR_LOGS = (Transaction, commands.DurableOpen)
 _NAMES_OF: dict[type, Callable[[Any], Iterable[bytes]]] = {kind: facts.keys_of for kind, facts in FACTS.items()}
 _NAMES_OF[commands.Move] = touched_by
 _NAMES_OF[commands.Sweep] = lambda it: it.names
@@ -85,8 +89,10 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
         unknown, cold = store.survey(needed)
         if cold and store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
-        if cold and (cold := _may_be_read(uses, cold)):
+        if cold and (cold := _may_be_read(uses, cold, len(uses))):
             _Probe(space, time_ms or max(now_ms, space.time_ms)).run(uses, cold)
+    except HistoryDamaged:
+        pass  # a name is in quarantine, and whoever looks at it gets the error
     finally:
         job = store.catalog.archive.end_probe(
             unknown, _PAGES_AHEAD << min(tries, _DOUBLINGS_MAX), limits.PREFETCH_BYTES_MAX
@@ -94,14 +100,47 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
     return None if job is None else Missing(store.catalog, job, unknown, needed)
 
 
-def _may_be_read(uses: list[Use], cold: dict[bytes, Channel]) -> dict[bytes, Channel]:
-    """Leaves out the streams that only grow, which are most."""
+class Reader:
+    """Does the reads of some operations at once, in their order, to find those that meet damage."""
+
+    def __init__(self, space: Keyspace, ops: Sequence[Any], time_ms: int) -> None:
+        self._space = space
+        self._probe = _Probe(space, time_ms)
+        self._count = len(uses_of(ops))
+        self._broken: dict[bytes, str] = {}  # a read has broken off in the probe's copy of these logs
+
+    def damage_for(self, op: Any) -> str:
+        """Empty if all that the next operation needs can be read."""
+        store, uses = self._space.store, [use for use in uses_of([op]) if self._may_need_log(*use)]
+        if store.may_have_apart:
+            uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
+        for name, each in uses:
+            try:
+                store.get(name)
+                if cold := _may_be_read([(name, each)], store.survey((name,))[1], self._count):
+                    if name in self._broken:
+                        return self._broken[name]
+                    self._probe.run([(name, each)], cold)
+            except HistoryDamaged as error:
+                return self._broken.setdefault(name, str(error))
+        return ""
+
+    def _may_need_log(self, name: bytes, op: Any) -> bool:
+        """A command on a string or a collection finds its key in memory, and asks the catalog nothing."""
+        key = self._space.partitions[crc32(name) % PARTITIONS].get(name)
+        if key is None or type(key) is StreamKey or NO_EXPIRY < key.expire_ms <= self._probe.time_ms:
+            return True
+        return type(op) in _READS or type(op) in _ASK_FOR_LOGS or self._space.store.hidden > 0
+
+
+def _may_be_read(uses: list[Use], cold: dict[bytes, Channel], count: int) -> dict[bytes, Channel]:
+    """Leaves out the streams that only grow, which are most. They get at most `count` appends."""
     found = {}
     for name, op in uses:
         if (kind := type(op)) not in _READS or (channel := cold.get(name)) is None:
             continue
         if kind is XAdd and op.trim is not None:
-            only_grows = channel.length + len(uses) <= (op.trim.maxlen or 0)
+            only_grows = channel.length + count <= (op.trim.maxlen or 0)
         else:
             only_grows = (kind is Run or kind is XAdd) and channel.is_explicit
         if not only_grows:

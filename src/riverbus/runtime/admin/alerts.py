@@ -209,8 +209,8 @@ ALERTS = (
         "riverbus_history_damaged > 0",
         0,
         "critical",
-        "{{ $labels.instance }} has a damaged file of history: readers there get errors, and it may stop.",
-        "`riverbus doctor` names the file, and says when it is safe to replace the node's data.",
+        "{{ $labels.instance }} has a damaged file of history: commands that need it fail there.",
+        "`riverbus doctor` names the file. Check the disk, and see docs/use/history-on-disk.md#damaged-files.",
     ),
     Alert(
         "RiverbusSnapshotsFail",

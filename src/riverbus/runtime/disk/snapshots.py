@@ -244,7 +244,6 @@ class SnapshotStore:
         self.volume: Volume | None = None  # has the trees that snapshots name
         self.fetcher: Fetcher | None = None
         self.on_written: Callable[[int], None] = lambda shard: None  # a file of the shard has room for more slices
-        self.on_damaged: Callable[[list[int]], None] = lambda trees: None  # they could not be read for a peer
         self.writer = FileThread(loop, "snapshot writer")
         self.reader = FileThread(loop, "snapshot reader")  # its own thread, so that it never waits for an fsync
         self._loop = loop

@@ -268,7 +268,7 @@ class Bulk:
                 connection.send(offered)
             connection.send(BulkOffer(source.size, source.digest))
             while isinstance(wanted := await talk.next(_PATIENCE_S), BulkTree) and wanted in trees:
-                await self._send_tree(connection, wanted.id, _blocks_of(trees.pop(wanted)))
+                await self._send_tree(connection, _blocks_of(trees.pop(wanted)))
             await self._send(connection, source, _expect(wanted, BulkStart).offset)
             await asyncio.wait([connection.lost], timeout=_PATIENCE_S)  # the other node closes when it has everything
         except OSError as error:
@@ -288,14 +288,13 @@ class Bulk:
             for is_segment, tree in trees_in(archive_of(read_slices(source.descriptor, 0, source.size), volume)):
                 trees[BulkTree(tree.id, is_segment, *tree.flushes, tree.bytes)] = tree
 
-    async def _send_tree(self, connection: PeerConnection, tree: int, blocks: Generator[bytes, None, None]) -> None:
+    async def _send_tree(self, connection: PeerConnection, blocks: Generator[bytes, None, None]) -> None:
         at = 0
         try:
             while (data := await self._store.reader.run(lambda: next(blocks, None))) is not None:
                 await self._send_chunk(connection, BulkChunk(at, xxhash.xxh3_64_intdigest(data), data))
                 at += len(data)
         except HistoryDamaged as error:
-            self._store.on_damaged([tree])
             connection.send(BulkMissing(f"the serving node's history is damaged: {error}"))
             connection.close("a tree is damaged")
             raise

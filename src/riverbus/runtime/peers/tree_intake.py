@@ -32,6 +32,7 @@ class TreeIntake:
             for unwanted in self._held.keys() - {each.id for each in offered}:
                 del self._held[unwanted]
             for each in offered:
+                self._held.pop(each.id, None)  # it may have been found damaged since
                 with suppress(HistoryDamaged):
                     self._held[each.id] = self._volume.open_tree(each.id, each.flushes)
 

@@ -11,11 +11,10 @@ from math import inf
 from typing import Literal
 
 from riverbus import limits
-from riverbus._native import Archive, HistoryDamaged, Tree
+from riverbus._native import Archive, Tree
 from riverbus.commands import Sweep
 from riverbus.core.consensus.history import policy
 from riverbus.core.consensus.history.flusher import Flusher
-from riverbus.core.consensus.history.scrub import Scrub
 from riverbus.core.consensus.history.worker import Worker
 from riverbus.core.storage import Storage
 from riverbus.core.timers import Timers
@@ -34,9 +33,7 @@ def trees_of(*archives: Archive) -> dict[int, Tree]:
 
 
 class Compactor:
-    def __init__(
-        self, flusher: Flusher, storage: Storage, timers: Timers, scrub: Scrub, mark: Callable[[int], None]
-    ) -> None:
+    def __init__(self, flusher: Flusher, storage: Storage, timers: Timers, mark: Callable[[int], None]) -> None:
         self.workers = {kind: Worker(storage, kind, timers) for kind in KINDS}
         self.compactions = 0
         self.compacted_bytes = 0
@@ -44,7 +41,6 @@ class Compactor:
         self._shard = flusher.shard
         self._storage = storage
         self._timers = timers
-        self._scrub = scrub
         self._mark = mark
         self._expected_bytes = dict.fromkeys(KINDS, 0)  # of each worker's output
         self._sampler = Worker(storage, "layers", timers)
@@ -101,8 +97,7 @@ class Compactor:
         self._live_shares = live_shares
 
     def size_of(self, tree: Tree) -> policy.Size:
-        share = inf if tree.id in self._scrub.damage else self._live_shares.get(tree.id, 1.0)
-        return policy.Size(tree.bytes, share * tree.bytes)
+        return policy.Size(tree.bytes, inf if tree.damage else self._live_shares.get(tree.id, 1.0) * tree.bytes)
 
     def choose(self, kind: Kind, room: float, is_urgent: bool) -> list[Tree]:
         trees = self.archive.layers if kind == "layers" else self.archive.segments
@@ -128,12 +123,8 @@ class Compactor:
                 self._live_shares.pop(each, None)
             done()
 
-        def on_failed(error: OSError) -> None:
-            if isinstance(error, HistoryDamaged):
-                self._scrub.suspect([*ids, *(tree.id for tree in self.archive.layers)])
-
         self._expected_bytes[kind] = int(sum(self.size_of(tree).live for tree in trees))
-        self.workers[kind].run(job, on_done, on_failed)
+        self.workers[kind].run(job, on_done)
 
     def release(self, is_urgent: bool) -> None:
         """Asks for a snapshot, if the space that it frees is worth one."""

@@ -32,7 +32,7 @@ class HistoryUpkeep:
     ) -> None:
         self.cache = Cache(shards, storage, timers, disk, mark)
         self.scrub = Scrub(storage, timers)
-        self._compactors = [Compactor(each, storage, timers, self.scrub, mark) for each in self.cache.flushers]
+        self._compactors = [Compactor(each, storage, timers, mark) for each in self.cache.flushers]
         self._erasures = list(map(Erasure, self.cache.flushers, self._compactors))
         self._collector = Worker(storage, "collect", timers)
         self._shards = shards
@@ -68,9 +68,6 @@ class HistoryUpkeep:
     def _unused(self) -> set[int]:
         """Raises OSError."""
         return set(self._storage.volume.ids()).difference(self._live())
-
-    def is_damaged(self, shard: Shard) -> bool:
-        return not self.scrub.damage.keys().isdisjoint(trees_of(shard.store.catalog.archive))
 
     def on_replaced(self, shard: int, old: StateMachine) -> None:
         self._replaced_flushes += old.catalog.flushes
@@ -161,14 +158,12 @@ class HistoryUpkeep:
             compactions=sum(each.compactions for each in self._compactors),
             compacted_bytes=sum(each.compacted_bytes for each in self._compactors),
             blocking_reads=self._storage.volume.blocking_reads,
-            damage=list(self.scrub.damage.values()),
+            damage=[tree.damage for tree in self._live().values() if tree.damage],
         )
 
     def warnings(self) -> dict[str, str]:
         workers = [self._collector, *(worker for each in self._compactors for worker in each.workers.values())]
         warnings = {}
-        if damage := next(iter(self.scrub.damage.values()), None):
-            warnings["damaged history"] = f"history on this node's disk is damaged, so replace the node: {damage}"
         if failure := self.cache.failure:
             warnings["flush"] = f"history can't be written to the disk, so it stays in memory: {failure}"
         if failure := next(filter(None, (each.failure for each in workers)), None):

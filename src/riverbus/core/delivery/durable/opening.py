@@ -15,7 +15,7 @@ from riverbus.core.counters import DURABLE_UNAVAILABLE
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.writes import Result, submit_one
 from riverbus.limits import DURABLE_OPEN_S
-from riverbus.messages import BusError, NotAccepted, OutcomeUnknown, Reply
+from riverbus.messages import BusError, ErrorReply, NotAccepted, OutcomeUnknown, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
@@ -67,6 +67,8 @@ class Opening:
                 self._session.disconnect(DURABLE_UNAVAILABLE)
         elif isinstance(result, BusError):
             self._end(error_reply(result))
+        elif isinstance(result, ErrorReply):
+            self._end(result)
         else:
             assert isinstance(result, list)
             for target, begin in zip(targets, result, strict=True):

@@ -19,6 +19,7 @@ from riverbus.core.state.channels.channel import CHANNEL_COST
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.store import Store
+    from riverbus.core.state.quarantine import Quarantine
 
 NAME_COST = 120  # memory of a resident name, beside its bytes
 RESIDENT_COST = 700  # memory of a resident channel's key and disk state
@@ -52,7 +53,8 @@ class Catalog:
         self.dirty: Names = {}
         self.pinned: Names = {}
         self.has_cold = False  # something has left memory, so reads may need the archive
-        self._is_guessing = False
+        self.quarantine: Quarantine | None = None
+        self.is_guessing = False
         self._held: Container[bytes] = ()
         self._flush: _Flush | None = None
         self.flushes = 0  # that have written something
@@ -121,7 +123,7 @@ class Catalog:
 
     def load(self, name: bytes) -> Channel | None:
         """Makes a name resident. Raises NotYet, HistoryDamaged."""
-        return None if self._is_guessing else self._take_record(name, self.archive.record(name))
+        return None if self.is_guessing else self._take_record(name, self.archive.record(name))
 
     def take_records(self, records: dict[bytes, bytes | None]) -> None:
         """Like `load`, for what was read since the last flush ended."""
@@ -136,14 +138,14 @@ class Catalog:
 
     def guess(self, look: Callable[[Any], object], argument: Any) -> bool:
         """Calls `look` as if only resident channels existed. False if it has ended at messages that are not cached."""
-        self._is_guessing = True
+        self.is_guessing = True
         self.archive.begin_probe()
         try:
             look(argument)
         except NotYet:
             return False
         finally:
-            self._is_guessing = False
+            self.is_guessing = False
             self.archive.end_probe()
         return True
 

@@ -102,6 +102,10 @@ class DiskKeys:
         self.absent_expiring = absent_expiring
         self.next_due = (0, b"") if absent_expiring else _NEVER
 
+    def pass_over_due(self) -> None:
+        """The index can't be read. Keys that are not resident stay until a command names them."""
+        self.next_due = _NEVER
+
     def _index(self) -> Iterator[tuple[int, bytes]]:
         """The deadlines from `next_due` on. That of a resident name may be out of date."""
         store = self._store

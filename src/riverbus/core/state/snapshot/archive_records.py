@@ -90,6 +90,13 @@ class ArchiveRestore:
         self.manifest = *self.manifest[:2], layers, segments
         self._space.store.catalog.archive.open(self.manifest)
 
+    def open_remains(self) -> None:
+        """Opens the trees although files are missing or cut short. Only the reads of those will fail."""
+        archive = self._space.store.catalog.archive
+        held = [archive.volume.open_remains(*each) for each in (*self.manifest[2], *self.manifest[3])]
+        archive.open(self.manifest)
+        del held
+
     def finish(self) -> None:
         """Opens the trees. Raises HistoryDamaged."""
         space, catalog = self._space, self._space.store.catalog

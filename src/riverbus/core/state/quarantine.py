@@ -1,0 +1,189 @@
+"""Lets a state go on past a logged operation that it can't carry out, because a file of its history is damaged.
+
+Such an operation may have been acknowledged before a restart. So it is not dropped: it is *skipped*, and its names are
+quarantined. Reads of them fail, and later operations on them are skipped too, with all of their names. The rest of the
+state is what it would be without the damage. A state that lacks writes gets no snapshot, so the log keeps them: they
+take effect when the file is back, in a salvage, and at any other replica.
+
+If the index of expiries can't be read, streams in the catalog are not freed. They are hidden all the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+from zlib import crc32
+
+from riverbus._native import HistoryDamaged, NotYet
+from riverbus.commands import APART_PREFIX, Erase, FlushAll, FlushDatabase, Refused, Transaction
+from riverbus.core.results import AppliedEntry
+from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.entries import Batch, Entry, decode_entry
+from riverbus.core.state.keys.keyspace import EXPIRE_STEPS
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.operations import AnyCommand
+from riverbus.core.state.probing import Reader, uses_of
+
+# What a probe did not foresee, by entry and by position in a batch: the damage that applying it has met.
+Failures = dict[int, dict[int, str]]
+
+_IS_LOGGED = "; the command is in the log, and takes effect once the file is repaired"
+
+
+class _FailingJob:
+    bytes_done = 0
+
+    def __init__(self, damage: str) -> None:
+        self._damage = damage
+
+    def run(self) -> None: ...
+
+    def cancel(self) -> None: ...
+
+    def finish(self) -> None:
+        raise HistoryDamaged(self._damage)
+
+
+class Quarantine:
+    """Of one state machine. Its catalog has it once the state differs from that of other replicas."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self._space = machine.keyspace
+        self.names: dict[bytes, str] = {}  # each with its damage, like the next three
+        self._partitions: dict[int, str] = {}  # of those names
+        self._everything = ""
+        self._expiry = ""
+        self._is_lifted = False
+
+    @classmethod
+    def of(cls, machine: StateMachine) -> Quarantine:
+        return machine.catalog.quarantine or cls(machine)
+
+    @property
+    def lacking(self) -> str:
+        """The damage for which the state lacks writes. Empty if it lacks none."""
+        return self._everything or next(iter(self.names.values()), "")
+
+    @property
+    def damage(self) -> str:
+        """The damage for which the state differs from other replicas. Empty if it does not."""
+        return self.lacking or self._expiry
+
+    # --- reads --------------------------------------------------------------------------------------------------------
+
+    def check_scan(self) -> None:
+        """Fails like a read of damage if a list of all names might be wrong."""
+        if self.lacking and not self._is_lifted:
+            raise self._error(self.lacking)
+
+    def _damage_of(self, name: bytes) -> str:
+        return self._everything or self.names.get(name.removeprefix(APART_PREFIX), "")
+
+    def _guard_lookups(self) -> None:
+        """The guards shadow the methods of these two objects, so that a sound state pays nothing for them."""
+        for owner, method in ((self._space, "see"), (self._space, "find"), (self._space.store, "get")):
+            setattr(owner, method, partial(self._look_up, getattr(owner, method)))
+
+    def _look_up(self, method: Callable[..., Any], name: bytes, *rest: int) -> Any:
+        if (damage := self._damage_of(name)) and not (self._is_lifted or self._machine.catalog.is_guessing):
+            raise self._error(damage)
+        return method(name, *rest)
+
+    def _error(self, damage: str) -> Exception:
+        """A read fails in the same steps as one that meets the damage itself (cold_reads.py)."""
+        return HistoryDamaged(damage) if self._machine.catalog.archive.volume.may_block else NotYet(_FailingJob(damage))
+
+    @contextmanager
+    def _lifted(self) -> Iterator[None]:
+        self._is_lifted = True
+        try:
+            yield
+        finally:
+            self._is_lifted = False
+
+    # --- writes -------------------------------------------------------------------------------------------------------
+
+    def damage_for(self, ops: Sequence[AnyCommand], time_ms: int) -> list[str]:
+        """For each operation the damage that keeps it from being carried out, or "". It waits for the disk."""
+        reader = Reader(self._space, ops, time_ms)
+        with self._lifted():
+            return [self._quarantined(op) or reader.damage_for(op) for op in ops]
+
+    def _quarantined(self, op: AnyCommand) -> str:
+        if not self.damage:
+            return ""
+        found = [self._damage_of(name) for name, _ in uses_of([op])]
+        if type(op) is Transaction:  # the version of a missing key is that of the last deletion in its partition
+            partitions = [crc32(name) % PARTITIONS for name, version in op.watched if not version % 2]
+            found += [self._expiry or self._partitions.get(each, "") for each in partitions]
+        return next(filter(None, found), "")
+
+    def _expiry_damage(self, time_ms: int) -> str:
+        try:
+            with self._lifted():
+                if not self._expiry and self._space.disk_keys.next_due[0] <= time_ms:
+                    self._space.disk_keys.load_due(time_ms, EXPIRE_STEPS)
+        except HistoryDamaged as error:
+            return str(error)
+        return self._expiry
+
+    def obstacle(self, entry: Entry, failures: dict[int, str]) -> str:
+        """The damage that keeps an entry from being applied as on other replicas, or ""."""
+        time_ms = max(self._machine.time_ms, entry.time_ms)
+        found = self.damage_for([op for batch in entry.batches for op in batch.ops], time_ms)
+        return next(filter(None, [self.damage, *failures.values(), *found]), "") or self._expiry_damage(time_ms)
+
+    def apply(
+        self, index: int, entry: Entry, data: bytes, wants_events: bool, failures: dict[int, str]
+    ) -> AppliedEntry:
+        """Applies what it can. Raises like `StateMachine.apply`."""
+        time_ms = max(self._machine.time_ms, entry.time_ms)
+        self._expiry = failures.get(_end_of(entry)) or self._expiry_damage(time_ms)
+        if self._expiry:
+            self._space.disk_keys.pass_over_due()
+        found = iter(self.damage_for([op for batch in entry.batches for op in batch.ops], time_ms))
+        batches = []
+        for batch in entry.batches:
+            ops = [self._or_skipped(op, next(found) or failures.get(at, "")) for at, op in enumerate(batch.ops)]
+            batches.append(Batch(batch.origin, batch.seq, ops))
+        if self.damage:
+            self._machine.catalog.quarantine = self
+        with self._lifted():
+            return self._machine.apply(index, data, wants_events, Entry(entry.time_ms, batches))
+
+    def _or_skipped(self, op: AnyCommand, damage: str) -> AnyCommand:
+        if not (damage := damage or self._quarantined(op)):
+            return op
+        names, had_any = [name.removeprefix(APART_PREFIX) for name, _ in uses_of([op])], bool(self.lacking)
+        parts = op.commands if type(op) is Transaction else (op,)
+        if any(type(each) in (Erase, FlushAll, FlushDatabase) for each in parts):
+            self._everything = damage
+        self.names |= dict.fromkeys(names, damage)
+        self._partitions |= {crc32(name) % PARTITIONS: damage for name in names}
+        if self.lacking and not had_any:
+            self._guard_lookups()
+        return Refused(damage + _IS_LOGGED)
+
+
+def note_failure(failures: Failures, machine: StateMachine, index: int, error: HistoryDamaged) -> bool:
+    """Call it when an entry has broken off. False if it has failed at that point before."""
+    known, position = failures.setdefault(index, {}), machine.keyspace.store.operation
+    is_new = position not in known
+    known[position] = str(error)
+    return is_new
+
+
+def replay(machine: StateMachine, index: int, data: bytes, failures: Failures) -> None:
+    """Applies an entry to a state that nobody serves. Raises like `StateMachine.apply`."""
+    if data and failures:
+        Quarantine.of(machine).apply(index, decode_entry(data), data, False, failures.get(index, {}))
+    else:
+        machine.apply(index, data)
+
+
+def _end_of(entry: Entry) -> int:
+    """The position at which the entry frees what has expired."""
+    return len(entry.batches[-1].ops) if entry.batches else 0
