@@ -19,12 +19,15 @@ async def fill_and_damage(node):
     """The node is down afterwards."""
 
     async def has_snapshot():
-        [shard] = (await node.status())["shards"]
-        return shard["snapshot"] == shard["last"]
+        status = await node.status()
+        return status["history"]["trees"] and status["shards"][0]["snapshot"] == status["shards"][0]["last"]
 
     async with client_of(node) as client:
-        await client.pipeline().set("kept", 1).xadd("s", {"f": "old"}).execute()
-    await until(has_snapshot, "a snapshot")
+        await client.set("kept", 0)
+        await client.xadd("s", {"f": "old"})
+        await until(has_snapshot, "a snapshot")
+        await client.incr("kept")  # the snapshot's record reaches the disk with it
+        await client.get("kept")
     await node.kill()
     for table in node.data.glob("history/*/*.table"):
         data = bytearray(table.read_bytes())

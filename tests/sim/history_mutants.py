@@ -87,6 +87,7 @@ def leak_trees(record, keeper, taken):
 
 _FAILING = COLD | {"fault_kinds": ("failing_trees",), "fault_pace_s": 4.0}
 _RESTARTS = COLD | {"fault_kinds": ("crash_all",), "fault_pace_s": 2.0, "publishes_per_s": 300.0, "turn_s": 0.004}
+_CLUSTER = COLD | {"nodes": 3}  # a lone node fetches before it proposes
 _LARGE = COLD | {"payload_bytes": 2000}
 
 HISTORY_MUTANTS = {
@@ -99,5 +100,5 @@ HISTORY_MUTANTS = {
     "trees held by a cycle": Mutant(around(SnapshotKeeper, "_record", leak_trees), ("D2",), COLD),
     "erasure compacts nothing": Mutant(around(Erasure, "_next_segment", skipped), ("D3",), COLD),
     "nothing evicted": Mutant(around(Catalog, "evict", skipped), ("D4",), _LARGE),
-    "entry does not wait for its prefetch": Mutant(around(Prefetcher, "is_ready", lambda *_: True), ("D5",), COLD),
+    "entry does not wait for its prefetch": Mutant(around(Prefetcher, "is_ready", lambda *_: True), ("D5",), _CLUSTER),
 }

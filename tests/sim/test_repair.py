@@ -45,6 +45,7 @@ def test_a_replica_that_cannot_apply_an_entry_is_repaired(number, kind):
     assert "rror" not in story.carry_out(f"bob: {NEEDS[kind]}")[0]
     assert_whole(story, 11 if kind == "layers" else 5)
     assert (node.life, node.engine.shards[0].install.installed) == (1, 1)
+    assert f"{min(node.disk.rotten):016x}"[:12] in node.engine.warnings()["repaired history"]
     for step in (f"crash {number}", f"start {number}"):
         story.carry_out(step)
     assert_whole(story, 11 if kind == "layers" else 5)
@@ -74,6 +75,7 @@ def test_an_entry_that_breaks_off_halfway_is_repaired():
     assert_whole(story, 5)
 
 
+@pytest.mark.full
 def test_a_replica_serves_while_it_repairs_what_a_read_has_found():
     node = rot(story := cold_cluster(), 2, "segments")
     story.carry_out("bob @2")
@@ -85,12 +87,14 @@ def test_a_replica_serves_while_it_repairs_what_a_read_has_found():
     assert_whole(story, 10)
 
 
+@pytest.mark.full
 def test_two_damaged_replicas_copy_from_the_third():
     story = cold_cluster()
     rot(story, 2, "layers"), rot(story, 3, "layers")
     assert_whole(after(story, "ann: XADD s * f new", "wait 6"), 11)
 
 
+@pytest.mark.full
 def test_a_tree_that_came_from_the_peer_is_fetched_again():
     story = cold_cluster()
     for length in (11, 12):

@@ -37,7 +37,7 @@ class Tear(NamedTuple):
 
 
 @command("", log=230, level=REPAIRS)
-class Refused(NamedTuple):
+class Unreadable(NamedTuple):
     """Stands for an operation that needs a damaged file of history. It changes nothing. Reply: an error."""
 
     damage: str

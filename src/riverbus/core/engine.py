@@ -568,8 +568,9 @@ class Engine:
 
     def is_unfit(self) -> bool:
         """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
-        is_cut_off = self.edge.reach.is_alone or not self.turns.has_majority or self.upkeep.repair.is_halted
-        return bool(is_cut_off or self.leaving.unready() or self.regrouping.unready() or self.disk.unready())
+        is_cut_off = self.edge.reach.is_alone or not self.turns.has_majority
+        is_broken = self.disk.unready() or self.upkeep.repair.is_halted
+        return bool(is_cut_off or self.leaving.unready() or self.regrouping.unready() or is_broken)
 
     def warnings(self) -> dict[str, str]:
         """What an operator should know, though this node serves. Subjects stay the same while words change."""

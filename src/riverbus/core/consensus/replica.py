@@ -177,8 +177,8 @@ class Replica:
 
     @property
     def is_alone(self) -> bool:
-        """No other node has this shard."""
-        return self.electorate.halves == ((self.node,),) and not self.electorate.learners
+        """It is the only voter, so no other node is sure to have the shard."""
+        return self.electorate.halves == ((self.node,),)
 
     @property
     def running_hash(self) -> bytes:

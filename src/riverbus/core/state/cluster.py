@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.commands import LevelSet, Refused, RosterSet, Tear
+from riverbus.commands import LevelSet, RosterSet, Tear, Unreadable
 from riverbus.core import roster
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply, unreadable
@@ -25,7 +25,7 @@ def level_set(space: Keyspace, command: LevelSet) -> Reply:
     return space.level
 
 
-def refused(space: Keyspace, command: Refused) -> Reply:
+def unreadable_operation(space: Keyspace, command: Unreadable) -> Reply:
     return ErrorReply(f"ERR {unreadable(command.damage)}")
 
 

@@ -17,7 +17,7 @@ from typing import Any
 from zlib import crc32
 
 from riverbus._native import HistoryDamaged, NotYet
-from riverbus.commands import APART_PREFIX, Erase, FlushAll, FlushDatabase, Refused, Transaction
+from riverbus.commands import APART_PREFIX, Erase, FlushAll, FlushDatabase, Transaction, Unreadable
 from riverbus.core.results import AppliedEntry
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.entries import Batch, Entry, decode_entry
@@ -60,7 +60,8 @@ class Quarantine:
 
     @classmethod
     def of(cls, machine: StateMachine) -> Quarantine:
-        return machine.catalog.quarantine or cls(machine)
+        known = machine.catalog.quarantine
+        return known if isinstance(known, Quarantine) else cls(machine)
 
     @property
     def lacking(self) -> str:
@@ -165,7 +166,7 @@ class Quarantine:
         self._partitions |= {crc32(name) % PARTITIONS: damage for name in names}
         if self.lacking and not had_any:
             self._guard_lookups()
-        return Refused(damage + _IS_LOGGED)
+        return Unreadable(damage + _IS_LOGGED)
 
 
 def note_failure(failures: Failures, machine: StateMachine, index: int, error: HistoryDamaged) -> bool:

@@ -20,6 +20,7 @@ from riverbus.peer_messages import StateCopy
 
 _PERIOD_S = 1.0  # between two looks at the trees. A halted replica does not wait for that
 _PAUSE_S_MIN, _PAUSE_S_MAX = 2.0, 60.0  # between two requests: each costs the peer a snapshot
+_WARNING_S = 600.0  # after a repair, which may be too quick for anyone to see the damage
 
 
 def damage_of(shard: Shard) -> str:
@@ -40,6 +41,7 @@ class Repair:
         self._mark = mark
         self._asked: dict[int, tuple[int, float]] = {}  # by shard: how often, and when it may ask again
         self._look_at = 0.0
+        self._last_damage, self._warn_until = "", 0.0
 
     @property
     def is_halted(self) -> bool:
@@ -51,9 +53,11 @@ class Repair:
         for shard in self._shards:
             if not (is_due or shard.replica.prefetcher.halt):
                 continue
-            if not damage_of(shard):
+            if not (damage := damage_of(shard)):
                 self._asked.pop(shard.number, None)
-            elif shard.replica.is_alone:
+                continue
+            self._last_damage, self._warn_until = damage, self._timers.now + _WARNING_S
+            if shard.replica.is_alone:
                 shard.replica.apply_rest()  # its last peer may have left while it was halted
             elif self._members.roster.level >= REPAIRS and not shard.install.is_under_way:
                 self._maybe_ask(shard)
@@ -91,6 +95,8 @@ class Repair:
         for shard in self._shards:
             if damage := damage_of(shard):
                 return {"damaged history": f"history on this node's disk is damaged: {damage}. {self._advice(shard)}"}
+        if self._timers.now < self._warn_until:
+            return {"repaired history": f"history was damaged, and is whole again. Check the disk: {self._last_damage}"}
         return {}
 
     def _advice(self, shard: Shard) -> str:

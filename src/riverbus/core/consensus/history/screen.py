@@ -2,8 +2,8 @@
 
 In a cluster the other replicas can apply such a write, and this one is repaired (repair.py). A lone node has no such
 help. So it fetches what its batches will read before it proposes them, and not during their fsync. If that fails, it
-finds the operations that need the damaged part, and logs a `Refused` in the place of each. Like a prefetch, this is a
-guess: what it misses is left to core/state/quarantine.py.
+finds the operations that need the damaged part, and logs an `Unreadable` in the place of each. Like a prefetch, this
+is a guess: what it misses is left to core/state/quarantine.py.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from riverbus import limits
 from riverbus._native import Job, Run
-from riverbus.commands import FlushDatabase, Publish, Refused, Transaction
+from riverbus.commands import FlushDatabase, Publish, Transaction, Unreadable
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.levels import REPAIRS
 from riverbus.core.state.channels.catalog import Catalog
@@ -83,14 +83,14 @@ class Screen:
         return [damage or (in_catalog if _may_flush([op]) else "") for op, damage in zip(ops, found, strict=True)]
 
     def _refuse(self, found: list[str]) -> int:
-        """Returns how many batches are left. Below the level that has `Refused`, a batch is rejected as a whole."""
+        """Returns how many batches are left. Below the level that has `Unreadable`, a batch is rejected as a whole."""
         replica, kept, rest = self._replica, [], iter(found)
         for submitted, batch in zip(self._submitted, self._batches, strict=True):
             damages = [next(rest) for _ in batch.ops]
             if not any(damages):
                 kept.append(submitted)
             elif replica.machine.level >= REPAIRS:
-                ops = [Refused(it) if it else _command_of(op) for op, it in zip(batch.ops, damages, strict=True)]
+                ops = [Unreadable(it) if it else _command_of(op) for op, it in zip(batch.ops, damages, strict=True)]
                 kept.append((*submitted[:2], encode_batch(batch.origin, batch.seq, ops)))
             else:
                 replica.reject([submitted], BusError.code, unreadable(max(damages)))

@@ -19,7 +19,6 @@ from riverbus.core.state.channels.channel import CHANNEL_COST
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.store import Store
-    from riverbus.core.state.quarantine import Quarantine
 
 NAME_COST = 120  # memory of a resident name, beside its bytes
 RESIDENT_COST = 700  # memory of a resident channel's key and disk state
@@ -43,6 +42,18 @@ class KeyRecords(Protocol):
     def on_evicted(self, channel: Channel) -> None: ...
 
 
+class Quarantined(Protocol):
+    """What a state lacks because of damage (state/quarantine.py)."""
+
+    @property
+    def lacking(self) -> str: ...
+
+    @property
+    def damage(self) -> str: ...
+
+    def check_scan(self) -> None: ...
+
+
 class Catalog:
     keys: KeyRecords
 
@@ -53,7 +64,7 @@ class Catalog:
         self.dirty: Names = {}
         self.pinned: Names = {}
         self.has_cold = False  # something has left memory, so reads may need the archive
-        self.quarantine: Quarantine | None = None
+        self.quarantine: Quarantined | None = None
         self.is_guessing = False
         self._held: Container[bytes] = ()
         self._flush: _Flush | None = None
