@@ -9,7 +9,7 @@ elements that their key has.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Protocol
 
 from riverbus.core.delivery.claims import Claims
@@ -32,6 +32,17 @@ class Waiting(Protocol):
 
     def unblock(self, reply: Reply) -> None:
         """Ends the read with this reply, unless a better one is on its way (CLIENT UNBLOCK)."""
+        ...
+
+
+class RemoteClient(Protocol):
+    """A gateway's client, as the blocked commands of its proxy see it (core/feeds/proxies.py)."""
+
+    is_gone: bool
+    is_at_edge: bool
+
+    def probe(self, done: Callable[[], None]) -> float:
+        """Calls `done` once `is_gone` is up to date. Returns since when the gateway owes an answer."""
         ...
 
 

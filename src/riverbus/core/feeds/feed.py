@@ -20,6 +20,7 @@ from riverbus.commands import Publish
 from riverbus.core.access.rules import text_of
 from riverbus.core.feeds.cursor import FeedCursor, room_of
 from riverbus.core.feeds.frames import Frame, answer_of
+from riverbus.core.feeds.probes import PROBE, Probes
 from riverbus.core.feeds.watches import Watches
 from riverbus.core.rules import NONE
 from riverbus.core.state.entries import DamagedEntry
@@ -74,7 +75,7 @@ class FeedHost(Protocol):
     has_news: bool  # a pulse is due
     awake: dict[int, None]  # the numbers of the feeds that may have work at the end of the turn
 
-    def new_proxies(self, wake: Callable[[], object]) -> Proxies: ...
+    def new_proxies(self, wake: Callable[[], object], probes: Probes) -> Proxies: ...
 
     def attach(self, feed: Feed) -> None: ...
 
@@ -96,7 +97,7 @@ class Feed:
         self._wake = partial(host.awake.setdefault, number, None)
         self.frame = Frame(self._wake)
         self.watches = Watches(host.registry.fanout)
-        self.proxies = host.new_proxies(self._wake)
+        self.proxies = host.new_proxies(self._wake, Probes(self.frame, self._backend, is_edge=not is_worker))
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: View | None = None  # the last one that it got
         self._line: deque[Interest | Resume | Request] = deque()
@@ -236,6 +237,8 @@ class Feed:
                 registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
             case Reported(round_, report):
                 registry.gateways.on_report(self, round_, report)
+            case Answer(number) if number == PROBE:
+                self.proxies.probes.on_answer()
             case Answer():
                 self._host.on_answer(self, record)
             case _:

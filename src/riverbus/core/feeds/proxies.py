@@ -20,6 +20,7 @@ from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.frames import Frame
+    from riverbus.core.feeds.probes import Probes
     from riverbus.core.ports import ReplyEncoder
     from riverbus.core.sessions.registry import Registry
 
@@ -38,6 +39,10 @@ class ProxySession(Session):
         return data
 
     @property
+    def remote(self) -> Proxy:
+        return self.output
+
+    @property
     def is_pinned(self) -> bool:
         """It has state that its gateway can't take over."""
         return bool(
@@ -52,12 +57,15 @@ class ProxySession(Session):
 
 
 class Proxy:
-    """The `Output` of a proxy session."""
+    """The `Output` of a proxy session, and its `RemoteClient`."""
 
     session: ProxySession
 
-    def __init__(self, client: int, ready: dict[Proxy, None], wake: Callable[[], object]) -> None:
+    def __init__(self, client: int, ready: dict[Proxy, None], wake: Callable[[], object], probes: Probes) -> None:
         self.client = client
+        self.is_gone = False  # the client has hung up, or the link has ended
+        self.is_at_edge = probes.is_edge
+        self._probes = probes
         self._ready = ready
         self._wake = wake
         self._unsent: list[bytes] = []
@@ -67,6 +75,9 @@ class Proxy:
         self.is_released = False
         self.is_busy = False  # the gateway waits until it has settled
         self.known: object = None  # the state that the gateway has
+
+    def probe(self, done: Callable[[], None]) -> float:
+        return self._probes.send(done)
 
     def mark_ready(self) -> None:
         if not self.is_released:
@@ -137,8 +148,14 @@ class Proxies:
     """Those of one gateway."""
 
     def __init__(
-        self, registry: Registry, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], wake: Callable[[], object]
+        self,
+        registry: Registry,
+        parse: Parse,
+        encoders: tuple[ReplyEncoder, ReplyEncoder],
+        wake: Callable[[], object],
+        probes: Probes,
     ) -> None:
+        self.probes = probes
         self._wake = wake
         self._registry = registry
         self._parse = parse
@@ -158,7 +175,7 @@ class Proxies:
             raise BadMessage(f"client {client} has a proxy already")
         if len(self.by_client) >= limits.FEED_PROXIES_MAX:
             raise BadMessage(f"it has more than {limits.FEED_PROXIES_MAX} proxies")
-        proxy = self.by_client[client] = Proxy(client, self.ready, self._wake)
+        proxy = self.by_client[client] = Proxy(client, self.ready, self._wake, self.probes)
         id_ = registry.next_id() if client in registry.by_id or client < limits.GATEWAY_CLIENT_IDS else client
         addresses, opened_at = (opening.address, opening.local_address), registry.backend.time() - opening.age_s
         proxy.session = registry.by_id[id_] = ProxySession(registry, id_, proxy, self._encoders, *addresses, opened_at)
@@ -195,14 +212,14 @@ class Proxies:
         if ending.how == "release":
             self._release(proxy)
         elif ending.how == "hang_up":
-            self.hung_up[proxy] = None
+            self.hung_up[proxy], proxy.is_gone = None, True
         elif not proxy.session.is_closed:
             if proxy.session.durable is not None:
                 proxy.session.unsubscribe_all()
             proxy.session.let_go()
 
     def _release(self, proxy: Proxy) -> None:
-        session, proxy.is_released = proxy.session, True
+        session, proxy.is_released, proxy.is_gone = proxy.session, True, True
         del self.by_client[proxy.client], proxy.session  # a reference cycle, which nobody collects
         self.ready.pop(proxy, None)
         self.hung_up.pop(proxy, None)
@@ -214,6 +231,7 @@ class Proxies:
     def release_all(self) -> None:
         for proxy in list(self.by_client.values()):
             self._release(proxy)
+        self.probes.on_closed()
 
     def send(self, frame: Frame, room_bytes: int) -> None:
         """Adds their output to the frame, in order of arrival, until it has about so many bytes."""

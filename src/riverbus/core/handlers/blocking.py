@@ -1,4 +1,8 @@
-"""What all commands share that block until a key has data: the reply's slot, the wait queue and the timeout."""
+"""What all commands share that block until a key has data: the reply's slot, the wait queue and the timeout.
+
+An edge may have closed a waiting client without its home's knowledge. So the home probes the edge before it takes
+something for that client. Other waiters get their chance if the answer is late.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,8 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import Order
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.delivery.waiting import BlockedRead
+from riverbus.core.delivery.waiting import BlockedRead, RemoteClient
+from riverbus.limits import POP_PRECEDENCE_S
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
@@ -75,8 +80,51 @@ class BlockingWrite(BlockingCommand):
         """Makes an attempt. `is_asking` is true until its result is known."""
 
     def wake(self, shared: object = None) -> None:
-        if self._session.blocked_read is self and not self.is_asking:  # a retry's timer may outlive the command
+        session = self._session
+        if session.blocked_read is not self or self.is_asking:  # a retry's timer may outlive the command
+            return
+        remote = session.remote
+        if remote is not None and remote.is_at_edge and session.active_at < session.backend.time():
+            self._probe(remote)
+        else:
             self.ask()
+
+    def _probe(self, remote: RemoteClient) -> None:
+        def on_answer() -> None:
+            timer.cancel()
+            self._on_probed()
+
+        self.is_asking = True
+        self._claim()
+        timer = self._session.backend.schedule(remote.probe(on_answer) + POP_PRECEDENCE_S, self._step_aside)
+
+    def _on_probed(self) -> None:
+        if self._has_left:
+            self._step_aside()
+            return
+        self._unclaim()
+        self.is_asking = False
+        self.ask()
+        if not self.is_asking and self._last_reply is not None:
+            self._end(self._last_reply)
+
+    def _step_aside(self) -> None:
+        self._unclaim()
+        self._pass_on()
+
+    def _claim(self) -> None:
+        """Keeps later waiters from what this one is about to take, until `_unclaim`."""
+
+    def _unclaim(self) -> None:
+        """It may be called again."""
+
+    @property
+    def _has_left(self) -> bool:
+        """A blocked client that has hung up is closed at the end of the turn."""
+        session = self._session
+        if session.blocked_read is not self:
+            return session.is_closed
+        return session in session.registry.hung_up.sessions or (session.remote is not None and session.remote.is_gone)
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
         self._last_reply = reply

@@ -4,6 +4,7 @@ A waiter writes to the log only when this node's replica has an element that no 
 clients cost the cluster nothing, and one element wakes one waiter on each node. The log decides between the nodes.
 
 If the client has left by the time that its pop is applied, the elements are put back. A move needs no such care.
+A gateway is probed for that, and the reply waits for its answer: a reply that was sent can't be taken back.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from riverbus.core.refusals import CROSS_SHARD
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.steps import NOTHING
-from riverbus.core.writes import Write
+from riverbus.core.writes import Result, Write
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, NotAccepted, Reply
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
 
 
 class BlockingPop(BlockingWrite):
-    __slots__ = ("_command", "_is_fresh", "_refused_since", "_shards")
+    __slots__ = ("_command", "_is_fresh", "_probe_claim", "_refused_since", "_shards")
 
     def __init__(self, session: Session, command: PopFirst | ListMove, shards: list[int]) -> None:
         keys, kind = (command.keys, command.key_type) if isinstance(command, PopFirst) else ((command.key,), "list")
@@ -52,6 +53,7 @@ class BlockingPop(BlockingWrite):
         self._shards = shards
         self._is_fresh = False  # the replicas have all that was acknowledged before the command came
         self._refused_since: float | None = None
+        self._probe_claim: Claim | None = None
 
     def start(self) -> None:
         if self._command.timeout_ms is not None:
@@ -127,6 +129,18 @@ class BlockingPop(BlockingWrite):
         else:
             self._refused_since = None
 
+    def _claim(self) -> None:
+        """It counts as a move into its own key. So reads that wait for it also wait for the pop that follows."""
+        if (key := self._ready_key()) is not None:
+            command = self._command
+            keys, count = ((command.new_key,), 1) if isinstance(command, ListMove) else ((), command.limit or 1)
+            self._probe_claim = self._session.registry.blocked.claims.add((key, key, *keys), count)
+
+    def _unclaim(self) -> None:
+        claim, self._probe_claim = self._probe_claim, None
+        if claim is not None:
+            self._session.registry.blocked.claims.remove(claim)
+
     def _submit(self, key: bytes) -> None:
         """Within one shard, the log chooses among the keys."""
         session, command, claims = self._session, self._command, self._session.registry.blocked.claims
@@ -144,13 +158,22 @@ class BlockingPop(BlockingWrite):
         session.backend.submit(Write((command,), done, session, grace_s=grace_s))
 
     def _on_written(self, claim: Claim, expire_ms: int | None, write: Write) -> None:
-        session, command, [result] = self._session, self._command, write.results
-        self.is_asking = False
+        session, [result] = self._session, write.results
         session.registry.blocked.claims.remove(claim)
+        has_popped = isinstance(self._command, PopFirst) and isinstance(result, list)
+        if has_popped and session.remote is not None and session.blocked_read is self and not self._has_left:
+            session.remote.probe(partial(self._on_result, result, claim.keys[0], expire_ms))
+            self._pass_on()
+        else:
+            self._on_result(result, claim.keys[0], expire_ms)
+
+    def _on_result(self, result: Result, key: bytes, expire_ms: int | None) -> None:
+        session, command = self._session, self._command
+        self.is_asking = False
         if self._has_left:
             if isinstance(command, PopFirst) and isinstance(result, list):
                 until = session.backend.time() + limits.POP_GRACE_S
-                _put_back(session, _undoing(command, result, claim.keys[0], expire_ms), until)
+                _put_back(session, _undoing(command, result, key, expire_ms), until)
             self._pass_on()
         elif isinstance(result, BusError):
             self._on_refused(result)
@@ -167,12 +190,6 @@ class BlockingPop(BlockingWrite):
         self._on_error(error, isinstance(error, NotAccepted) and now < self._refused_since + limits.POP_GRACE_S)
 
     # --- the end ------------------------------------------------------------------------------------------------------
-
-    @property
-    def _has_left(self) -> bool:
-        """A blocked client that has hung up is closed at the end of the turn."""
-        session = self._session
-        return session.is_closed or (session.blocked_read is self and session in session.registry.hung_up.sessions)
 
     def give_up(self) -> None:
         super().give_up()

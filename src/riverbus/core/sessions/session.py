@@ -36,7 +36,7 @@ from riverbus.messages import NULL_ARRAY, ErrorReply, Push, Reply
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Denial, Rights
     from riverbus.core.delivery.durable.connection import DurableConnection
-    from riverbus.core.delivery.waiting import Waiting
+    from riverbus.core.delivery.waiting import RemoteClient, Waiting
     from riverbus.core.ports import Output, ReplyEncoder
     from riverbus.core.sessions.registry import Registry
 
@@ -289,6 +289,11 @@ class Session(Subscriber):
     def is_pinned(self) -> bool:
         """All its commands have to run at a gateway's home, because it has state there."""
         return False
+
+    @property
+    def remote(self) -> RemoteClient | None:
+        """The client of a proxy."""
+        return None
 
     @property
     def is_waiting(self) -> bool:
