@@ -141,7 +141,7 @@ class Engine:
         users = self.shards[USERS_SHARD].replica
         for shard in self.shards:
             shard.route.rights = RightsCheck(self, lambda: users.applied_index, partial(self.mark, shard.number))
-        self.feeds = Feeds(self, touch)
+        self.feeds = Feeds(self, self._reservations, touch)
         self.upkeep.gateway_origins = self.feeds.lives.origins
         self._cache = self.upkeep.history.cache
         is_seated = not settings.is_joining

@@ -1,9 +1,9 @@
 """Keeps busy keys quiet until a script has committed, so that optimistic execution cannot starve.
 
 A script's transaction that conflicts reserves its keys for the node that sent it. Every node sees that in the log, and
-parks its own writes to these keys. The script runs again until the writes that were under way have drained. The owner's
-next transaction on a key that does not conflict releases it. A write waits only for the reservations that it found when
-it arrived, so it cannot starve either.
+parks its own writes to these keys, and its gateways' batches. The script runs again until the writes that were under
+way have drained. The owner's next transaction on a key that does not conflict releases it. A write waits only for the
+reservations that it found when it arrived, so it cannot starve either.
 
 Reservations are advisory, and no part of the replicated state: stamps alone make scripts atomic. So a node that misses
 one does no harm, and one whose owner has died just expires.
@@ -11,12 +11,14 @@ one does no harm, and one whose owner has died just expires.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
+from functools import partial
 from itertools import count
 from math import inf
 from typing import NamedTuple
 
 from riverbus import limits
+from riverbus._native import Run
 from riverbus.commands import Command, Transaction, touched_by
 from riverbus.core.results import BatchResult
 from riverbus.core.timers import Timers
@@ -31,6 +33,12 @@ class _Reservation(NamedTuple):
     expires_at: float
 
 
+class _Parked(NamedTuple):
+    sender: Hashable | None
+    go_on: Callable[[], None]
+    ahead: set[_Reservation]
+
+
 class Reservations:
     """`submit` takes the writes that have waited, and `touch` asks for a turn."""
 
@@ -43,8 +51,8 @@ class Reservations:
         self._numbers = count()
         self._owners: dict[bytes, dict[int, _Reservation]] = {}  # by key and origin
         self._live: dict[_Reservation, tuple[bytes, int]] = {}
-        self._parked: list[tuple[Write, set[_Reservation]]] = []
-        self._clients: set[int] = set()  # who has a parked write, which its later ones must not overtake
+        self._parked: list[_Parked] = []
+        self._senders: set[Hashable] = set()  # who has a parked write, which its later ones must not overtake
         self._has_released = False
 
     def on_batch(self, batch: BatchResult, time_ms: int) -> None:
@@ -74,19 +82,25 @@ class Reservations:
         self._touch()
 
     def parks(self, write: Write) -> bool:
-        return self._park(write, {each for command in write.commands for each in self._ahead_of(command)})
+        sender = None if write.client is None else write.client.id
+        return self.delays(sender, write.commands, partial(self._submit, write))
 
-    def _park(self, write: Write, ahead: set[_Reservation]) -> bool:
+    def delays(self, sender: Hashable | None, commands: Iterable[Command | Run], go_on: Callable[[], None]) -> bool:
+        """If True, the commands have to wait until `go_on` is called. Those of one sender keep their order."""
+        return self._park(_Parked(sender, go_on, {each for command in commands for each in self._ahead_of(command)}))
+
+    def _park(self, write: _Parked) -> bool:
         """Between a release and the end of the turn every write waits, as it could overtake those that were freed."""
-        client = write.client
-        if not ahead and not self._has_released and (client is None or client.id not in self._clients):
+        if not write.ahead and not self._has_released and write.sender not in self._senders:
             return False
-        self._parked.append((write, ahead))
-        if client is not None:
-            self._clients.add(client.id)
+        self._parked.append(write)
+        if write.sender is not None:
+            self._senders.add(write.sender)
         return True
 
-    def _ahead_of(self, command: Command) -> Iterable[_Reservation]:
+    def _ahead_of(self, command: Command | Run) -> Iterable[_Reservation]:
+        if isinstance(command, Run):
+            return self._owners.get(command.channel, {}).values()
         writes = command.commands if isinstance(command, Transaction) else (command,)
         queues = [self._owners[name] for each in writes for name in touched_by(each) if name in self._owners]
         turn = inf
@@ -102,8 +116,8 @@ class Reservations:
             self._release(expired)
         if not self._has_released:
             return
-        parked, self._parked, self._clients = self._parked, [], set()
+        parked, self._parked, self._senders = self._parked, [], set()
         self._has_released, self.is_active = False, bool(self._live)
-        free = [write for write, ahead in parked if not self._park(write, self._live.keys() & ahead)]
-        for write in free:
-            self._submit(write)
+        free = [each for each in parked if not self._park(each._replace(ahead=self._live.keys() & each.ahead))]
+        for each in free:
+            each.go_on()

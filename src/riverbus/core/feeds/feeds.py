@@ -25,8 +25,9 @@ from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring
 from riverbus.core.feeds.views import Views, change_of
 from riverbus.core.results import ERASED
+from riverbus.core.rules import Rules
 from riverbus.core.sessions.gateways import Answered
-from riverbus.core.state.entries import OF_GATEWAY
+from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.feed_messages import (
     Answer,
     Ask,
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     from riverbus.core.consensus.group_commit import ShardTurns
     from riverbus.core.consensus.members import Members
     from riverbus.core.consensus.replica import Replica
+    from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.delivery.questions import Questions
     from riverbus.core.edge.edge import Edge
@@ -86,8 +88,10 @@ class _Question(msgspec.Struct):
 class Feeds:
     ring: Ring
 
-    def __init__(self, node: HomeNode, touch: Callable[[], None]) -> None:
+    def __init__(self, node: HomeNode, reservations: Reservations, touch: Callable[[], None]) -> None:
         self._node = node
+        self._reservations = reservations
+        self._parked: dict[tuple[Feed, int, int], Submit] = {}  # by shard and number; a copy replaces its original
         self._touch = touch
         self.registry = node.registry
         self._backend = node.registry.backend
@@ -144,10 +148,33 @@ class Feeds:
                 self._finish(number)
 
     def submit(self, feed: Feed, submit: Submit) -> None:
-        """A batch that can't be passed on is dropped: the gateway sends it again."""
         origin, seq = header_of(submit.batch)
         if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
             raise BadMessage("a batch of another origin, or for no shard")
+        if not (self._reservations.is_active and self._parks(feed, submit, seq)):
+            self._pass_on(feed, submit, seq)
+
+    def _parks(self, feed: Feed, submit: Submit, seq: int) -> bool:
+        """A batch waits for a script that has reserved one of its names. The gateway's later ones wait behind it."""
+        key = feed, submit.shard, seq
+        try:
+            operations = [each for each in check_batch(submit.batch).ops if type(each) is not Rules]
+        except UnknownEntry:
+            operations = []  # it is refused in its turn
+        if key in self._parked or self._reservations.delays(key[:2], operations, partial(self._unpark, *key)):
+            self._parked[key] = submit
+        return key in self._parked
+
+    def _unpark(self, feed: Feed, shard: int, seq: int) -> None:
+        submit = self._parked.pop((feed, shard, seq))
+        try:
+            if not feed.is_closed:
+                self._pass_on(feed, submit, seq)
+        except BadMessage as error:
+            feed.close(f"a bad frame: {error}")
+
+    def _pass_on(self, feed: Feed, submit: Submit, seq: int) -> None:
+        """A batch that can't be passed on is dropped: the gateway sends it again."""
         replica, links = self._node.shards[submit.shard].replica, self._node.links
         ticket = ticket_of(feed.number, seq, submit.is_first)
         forward = CheckedForward(submit.shard, submit.term, ticket, submit.users_index, submit.batch)
