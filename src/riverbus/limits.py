@@ -420,10 +420,12 @@ FEED_RING_BYTES = 64 * MIB  # recent entries that a home keeps for slow gateways
 FEED_KEEP_S = 30.0  # ... for so long: an edge that is away longer reads the channels' history, in no common order
 FEED_BACKLOG_BYTES = 8 * MIB  # if so much waits for a gateway, its feed pauses and holds only its position
 FEED_FRAME_BYTES_MAX = 256 * MIB  # with the backlog; beyond that the link ends. A frame may have the largest reply
+FEED_FRAME_BYTES_TARGET = 1 * MIB  # a gateway's frame leaves at this size, and does not wait for the end of the turn
+FEED_RECORD_BYTES_MAX = 192 * MIB  # one client's output in a turn, or its subscriptions; then it ends, and not the link
 FEED_WORK_PER_TURN = 8192  # operations that a feed reads from the ring in one turn: some milliseconds
 GATEWAY_SUBSCRIPTIONS_BYTES_MAX = 512 * MIB  # a million subscriptions; then a gateway refuses further ones
 FEED_WATCHES_BYTES_MAX = 4 * GATEWAY_SUBSCRIPTIONS_BYTES_MAX  # their names at the home, where a pattern takes more
-FEED_REQUESTS_MAX = 262_144  # a gateway's requests that wait at its home; each of its connections has few
+FEED_REQUESTS_MAX = 262_144  # a gateway's requests and interests at its home; it sends a quarter as many requests
 FEED_PROXIES_MAX = 65_536  # of one gateway; a further client's forwarded command is refused
 GATEWAY_CLIENT_IDS = 2**32  # each gateway numbers its clients from a multiple of this on
 GATEWAY_ANSWER_S = 0.4  # a home waits so long for its gateways' answers: half of the time that its own asker waits
@@ -435,6 +437,7 @@ ONLY_HOME_SILENT_S = 5.0  # ... or so long, if it knows no other home
 GATEWAY_LEASE_S = 3.0  # a channel whose history or members a gateway has read stays watched for so long
 GATEWAY_STREAMS_S = 0.5  # a gateway believes for up to twice as long that a channel is no stream
 GATEWAY_FETCHES_MAX = 128  # pages of history that a gateway asks for at a time; further readers wait in line
+GATEWAY_FORWARDED_BYTES = 16 * MIB  # large commands that a gateway has under way at its home; further ones wait
 GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
@@ -451,6 +454,7 @@ assert RELAY_BACKLOG_BYTES_MAX + PEER_FRAME_BYTES_MAX < PEER_OUTBOX_BYTES_MAX
 assert ASK_BACKLOG_BYTES_MAX + PEER_FRAME_BYTES_MAX + RAFT_UNCOMMITTED_BYTES_MAX < PEER_OUTBOX_BYTES_MAX
 assert 6 * OPERATION_BYTES_MAX < PEER_OUTBOX_BYTES_MAX, "a follower that is far behind gets six appends at a time"
 assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
+assert 2 * OUTBOX_REPLIES_BYTES_MAX < FEED_RECORD_BYTES_MAX < FEED_FRAME_BYTES_MAX - 2 * FEED_BACKLOG_BYTES
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES
 assert ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX
 assert TRANSACTION_BYTES_MAX <= MESSAGE_BYTES_MAX

@@ -71,13 +71,13 @@ def test_a_blocked_client_that_has_gone_pops_nothing(home, linked):
     assert other.do("RPUSH jobs 1", "LLEN jobs") == [1, 1]
 
 
-def test_a_subscriber_that_only_reads_stays_and_one_that_writes_moves(home, linked):
+def test_subscriptions_move_to_the_proxy_only_for_a_command_that_needs_them(home, linked):
     client, publisher = linked.connect(3), home.connect()
     client.do("SUBSCRIBE a")
-    assert client.do("GET k") is None
+    assert client.do("GET k", "SET k v") == [None, b"OK"]
     assert not client.session.is_pinned
     publisher.send("PUBLISH a 1")
-    client.send("MULTI", "PUBLISH a 2", "EXEC")
+    client.send("MULTI", "SUBSCRIBE b", "PUBLISH a 2", "EXEC")
     home.settle()
     publisher.do("PUBLISH a 3")
     assert client.session.is_pinned

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 
+import msgspec
 import pytest
 
 from riverbus import limits
-from riverbus.runtime.feeds.link import Frames, Link, framed
+from riverbus.runtime.feeds.link import NO_RECORDS, Frames, Link, framed
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 7, 1000])
@@ -22,7 +23,7 @@ async def linked(end: socket.socket, received: bytes = b"") -> tuple[Link, async
     """The queue gets the frames, and the reason of the end."""
     transport, _ = await asyncio.get_running_loop().connect_accepted_socket(asyncio.Protocol, end)
     link, heard = Link(), asyncio.Queue()
-    link.on_frame = link.on_lost = heard.put_nowait
+    link.on_frame, link.on_lost = lambda frame: frame is NO_RECORDS or heard.put_nowait(frame), heard.put_nowait
     link.take_over(transport, received)
     return link, heard
 
@@ -42,6 +43,14 @@ async def test_a_link_goes_on_behind_a_handshake_and_tells_of_its_backlog_and_it
     near.send(b"too late")
     assert [await heard.get(), await heard.get()] == [b"why", "the other end has closed the link"]
     assert await near_heard.get() == "enough"
+
+
+def test_each_part_of_a_frame_that_arrives_slowly_is_a_sign_of_life() -> None:
+    link, heard, data = Link(), [], framed(b"0123456789")
+    link.on_frame = heard.append
+    for part in (data[:6], data[6:10], data[10:]):
+        link.data_received(part)
+    assert heard == [msgspec.msgpack.encode([])] * 2 + [b"0123456789"]
 
 
 async def test_a_frame_that_is_too_large_ends_the_link_before_it_has_arrived() -> None:

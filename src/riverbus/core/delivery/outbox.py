@@ -142,6 +142,11 @@ class Outbox:
         last.reply_bytes += len(data)
         self.held_bytes += len(data)
 
+    def add_ahead(self, data: bytes) -> None:
+        """Adds replies that precede all that wait."""
+        self.unsent.append(data)
+        self.unsent_bytes += len(data)
+
     def reserve(self, pending: PendingReply) -> None:
         """Gives `pending` the next place in line."""
         self._ordinal += 1

@@ -2,7 +2,7 @@
 
 Interests take time, so they wait in a line, and the requests behind them too. A request about the state is answered
 only while the feed is live. So each answer fits what the gateway has been fed. While the link is congested nothing is
-added to it but answers, which the gateway has a bounded number of under way.
+added to it but small answers, which the gateway has a bounded number of under way.
 """
 
 from __future__ import annotations
@@ -135,6 +135,10 @@ class Feed:
     def room_bytes(self) -> int:
         """How large this turn's frame may be."""
         return limits.FEED_BACKLOG_BYTES - self.link.backlog_bytes()
+
+    @property
+    def has_room(self) -> bool:
+        return len(self.frame.data) < self.room_bytes
 
     def has_proxy(self, client: int) -> bool:
         return client in self.proxies.by_client
@@ -301,13 +305,20 @@ class Feed:
             case ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
                 backend.await_read_index(shards, partial(self._on_read_index, request))
             case AskCluster(_, question):
-                self._registry.ask_cluster(question, partial(self._answer, request))
+                self._registry.ask_cluster(question, partial(self._on_cluster_answers, request))
             case _:
                 raise BadMessage("a read index of no shard")
 
     def _answer(self, request: Request, value: object, error: object = "") -> None:
         if not self.is_closed:
             self.frame.add(answer_of(request.number, value, str(error).encode(errors="replace").decode()))
+
+    def _on_cluster_answers(self, request: Request, answers: list[bytes]) -> None:
+        if self.has_room:
+            self._answer(request, answers)
+        elif not self.is_closed:
+            self._asked.append(partial(self._answer, request, answers))
+            self._wake()
 
     def _on_read_index(self, request: Request, error: BusError | None) -> None:
         if error is not None:
@@ -330,10 +341,11 @@ class Feed:
             if self.is_closed or self.cursor is None:
                 return
             self.cursor.read(self.room_bytes)
-            if self.is_live:
+            if self.is_live and self.has_room:
                 self._answer(request, value)
             else:
                 self._asked.append(partial(self._read, request, read))
+                self._wake()
 
         def failed(error: ErrorReply) -> None:
             self._answer(request, None, error.text)

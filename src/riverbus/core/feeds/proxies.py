@@ -13,6 +13,7 @@ from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.commands import Answered, Command
 from riverbus.core.access.rules import text_of
+from riverbus.core.counters import REPLIES_UNREAD
 from riverbus.core.sessions.client_state import adopt, state_of
 from riverbus.core.sessions.session import Session
 from riverbus.feed_messages import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, TakenOver, Unparsed
@@ -126,6 +127,9 @@ class Proxy:
             session.registry.holdings.weigh(session)
 
     def send(self, frame: Frame) -> None:
+        if self._unsent_bytes > limits.FEED_RECORD_BYTES_MAX:
+            self.session.disconnect(REPLIES_UNREAD)
+            self.abort()  # also if it was closed before
         replies, session = Replies(self.client, b"".join(self._unsent)), self.session
         self._unsent, self._unsent_bytes = [], 0
         if self.is_busy and not session.is_closed and not session.is_closing and _has_settled(session):

@@ -1,25 +1,29 @@
 """The gateway's end of proxy sessions (core/feeds/proxies.py): it sends them commands, and writes what they answer.
 
-A proxy is made for a connection's first forwarded command, and released when it has been idle for a while. The loss of
-the home ends only the connections whose proxy was busy or pinned.
+A proxy is made for a connection's first forwarded command, and released when it has been idle for a while. If the home
+is lost, a batch that only reads goes to the next one, unless the client has a part of its replies. Other connections
+whose proxy was busy or pinned end.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from riverbus import limits
-from riverbus.commands import PUBLISH_NAMES, Answered, Command, Publish, Traced
+from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.counters import HOME_LOST
+from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.gateway.placement import bare, is_repeatable, may_block
+from riverbus.core.gateway.window import SendWindow
 from riverbus.core.sessions.client_state import adopt, state_of
 from riverbus.feed_messages import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.home import HomeLink
+    from riverbus.core.gateway.session import GatewaySession
     from riverbus.core.sessions.session import Session
 
 _IDLE_S = 2.0
@@ -37,14 +41,64 @@ class WaitingClient(Protocol):
 class Forwarder:
     """One connection's proxy, as the gateway sees it."""
 
-    __slots__ = ("acknowledged", "is_busy", "is_pinned", "known", "received_bytes", "session", "used_at")
+    __slots__ = (
+        "_gathered",
+        "_slot",
+        "acknowledged",
+        "is_busy",
+        "is_pinned",
+        "known",
+        "received_bytes",
+        "repeatable",
+        "session",
+        "used_at",
+    )
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: GatewaySession) -> None:
         self.session = session
         self.is_busy = self.is_pinned = False
         self.known: object = None  # the state that the proxy has
         self.received_bytes = self.acknowledged = 0
         self.used_at = 0.0
+        self.repeatable: list[Command] = []  # the batch under way, while another home could run it instead
+        self._gathered: bytearray | None = None  # its replies so far. None: they are passed on at once
+        self._slot: PendingReply | None = None  # messages wait behind it
+
+    @property
+    def needs_home(self) -> bool:
+        return self.is_pinned or (self.is_busy and not self.repeatable)
+
+    def begin(self, batch: list[Command], moves_subscriptions: bool) -> None:
+        """A subscriber gets the messages that its batch causes after the replies, as at a node."""
+        session, commands, self.is_busy = self.session, list(map(bare, batch)), True
+        if moves_subscriptions:
+            return
+        if not self.is_pinned and all(map(is_repeatable, commands)):
+            self.repeatable = batch
+            self._gathered = None if len(batch) == 1 or any(map(may_block, commands)) else bytearray()
+        elif session.is_subscriber and not may_block(commands[0]):
+            self._slot = PendingReply(None, Order.FREE)
+            session.pipeline.reserve(self._slot)
+            session.outbox.hold_behind(self._slot)
+
+    def on_output(self, data: bytes, is_last: bool) -> None:
+        if self._gathered is not None:
+            self._gathered += data
+            if not is_last and len(self._gathered) < limits.OUTBOX_HIGH_BYTES:
+                return
+            data, self._gathered = bytes(self._gathered), None
+        if data and not self.session.is_closed:
+            outbox, self.repeatable = self.session.outbox, []
+            self.received_bytes += len(data)
+            outbox.add(data) if self._slot is None else outbox.add_ahead(data)
+
+    def end_batch(self) -> None:
+        session, slot = self.session, self._slot
+        self.is_busy, self.repeatable, self._gathered, self._slot = False, [], None, None
+        if slot is not None and not session.is_closed:
+            session.pipeline.inflight.remove(slot)
+            session.outbox.fill(slot, b"")
+            session.want_turn()  # it may have to catch up
 
 
 class Forwarding:
@@ -53,6 +107,7 @@ class Forwarding:
         self.by_client: dict[int, Forwarder] = {}
         self._unconfirmed: dict[Forwarder, None] = {}  # pinned, with bytes that may not have reached the client
         self._homeless: dict[WaitingClient, float] = {}  # since when
+        self.window = SendWindow()
         self.is_held = False  # the gateway is about to leave its home
         self._look_at = 0.0
 
@@ -63,7 +118,7 @@ class Forwarding:
     @property
     def needs_home(self) -> bool:
         """Some connection would end with the link."""
-        return any(each.is_busy or each.is_pinned for each in self.by_client.values())
+        return any(each.needs_home for each in self.by_client.values())
 
     def may_send(self, waiter: WaitingClient, now: float) -> bool:
         """If not, the waiter gets a turn when there is a home."""
@@ -73,7 +128,7 @@ class Forwarding:
         self._homeless.setdefault(waiter, now if has_room else -inf)  # no use in waiting for room
         return False
 
-    def send(self, session: Session, commands: Sequence[Command], subscriptions: list[Any]) -> Forwarder:
+    def send(self, session: GatewaySession, commands: list[Command], subscriptions: list[Any]) -> None:
         if (forwarder := self.by_client.get(session.id)) is None:
             forwarder = self.by_client[session.id] = Forwarder(session)
             age_s = max(0.0, session.backend.time() - session.opened_at)
@@ -83,8 +138,8 @@ class Forwarding:
         state = state_of(session)
         forwarded = [each for command in commands for each in _as_sent(command)]
         self._home.send(Commands(session.id, forwarded, None if state == forwarder.known else state, subscriptions))
-        forwarder.known, forwarder.is_busy = state, True
-        return forwarder
+        forwarder.known = state
+        forwarder.begin(commands, bool(subscriptions))
 
     def send_receipt(self, forwarder: Forwarder) -> None:
         session = forwarder.session
@@ -107,12 +162,12 @@ class Forwarding:
             return
         session = forwarder.session
         session.registry.fanout.spill()
-        if replies.data and not session.is_closed:
-            forwarder.received_bytes += len(replies.data)
-            session.outbox.add(replies.data)
+        forwarder.on_output(replies.data, replies.is_settled)
         session.mark_dirty()
         if replies.is_settled:
-            forwarder.is_busy, forwarder.is_pinned, forwarder.used_at = False, replies.is_pinned, session.backend.time()
+            forwarder.end_batch()
+            self.window.on_settled(session.id)
+            forwarder.is_pinned, forwarder.used_at = replies.is_pinned, session.backend.time()
             if replies.state is not None and not session.is_closed:
                 forwarder.known = replies.state
                 adopt(session, replies.state)
@@ -135,7 +190,8 @@ class Forwarding:
 
     def on_proxy_closed(self, closed: ProxyClosed) -> None:
         if (forwarder := self.by_client.get(closed.client)) is not None:
-            forwarder.is_busy = False
+            forwarder.on_output(b"", is_last=True)
+            forwarder.end_batch()
             forwarder.session.disconnect(None) if closed.is_aborted else forwarder.session.close_when_answered()
 
     def on_attached(self) -> None:
@@ -146,10 +202,14 @@ class Forwarding:
 
     def on_home_lost(self) -> None:
         forwarders, self.by_client, self._unconfirmed = self.by_client, {}, {}
+        self.window.clear()
         for forwarder in forwarders.values():
-            if forwarder.is_busy or forwarder.is_pinned:
+            if forwarder.needs_home:
                 forwarder.session.count_drop(HOME_LOST)
                 forwarder.session.close_when_answered()
+            elif forwarder.is_busy:
+                forwarder.session.repeat(forwarder.repeatable)
+            forwarder.end_batch()
 
     def expire(self, too_old: float) -> None:
         """Fails the commands that have waited for a home since this time."""
@@ -158,6 +218,8 @@ class Forwarding:
             waiter.on_homeless()
 
     def on_tick(self, now: float) -> None:
+        if (link := self._home.link) is not None and link.backlog_bytes() < limits.FEED_BACKLOG_BYTES:
+            self.window.on_tick()
         for forwarder in list(self._unconfirmed):
             self.send_receipt(forwarder)
             if forwarder.acknowledged >= forwarder.received_bytes or not forwarder.is_pinned:

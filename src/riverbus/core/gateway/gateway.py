@@ -47,7 +47,7 @@ from riverbus.core.status import Status
 from riverbus.core.timers import Timer, Timers
 from riverbus.core.view import ClusterView
 from riverbus.core.writes import Write, hand_out, split_by_shard
-from riverbus.messages import NotAccepted, OutcomeUnknown
+from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded
 
 if TYPE_CHECKING:
     from riverbus.edge_messages import App
@@ -323,8 +323,11 @@ class Gateway:
 
     def _publish_ephemeral(self, write: Write) -> None:
         link = self._home.link
-        if self.deadline.is_cut_off if link is None else link.backlog_bytes() > limits.RELAY_BACKLOG_BYTES_MAX:
+        if link is None and self.deadline.is_cut_off:
             write.fail(NotAccepted(f"{NO_HOME}; retry is safe"))
+            return
+        if link is not None and link.backlog_bytes() >= limits.NODE_INFLIGHT_BYTES_MAX:
+            write.fail(Overloaded("too many writes of this gateway wait for its home"))
             return
         self._home.request(
             feed.PublishEphemeral(0, [command[:3] for command in write.commands]),

@@ -1,11 +1,12 @@
 """A gateway's link to its present home: the frame of the turn, the names that it watches, and its open requests.
 
 All three outlast the link. A new home gets the interests, the positions, and then each open request again.
+The home needs no records to arrive together, so a large frame leaves at once. Requests beyond its limit wait here.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import chain, count
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from riverbus import limits
 from riverbus.core.feeds.frames import Frame
 from riverbus.core.levels import LEVEL
 from riverbus.core.steps import slices
@@ -59,6 +61,8 @@ class HomeLink:
         self._held = Counter[Name]()  # watched beside the subscriptions
         self._changed: dict[Name, None] = {}
         self._open: dict[int, _Open] = {}
+        self._unsent = OrderedDict[int, Request]()  # of those
+        self._unanswered = 0  # requests on this link, also those that have run out of time
         self._numbers = count(1)
         self.interests_told = 0  # how often
 
@@ -72,8 +76,8 @@ class HomeLink:
         self._changed.clear()
         self._changed.update(dict.fromkeys(chain(self._fanout.subscribed(), self._held)))
         self.send(Resume(positions))
-        for each in self._open.values():
-            self.send(each.request)
+        self._unsent, self._unanswered = OrderedDict((number, it.request) for number, it in self._open.items()), 0
+        self._send_requests()
 
     def on_down(self) -> None:
         self.link, self.is_attached, self._frame = None, False, Frame()
@@ -85,6 +89,8 @@ class HomeLink:
             if self._changed:
                 self._tell_interests()
             self._frame.add(record)
+            if len(self._frame.data) >= limits.FEED_FRAME_BYTES_TARGET:
+                self.link.send(self._frame.take())
             if not self.is_ending_turn:
                 self._touch()
 
@@ -111,10 +117,11 @@ class HomeLink:
 
     def _tell_interests(self) -> None:
         self.interests_told += 1
-        for some in slices(self._changed) if self.link is not None else ():
-            counts: list[Any] = [(*name, self._fanout.count_in(*name) + self._held[name]) for name in some]
-            self._frame.add(Interest(counts))
+        changed = list(self._changed) if self.link is not None else []
         self._changed.clear()
+        for some in slices(changed):
+            counts: list[Any] = [(*name, self._fanout.count_in(*name) + self._held[name]) for name in some]
+            self.send(Interest(counts))
 
     # --- requests ---------------------------------------------------------------------------------------------------
 
@@ -133,9 +140,17 @@ class HomeLink:
         """
         request.number = next(self._numbers)
         self._open[request.number] = _Open(request, kind, done, failed, deadline, waits_since)
-        self.send(request)
+        self._unsent[request.number] = request
+        self._send_requests()
+
+    def _send_requests(self) -> None:
+        while self._unsent and self.link is not None and self._unanswered < limits.FEED_REQUESTS_MAX // 4:
+            self._unanswered += 1
+            self.send(self._unsent.popitem(last=False)[1])
 
     def on_answer(self, answer: Answer) -> None:
+        self._unanswered -= 1
+        self._send_requests()
         if (asked := self._open.get(answer.number)) is None:
             return
         value = None if answer.error else _decoder(asked.kind).decode(answer.value)
@@ -148,6 +163,7 @@ class HomeLink:
     def _fail(self, requests: list[_Open]) -> None:
         for each in requests:
             del self._open[each.request.number]
+            self._unsent.pop(each.request.number, None)
             each.failed("this gateway's home did not answer" if self.is_attached else NO_HOME)
 
 

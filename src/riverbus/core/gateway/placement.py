@@ -1,10 +1,13 @@
-"""Decides which commands a gateway runs itself. It forwards all others to the client's proxy at the home."""
+"""Decides which commands a gateway runs itself. It forwards the others in batches to the client's proxy."""
 
 from __future__ import annotations
 
-from riverbus import commands
+from collections.abc import Iterable
+
+from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order
 from riverbus.core.delivery.durable.names import PREFIX
+from riverbus.core.sessions.inflight import command_bytes
 from riverbus.messages import XADD
 
 SUBSCRIBING = frozenset((commands.Subscribe, commands.BusSubscribe))
@@ -31,7 +34,35 @@ _ALWAYS = STAYING | {
     commands.ReadOnly,
 }
 OWN_COMMANDS = _ALWAYS | {commands.Publish, commands.Hello, commands.ClientSetName}
-_ASKING = frozenset((commands.Info, commands.PubsubChannels, commands.PubsubNumpat, commands.PubsubNumsub))
+# Beside reads, these change nothing but their own connection, or nothing by running twice.
+_REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun}) | {
+    commands.AclDryRun,
+    commands.AclGenPass,
+    commands.Auth,
+    commands.ClientList,
+    commands.ClientSetName,
+    commands.ClientTrackingInfo,
+    commands.Cluster,
+    commands.ClusterKeySlot,
+    commands.Discard,
+    commands.Exec,
+    commands.Hello,
+    commands.Info,
+    commands.LastSave,
+    commands.LatencyHistogram,
+    commands.MemoryStats,
+    commands.Multi,
+    commands.PubsubChannels,
+    commands.PubsubNumpat,
+    commands.PubsubNumsub,
+    commands.Role,
+    commands.ScriptExists,
+    commands.ScriptLoad,
+    commands.SlowlogGet,
+    commands.SlowlogLen,
+    commands.Unwatch,
+    commands.Watch,
+}
 
 
 def bare(command: Command) -> Command:
@@ -42,14 +73,58 @@ def runs_at_gateway(command: Command) -> bool:
     if type(command) is commands.Publish:
         return command.kind != XADD
     if type(command) is commands.Hello:
-        return command.password is None and not (command.name or b"").startswith(PREFIX)
+        return command.password is None and not _is_durable(command)
     if type(command) is commands.ClientSetName:
-        return not command.name.startswith(PREFIX)
+        return not _is_durable(command)
     return type(command) in _ALWAYS
 
 
-def leaves_subscriptions(command: Command) -> bool:
-    """True if the gateway may go on delivering. Other commands may publish, or depend on subscriptions."""
-    return type(command) in _ASKING or (
-        FACTS[type(command)].order is Order.READ and type(command) is not commands.Watch
-    )
+def _is_durable(command: Command) -> bool:
+    return isinstance(command, commands.Hello | commands.ClientSetName) and (command.name or b"").startswith(PREFIX)
+
+
+def needs_subscriptions(command: Command) -> bool:
+    """A proxy has to take its client's subscriptions over before it runs this. Else the gateway goes on delivering."""
+    if type(command) is commands.ClientTracking:
+        return command.on
+    if type(command) is commands.Hello and command.version == 2:
+        return True
+    return type(command) in STAYING or type(command) is commands.Monitor or _is_durable(command)
+
+
+def may_block(command: Command) -> bool:
+    return getattr(command, "timeout_ms", None) is not None or getattr(command, "block_ms", None) is not None
+
+
+def is_repeatable(command: Command) -> bool:
+    """It may run again at another home, if it began on a connection that was not pinned."""
+    if type(command) is commands.XRead:  # a new `$` would skip what has come meanwhile
+        return command.block_ms is None or None not in command.after
+    if type(command) is commands.Eval:
+        return command.is_read_only
+    return FACTS[type(command)].order is Order.READ or (type(command) in _REPEATABLE and not _is_durable(command))
+
+
+def next_batch(line: Iterable[Command], is_pinned: bool, is_subscriber: bool) -> tuple[list[Command], int]:
+    """The commands at the head of the line that go to the proxy together, and their size.
+
+    `is_subscriber`: the client's subscriptions stay at the gateway.
+    """
+    batch: list[Command] = []
+    size = 0
+    for command in line:
+        if batch and (size > limits.ENTRY_BYTES_TARGET or _separates(batch[-1], command, is_pinned, is_subscriber)):
+            break
+        batch.append(command)
+        size += command_bytes(command)
+    return batch, size
+
+
+def _separates(last: Command, command: Command, is_pinned: bool, is_subscriber: bool) -> bool:
+    """The command is placed anew once the proxy has settled, because the connection may not be pinned by then."""
+    if type(command) is commands.Malformed or (type(command) in STAYING and type(command) is not type(last)):
+        return True
+    if not is_subscriber:
+        return False
+    is_own = runs_at_gateway(command) and not is_pinned
+    return is_own or needs_subscriptions(command) or may_block(command) or may_block(last)

@@ -58,6 +58,11 @@ class GatewayRegistry(Registry):
     def has_room_for_subscriptions(self) -> bool:
         return self.fanout.held_bytes <= min(self.holdings.budget_bytes, limits.GATEWAY_SUBSCRIPTIONS_BYTES_MAX)
 
+    def end_turn(self) -> None:
+        if self.forwarding.window.line:
+            self.forwarding.window.let_in()
+        Registry.end_turn(self)
+
     def look(self) -> None:
         self.reads.on_tick()
         self.forwarding.on_tick(self.backend.time())

@@ -3,6 +3,7 @@
 Only one of the two works at a time, so replies keep their order. Commands wait in a line meanwhile. A subscription
 also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
 A subscriber's PING or UNSUBSCRIBE waits for the feed too, so it follows what another gateway has acknowledged.
+Subscriptions stay here while the proxy works, unless a command needs them there (placement.py).
 """
 
 from __future__ import annotations
@@ -15,13 +16,14 @@ from typing import TYPE_CHECKING, Any
 from riverbus import limits
 from riverbus.commands import FACTS, Answered, BusSubscribe, Command, Hello, Malformed, Publish, Subscribe, name_of
 from riverbus.core.access.rules import bytes_of
+from riverbus.core.counters import CLIENTS_MEMORY
 from riverbus.core.gateway.home import NO_HOME, Name
 from riverbus.core.gateway.placement import (
     AFTER_MESSAGES,
-    STAYING,
     SUBSCRIBING,
     bare,
-    leaves_subscriptions,
+    needs_subscriptions,
+    next_batch,
     runs_at_gateway,
 )
 from riverbus.core.sessions.inflight import command_bytes
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
 
 _PUBLISHES = frozenset((Publish,))
 _NAMES_AT_ONCE = 4096  # of pipelined subscriptions
+_TOO_MANY_NAMES = ErrorReply("ERR the subscriptions are too large to move to a node: send this command before them")
 
 
 class GatewaySession(Session):
@@ -160,23 +163,22 @@ class GatewaySession(Session):
         self.home.release(held)
 
     def _forward(self, is_pinned: bool) -> bool:
-        """False if it has to wait. A subscriber hands its subscriptions over, unless it only reads."""
-        commands = map(bare, self._line)
-        moves = self.is_subscriber and (is_pinned or not leaves_subscriptions(bare(self._line[0])))
+        """False if it has to wait."""
+        moves = self.is_subscriber and needs_subscriptions(bare(self._line[0]))
         if moves and self.catch_up is not None and self.catch_up.has_work:
             return False
         if not self.forwarding.may_send(self, self.backend.time()):
             return False
-        count = size = 0
-        for command in commands:
-            if type(command) is Malformed or size > limits.ENTRY_BYTES_TARGET:
-                break
-            if not (is_pinned or moves) and (
-                type(command) in STAYING or (self.is_subscriber and not leaves_subscriptions(command))
-            ):
-                break
-            count, size, self.last_command = count + 1, size + command_bytes(command), name_of(command)
-        self.forwarding.send(self, self._take(count), self._subscriptions() if moves else [])
+        batch, size = next_batch(map(bare, self._line), is_pinned, self.is_subscriber and not moves)
+        subscriptions = self._subscriptions() if moves else []
+        size += sum([len(name) for _, name, _ in subscriptions])
+        if size > limits.FEED_RECORD_BYTES_MAX:
+            self.refuse(CLIENTS_MEMORY, _TOO_MANY_NAMES)
+            return False
+        if not self.forwarding.window.admits(self, size):
+            return False
+        self.last_command = name_of(batch[-1])
+        self.forwarding.send(self, self._take(len(batch)), subscriptions)
         if self._is_hung_up:
             self.forwarding.end(self, "hang_up")
         return True
@@ -185,6 +187,13 @@ class GatewaySession(Session):
         places = {} if self.catch_up is None else dict(self.catch_up.cursors())
         held = self.subscribed.items()
         return [(space, name, places.get((space, name, None))) for space, names in held for name in names]
+
+    def repeat(self, commands: list[Command]) -> None:
+        """Their home is lost. They go to the next one, before all that waits."""
+        if not self.is_closing:
+            self._line[:0] = commands
+            self._line_bytes += sum(map(command_bytes, commands))
+            self.want_turn()
 
     def on_homeless(self) -> None:
         """The connection ends, because later commands may depend on the one that is refused."""

@@ -4,7 +4,7 @@ It implements `FeedLink` of core/ports.py. Each frame follows its length, in fou
 other end is trusted by now: whoever needs a handshake does it first, and then calls `take_over`.
 
 The owner is told of the end exactly once, never from within its own call of `send` or `close`, and of no frame after
-`close`.
+`close`. A large frame may take seconds on a slow link. Meanwhile the owner gets empty frames, as signs of life.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import cast
 from riverbus import limits
 
 _LENGTH = Struct(">I")
+NO_RECORDS = b"\x90"  # an empty array in msgpack
 _JOIN_BYTES_MAX = 64 * limits.KIB  # joining small pieces is cheaper than writing them as a vector
 
 
@@ -38,6 +39,10 @@ class Frames:
     def __init__(self) -> None:
         self._held = bytearray()  # the beginning of a frame
         self._wanted = 0  # `_held` has no whole frame below this size
+
+    @property
+    def is_amid_frame(self) -> bool:
+        return bool(self._held)
 
     def split(self, data: bytes) -> Iterator[bytes]:
         """Raises FrameTooLarge as soon as it has the length."""
@@ -121,6 +126,8 @@ class Link(asyncio.Protocol):
                     return
         except FrameTooLarge as error:
             self.close(str(error))
+        if self._frames.is_amid_frame and not self.reason:
+            self.on_frame(NO_RECORDS)
 
     def resume_writing(self) -> None:
         self.on_writable()

@@ -1,0 +1,58 @@
+"""Bounds the bytes of forwarded commands that a gateway has under way, so that neither link nor home is flooded.
+
+A large batch waits in its session until there is room, in order of arrival. Its socket is not read meanwhile. A small
+batch always passes, as a connection has only one at a time. A batch that takes long stops counting: it may be blocked,
+or its client may not read.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.session import Session
+
+_COUNTED_TICKS = 20  # far above the time that the home needs for a full window
+
+
+class SendWindow:
+    def __init__(self) -> None:
+        self.line = OrderedDict[int, "Session"]()  # by client
+        self._sent: dict[int, tuple[int, int]] = {}  # by client: the size and the tick of its batch
+        self._bytes = self._ticks = 0
+
+    def admits(self, session: Session, size: int) -> bool:
+        """If so, the batch counts from now on. If not, the session goes on in its turn."""
+        if size < limits.HOLDINGS_SMALL_BYTES:
+            return True
+        if self._bytes >= limits.GATEWAY_FORWARDED_BYTES or next(iter(self.line), session.id) != session.id:
+            self.line[session.id] = session
+            return False
+        self.line.pop(session.id, None)
+        self._sent[session.id] = size, self._ticks
+        self._bytes += size
+        return True
+
+    def let_in(self) -> None:
+        """Call it at the end of a turn."""
+        while self.line and self._bytes < limits.GATEWAY_FORWARDED_BYTES:
+            client, session = next(iter(self.line.items()))
+            session.go_on()
+            self.line.pop(client, None)
+
+    def on_settled(self, client: int) -> None:
+        self._bytes -= self._sent.pop(client, (0, 0))[0]
+
+    def on_tick(self) -> None:
+        """Call it only while the link is not congested."""
+        self._ticks += 1
+        for client in [client for client, (_, tick) in self._sent.items() if self._ticks - tick > _COUNTED_TICKS]:
+            self.on_settled(client)
+
+    def clear(self) -> None:
+        """The home is lost."""
+        self._sent.clear()
+        self._bytes = 0
