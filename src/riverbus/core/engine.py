@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 
 from riverbus import limits
-from riverbus._native import BadMessage, Log, Raft
+from riverbus._native import BadMessage, Log
 from riverbus.commands import RosterSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
 from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
@@ -79,8 +79,6 @@ from riverbus.peer_messages import (
     SubscriberCounts,
     WatchCounts,
 )
-
-_MSG_SNAPSHOT = 7  # eraftpb.MessageType
 
 
 class Engine:
@@ -256,17 +254,9 @@ class Engine:
             case Health():
                 self.upkeep.on_health(peer, message)
             case RaftMessage(number, data):
-                self._on_rare_raft(peer, self.shards[number], data)
-
-    def _on_rare_raft(self, peer: int, shard: Shard, data: bytes) -> None:
-        """A snapshot, or a call for an election."""
-        kind = Raft.peek(data)[0]
-        if kind == _MSG_SNAPSHOT:
-            shard.install.on_raft_snapshot(peer, data)
-            self.mark(shard.number)
-        elif shard.recovery.admits(kind):
-            shard.replica.raft.step(data, peer)
-        self.replicas.groups.touch(shard.number)
+                if self.shards[number].on_rare_raft(peer, data):
+                    self.mark(number)
+                self.replicas.groups.touch(number)
 
     def _on_forward(self, peer: int, forward: Forward | CheckedForward) -> None:
         self._shard(forward.shard)

@@ -22,8 +22,8 @@ from riverbus.peer_messages import (
     Received,
     Rejected,
     SnapshotStatus,
-    StateCopy,
     Stage,
+    StateCopy,
     SubscriberCounts,
     WatchCounts,
 )

@@ -37,6 +37,7 @@ from riverbus.core.state.restore import DamagedSnapshot, fed_with
 from riverbus.core.storage import Storage
 from riverbus.messages import BusError
 
+_MSG_SNAPSHOT = 7  # eraftpb.MessageType
 BOOTSTRAP_TERM = 5
 BOOTSTRAP_INDEX = 5  # the pretended snapshot that all first replicas start from, so that no newcomer looks like one
 
@@ -90,6 +91,15 @@ class Shard:
     def is_in_charge(self) -> bool:
         """This node leads it, and may decide by its state."""
         return self.replica.is_leader and self.replica.has_committed_in_term
+
+    def on_rare_raft(self, peer: int, data: bytes) -> bool:
+        """A snapshot, or a call for an election. True if the end of the turn has work for it."""
+        kind = Raft.peek(data)[0]
+        if kind == _MSG_SNAPSHOT:
+            self.install.on_raft_snapshot(peer, data)
+        elif self.recovery.admits(kind):
+            self.replica.raft.step(data, peer)
+        return kind == _MSG_SNAPSHOT
 
     def before_tick(self) -> bool:
         """True if its Raft group rests: a node that recovers begins no election."""

@@ -34,6 +34,7 @@ _WITHOUT_NAMES = frozenset(
         *(CHANGE, DAMAGED, DISK_BUDGET, REPLICAS, UPGRADE, *FILES),
         *("memory", "memory settings", "clients' memory", "workers' client memory", "subscriber counts", "open files"),
         *("history", "history on disk", "stored", "small disk", "flush", "compaction", "unreadable history"),
+        "repaired history",
         *("channel rules", "rule streams", "rule storage", "time", "the stop"),
     )
 )
