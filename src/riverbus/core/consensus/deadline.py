@@ -22,12 +22,14 @@ class Deadline:
         self._ticked_at = self._woke_at = self._reached_at = -inf
 
     def on_tick(self, now: float, has_majority: bool) -> None:
-        if now - self._ticked_at > limits.CLOCK_GAP_S:
+        # A process that has just started, or was frozen, has yet to make its links. Its cluster is not to blame.
+        if self._ticked_at == -inf:
+            self._reached_at = now + limits.RELINK_S - self.cut_off_s
+        elif now - self._ticked_at > limits.CLOCK_GAP_S:
             self._woke_at = now
         self._ticked_at = now
         if has_majority:
             self._reached_at = now
-        # A process that has just started, or was frozen, has yet to make its links. Its cluster is not to blame.
         if now < self._woke_at + limits.RELINK_S:
             self.is_cut_off, self.too_old = False, -inf
             return

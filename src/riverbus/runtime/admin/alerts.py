@@ -161,7 +161,7 @@ ALERTS = (
         0,
         "warning",
         "Publishes were answered with -UNKNOWN: perhaps accepted, perhaps not.",
-        "Usual when a leader dies. If it goes on, `riverbus status` says why. "
+        "Usual when a node is cut off. If it goes on, `riverbus status` says why. "
         "See docs/reference/protocol-extensions.md for retries.",
     ),
     Alert(
