@@ -85,7 +85,7 @@ class FlushAll(NamedTuple):
 class FlushDatabase(NamedTuple):
     """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
 
-    In a transaction it `is_whole`: one step, answered by OK.
+    In a transaction, and always from level 10 on, it `is_whole`: one step, answered by OK.
     """
 
     database: Count = 0

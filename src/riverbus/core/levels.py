@@ -44,6 +44,7 @@ ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in 
 CHECKED_WRITES = 10  # from this level on, a forwarded batch says which changes of users its sender knows
 UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
 REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refusals in a lone node's log
+LAZY_FLUSHDB = 10  # from this level on, FLUSHDB hides the keys of a large shard, and later entries free them
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

@@ -113,7 +113,7 @@ class _ShardSweeper:
 
     @property
     def _needs_room(self) -> bool:
-        return self._store.hidden > 0 or is_short(self._store)
+        return self._store.has_deleted or is_short(self._store)
 
     @property
     def _now_ms(self) -> int:
@@ -180,16 +180,16 @@ class _ShardSweeper:
     # --- disk channels ------------------------------------------------------------------------------------------------
 
     def _scan(self, picks: Callable[[Channel, int], bool], room_ms: int = 0) -> Task[None]:
-        """Sweeps the streams that FLUSHALL has hidden, and the other channels for which `picks` is true."""
+        """Sweeps the streams that FLUSHALL or FLUSHDB has deleted, and the other channels for which `picks` is true."""
         store, space = self._store, self._shard.replica.machine.keyspace
 
         def take(page: Page) -> list[tuple[bytes, ...]]:
             channels, now_ms = [it for it in page.channels() if it.is_on_disk], self._now_ms
             self._node.scanned += len(channels)
-            return [*_batches(it for it in channels if (store.is_hidden(it) if it.is_explicit else picks(it, now_ms)))]
+            return [*_batches(it for it in channels if (store.is_deleted(it) if it.is_explicit else picks(it, now_ms)))]
 
         scanner = Scanner(lambda: space, take)
-        while scanner.has_more and (store.hidden or store.cuttable_bytes):
+        while scanner.has_more and (store.has_deleted or store.cuttable_bytes):
             for names in (yield from scanner.next_page(limits.SWEEP_NAMES_MAX)):
                 yield from self._carry_out(Sweep(names, room_ms))
 
@@ -237,7 +237,7 @@ class _ShardSweeper:
         """One scan frees what nobody misses, and finds how far history must be cut. A second one cuts."""
         store, ages, began = self._store, Ages(self._now_ms), self._node.timers.now
         yield from self._tidy(ages)
-        if store.hidden or not is_short(store):
+        if store.has_deleted or not is_short(store):
             return
         self._is_urgent = True
         room_ms = ages.cut_ms(excess_bytes(store))

@@ -42,7 +42,7 @@ from riverbus.core.handlers.parts import (
     together,
 )
 from riverbus.core.handlers.reads import read_keys, read_shards
-from riverbus.core.levels import AT_HOME
+from riverbus.core.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
 from riverbus.core.queries import KeyCount, LongRead
 from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
@@ -183,6 +183,9 @@ def has_databases(session: Session) -> bool:
 def flush_database(session: Session, command: FlushDatabase) -> Reply:
     if not has_databases(session):
         return flush_all(session, FlushAll("flushdb"))
+    if session.backend.view.level >= LAZY_FLUSHDB:
+        whole = command._replace(is_whole=True)
+        return write_by_plan(session, command, together(dict.fromkeys(_every_shard(session), whole)))
 
     def plan() -> Plan:
         """Each shard goes on until its cursor is 0 again. It must not meet what is written behind it."""

@@ -139,6 +139,6 @@ def _subscribed(
         page = Page(new.keyspace, position, SCAN_NAMES_PER_STEP)
         for channel in page.channels(is_received):
             if is_received(name := channel.name):
-                yield name, new.last_id(name) if store.is_hidden(channel) else channel.last_id
+                yield name, new.last_id(name) if store.is_deleted(channel) else channel.last_id
         old.catalog.evict(0, SCAN_NAMES_PER_STEP)  # what the comparison has loaded
         position = page.end

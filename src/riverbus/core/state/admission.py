@@ -13,15 +13,18 @@ at level 6, it is rehearsed, and is a conflict unless they have the results that
 
 from __future__ import annotations
 
+from itertools import chain
+
 from xxhash import xxh3_64_intdigest
 
 from riverbus import commands, limits
 from riverbus._native import size_of
-from riverbus.commands import FACTS, Transaction, touched_by
-from riverbus.core.levels import COLLECTIONS, STAMPS
+from riverbus.commands import FACTS, Transaction, split_name, touched_by
+from riverbus.core.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
 from riverbus.core.state import execute, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, StreamKey, StringKey
+from riverbus.core.state.keys.flushing import memory_by_partition
+from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.overlay import Overlay
@@ -99,6 +102,8 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
     if not transaction.ignores_memory:
         overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
         overlay.store.stored_max, overlay.store.stored_bytes = space.store.stored_max, space.store.stored_bytes
+    if space.store.database_flushes:
+        overlay.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
     expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
     for command in writes:
         if (
@@ -130,13 +135,20 @@ def _count_flush(space: Keyspace, overlay: Overlay, command: AnyCommand, unflush
     """A flush also frees the keys that were not copied. `unflushed` has databases, and None for the whole shard."""
     if isinstance(command, commands.FlushAll) or space.sizes(command.database)[0] == space.count > 0:
         overlay.store.explicit_bytes = space.memory - space.bytes + overlay.bytes
+        overlay.freeable = iter(())
         unflushed.clear()
     elif command.database in unflushed and space.sizes(command.database)[0]:
         unflushed.remove(command.database)
-        for key in space.of(command.database, (key for part in space.partitions for key in part.values())):
-            if key.name not in overlay.store.sources:
-                channel = space.store.get(key.log_name) if isinstance(key, StreamKey) else None
-                overlay.store.explicit_bytes -= key.memory + (0 if channel is None else channel.memory())
+        copied = overlay.store.sources
+
+        def is_counted(key: Key) -> bool:
+            is_there = split_name(key.name)[0] == command.database and space.store.flush_of(key) is None
+            return is_there and key.name not in copied
+
+        if space.level >= LAZY_FLUSHDB:
+            overlay.freeable = chain(overlay.freeable, memory_by_partition(space, is_counted))
+        else:
+            overlay.store.explicit_bytes -= sum(memory_by_partition(space, is_counted))
 
 
 def digest_of(outcome: Outcome) -> int:

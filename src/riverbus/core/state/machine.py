@@ -33,6 +33,7 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.entries import Entry, decode_entry
 from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
+from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
@@ -83,7 +84,7 @@ class StateMachine:
         entry = entry or decode_entry(data)
         store, keyspace = self._store, self.keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
-        generation, flushes, memory_before = store.generation, store.flushes, store.memory_bytes
+        generation, memory_before = store.generation, store.memory_bytes
         view = generation, store.level, keyspace.settings
         keyspace.index, keyspace.wants_events = index, wants_events
         keyspace.events, keyspace.changes, keyspace.expired, keyspace.work = {}, [], 0, 0
@@ -101,6 +102,8 @@ class StateMachine:
         keyspace.expire_due()
         if keyspace.has_flushed:
             keyspace.discard_some()
+        if store.database_flushes:
+            remove_flushed(keyspace)
         store.make_room(time_ms, memory_before)
         stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
         keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
@@ -118,7 +121,7 @@ class StateMachine:
             keyspace.changes,
             keyspace.expired,
             keyspace.work,
-            store.flushes != flushes,
+            keyspace.flush_index == index,
             store.generation != generation,
             (store.generation, store.level, keyspace.settings) != view,
             len(data),
@@ -130,7 +133,8 @@ class StateMachine:
 
         It may be too early, but never too late. At or before `time_ms` it means: propose an entry at once.
         """
-        if self.keyspace.has_flushed:
+        flushes = self._store.database_flushes
+        if self.keyspace.has_flushed or (flushes and not all(flush.is_only_on_disk for flush in flushes.values())):
             return self.time_ms
         due_ms, key_ms = self._store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
@@ -208,7 +212,7 @@ class StateMachine:
 
     @property
     def key_count(self) -> int:
-        return self.keyspace.count
+        return self.keyspace.count - sum(flush.keys for flush in self._store.database_flushes.values())
 
     # --- figures ------------------------------------------------------------------------------------------------------
 

@@ -129,6 +129,8 @@ class _Recount:
         store.disk_messages = store.disk_bytes = store.stored_bytes = store.cuttable_bytes = store.hidden = 0
         store.absent = 1  # so that scans read the archive
         space.others = {}
+        for flush in store.database_flushes.values():
+            flush.keys = flush.expiring = 0
         for partition in space.partitions:
             for key in partition.values():
                 self._count_in_database(key)
@@ -147,14 +149,18 @@ class _Recount:
             self._count_in_database(key)
 
     def _count_in_database(self, key: Key) -> None:
+        if flush := self._store.flush_of(key):
+            flush.keys += 1
+            flush.expiring += key.expire_ms != NO_EXPIRY
         if database := split_name(key.name)[0]:
-            keys, expiring = self._space.sizes(database)
+            keys, expiring = self._space.stored_sizes(database)
             self._space.others[database] = keys + 1, expiring + (key.expire_ms != NO_EXPIRY)
 
     def _finish_totals(self) -> None:
         self._add_totals(1)
         self._store.absent = self._catalog.channels - len(self._catalog.pinned)
         self._space.disk_keys.reset(self._expiring)
+        self._store.database_flushes = {at: flush for at, flush in self._store.database_flushes.items() if flush.keys}
 
     def _add_totals(self, sign: int) -> None:
         """Adds what is on disk to the shard's totals, or subtracts it."""

@@ -7,6 +7,7 @@ immutable. Plain channels are not trimmed: their messages matter only if a later
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 from zlib import crc32
@@ -43,7 +44,7 @@ class _Channels(Store):
 
     def __init__(self, real: Store) -> None:
         self.sources: dict[bytes, Store] = {}  # by borrowed name
-        self.partitions = [{}]
+        self.partitions, self.database_flushes = [{}], {}
         self.epoch, self.applies_rules = _EPOCH, False
         self.level, self.tears, self.window_ms_max = real.level, real.tears, real.window_ms_max
         self.archive, self.stored_max = real.catalog.archive, real.stored_max and UNLIMITED
@@ -93,6 +94,8 @@ class Overlay(Keyspace):
     forgotten: Any
     index = 1
     is_admitted = wants_events = False
+    is_small = True
+    freeable: Iterator[int] = iter(())  # memory of keys that are flushed and not copied, counted when a write needs it
     expired = work = digest = cataloged = _other_bytes = 0
     publish_keys: Any = cached_property(lambda _: PublishKeys())
     sequences: Any = cached_property(lambda _: Sequences())
@@ -130,12 +133,19 @@ class Overlay(Keyspace):
             store.partitions[0][channel.name] = copy
             if channel.is_explicit and isinstance(key, StreamKey):
                 key.flushes, copy.stream, copy.is_explicit = 0, key, True
-            elif real.store.is_hidden(channel):
+            elif real.store.is_deleted(channel):
                 copy.stream = channel.stream
                 make_implicit(store, copy, self.time_ms)
         if key is not None:
             key.epoch = _EPOCH
             self.adopt(key)
+
+    def _reclaim(self, memory: int) -> bool:
+        for freed in self.freeable:
+            self.store.explicit_bytes -= freed
+            if self.store.explicit_bytes + memory <= self.store.memory_max:
+                return True
+        return False
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         """There is no catalog, so all keys are in partitions."""

@@ -7,7 +7,7 @@ is found exactly once, even if it is loaded, evicted or flushed between two page
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import Generic, TypeVar
 
 from riverbus import limits
@@ -74,7 +74,11 @@ class Page:
     def keys(self) -> list[Key]:
         space = self.space
         cataloged = map(space.disk_keys.of, self._on_disk()) if space.cataloged else ()
-        return [*self._within(space.partitions), *filter(None, cataloged)]
+        keys = [*self._within(space.partitions), *filter(None, cataloged)]
+        if not space.store.database_flushes:
+            return keys
+        self.cost_us += len(keys)
+        return [*filterfalse(space.store.flush_of, keys)]
 
 
 class Scanner(Generic[Found]):
@@ -108,11 +112,12 @@ def key_names(keys: list[Key], database: int, now_ms: int) -> list[bytes]:
 
 
 def all_keys(source: Source, now_ms: int, command: Keys, room: int) -> Task[tuple[list[bytes], int]]:
-    """The names, and what they leave of `room` bytes: it gives up below 0. Without disk streams, there is one page."""
+    """The names, and what they leave of `room` bytes: it gives up below 0. Keys that are simply listed are one page."""
     glob, scanner = Glob(command.pattern), Scanner(source, Page.keys)
     found: list[bytes] = []
     while scanner.has_more and room >= 0:
-        keys = yield from scanner.next_page(limits.SCAN_NAMES_PER_STEP if source().cataloged else I64_MAX)
+        is_costly = source().cataloged or source().store.database_flushes
+        keys = yield from scanner.next_page(limits.SCAN_NAMES_PER_STEP if is_costly else I64_MAX)
         for some in slices(keys):
             names = yield from glob.select(key_names(some, command.database, now_ms))
             room -= sum(map(len, names)) + _KEY_BYTES * len(names)

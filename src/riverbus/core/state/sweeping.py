@@ -55,6 +55,9 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
         if store.is_hidden(channel):
             make_implicit(store, channel, space.time_ms)
             _forget(store, channel)
+        elif channel.stream is not None and store.flush_of(channel.stream):
+            space.remove(channel.stream)
+            _forget(store, channel)
         elif not channel.is_on_disk:
             _move_to_disk(space, channel)
         elif not channel.is_explicit:

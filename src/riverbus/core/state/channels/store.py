@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from zlib import crc32
 
 from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
-from riverbus.commands import APART_PREFIX, OTHERS, Sweep
+from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
 from riverbus.core.glob_index import GlobIndex
 from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.long_names import weight_of
@@ -26,6 +26,7 @@ from riverbus.core.rules import APART, DISK, MEMORY, UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
+from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tears import Tears
@@ -84,6 +85,7 @@ class Store(ChannelStore):
         self.retired: list[Window] = []  # the windows of earlier rules that still have channels
         self.next_rules: Rules | None = None
         self.flushes = 0  # how many times FLUSHALL has run
+        self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
         self.may_have_apart = False  # False: no rule and no stream is apart, which saves lookups
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
         self._take_rules(rules)
@@ -170,7 +172,7 @@ class Store(ChannelStore):
     def cut_ms(self, channel: Channel, time_ms: int) -> int:
         """Messages of this millisecond and before are too old."""
         if channel.is_explicit:
-            return UNLIMITED if self.is_hidden(channel) else -1
+            return UNLIMITED if self.is_deleted(channel) else -1
         if channel.is_on_disk:
             return self.disk_cut_ms(channel.name, time_ms) if channel.wipes == self.wipes else UNLIMITED
         window = channel.rule
@@ -185,6 +187,22 @@ class Store(ChannelStore):
     def is_hidden(self, channel: Channel) -> bool:
         """Is it a stream that FLUSHALL deleted, whose messages are not freed yet?"""
         return channel.stream is not None and channel.stream.flushes != self.flushes
+
+    def flush_of(self, key: Any) -> DatabaseFlush | None:
+        """The FLUSHDB that has deleted a key which is still stored, if any."""
+        flush = self.database_flushes.get(split_name(key.name)[0])
+        return flush if flush is not None and key.version <= flush.index and key.name not in flush.spared else None
+
+    def is_deleted(self, channel: Channel) -> bool:
+        """Is it a stream that FLUSHALL or FLUSHDB deleted, whose messages are not freed yet?"""
+        if (key := channel.stream) is None:
+            return False
+        return key.flushes != self.flushes or (bool(self.database_flushes) and self.flush_of(key) is not None)
+
+    @property
+    def has_deleted(self) -> bool:
+        """Do such streams wait for a sweep?"""
+        return self.hidden > 0 or any(flush.is_only_on_disk for flush in self.database_flushes.values())
 
     def on_freed(self, hidden: Channel) -> None:
         """A disk stream that FLUSHALL had deleted is gone."""
@@ -311,7 +329,7 @@ class Store(ChannelStore):
         """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
         channel = self.get(name)
         if channel is not None:
-            return last_id_without_key(channel, time_ms) if self.is_hidden(channel) else channel.last_id
+            return last_id_without_key(channel, time_ms) if self.is_deleted(channel) else channel.last_id
         packed = self.tombstones.get(name)
         return self.floor if packed is None else unpack(packed)
 

@@ -31,10 +31,11 @@ from riverbus.commands import (
     touched_by,
 )
 from riverbus.commands.bounds import I64_MAX
-from riverbus.core.levels import AT_HOME
+from riverbus.core.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.results import CREATED
 from riverbus.core.slots import PARTITIONS
 from riverbus.core.state import replies
+from riverbus.core.state.keys import flushing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -144,24 +145,28 @@ def flushall(space: Keyspace, command: FlushAll) -> Reply:
 
 
 def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
-    """If the shard has keys of this database alone, all go at once. Else whole partitions are looked at, as by SCAN."""
-    number, looked_at = command.cursor, 0
-    size = space.sizes(command.database)[0]
+    """If the shard has keys of this database alone, all go at once."""
+    size, cursor = space.sizes(command.database)[0], 0
     if size and size == space.count:
         space.flush()
-        size = 0
-    while size and number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
+    elif size and command.is_whole and space.level >= LAZY_FLUSHDB and not space.is_small:
+        flushing.flush_lazily(space, command.database)
+    elif size:
+        cursor = _remove_keys(space, command)
+    return OK if command.is_whole else cursor
+
+
+def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
+    """Goes through whole partitions, as SCAN does. Returns the next cursor."""
+    number, looked_at = command.cursor, 0
+    while number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
         partition = space.partition(number)
         looked_at += 1 + len(partition)
-        for name in sorted(key.name for key in space.of(command.database, partition)):
-            key = space.find(name)
-            assert key is not None
+        for key in filter(None, map(space.find, sorted(key.name for key in space.of(command.database, partition)))):
             space.remove(key)
             space.changes.append(("g", "del", key.name))
         number += 1
-    if command.is_whole:
-        return OK
-    return number if size and number < PARTITIONS else 0
+    return number if number < PARTITIONS else 0
 
 
 def rename(space: Keyspace, command: Rename) -> Reply:

@@ -9,7 +9,7 @@ deletion in its partition: EXEC may be aborted once too often, but never too sel
 
 FLUSHALL replaces the partitions by empty ones, and later entries free the old keys, a bounded part each. Until then the
 messages of their streams are hidden, and they go before any command works on their name. No snapshot begins meanwhile.
-Streams in the catalog (disk_keys.py) stay hidden until a sweep names them.
+Streams in the catalog (disk_keys.py) stay hidden until a sweep names them. FLUSHDB is in flushing.py.
 """
 
 from __future__ import annotations
@@ -56,6 +56,7 @@ from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
+from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
 from riverbus.core.state.places import PagePlaces
@@ -65,6 +66,7 @@ from riverbus.messages import OK, MessageId, Reply
 EXPIRE_STEPS = 256  # keys freed at the end of one entry
 FLUSH_STEPS = 4096  # flushed keys that one entry takes; it always takes whole partitions
 FLUSH_STREAM_STEPS = 5  # a stream counts as so many keys
+SMALL_NAMES = 256  # keys and disk channels of a shard that FLUSHDB may go through at once
 # Keys that one entry gives back to the allocator. Towards the end there are few: then each key is the last one in its
 # block of memory, and to free a block costs a hundred times as much as to free a key.
 GARBAGE_MIN, GARBAGE_MAX = 32, 2048
@@ -87,7 +89,8 @@ class Keyspace:
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
         self.roster: Roster | None = None  # only in shard 0, once somebody has changed the members
         self.erased = 0  # the index of the last BUS.ERASE
-        self.count = 0
+        self.flush_index = 0  # of the last entry that deleted keys without naming them in `changes`; not replicated
+        self.count = 0  # like `others`, it includes the keys that FLUSHDB has deleted and that are not freed yet
         self.others: dict[int, tuple[int, int]] = {}  # by database other than 0: its keys, and those that expire
         self.bytes = 0
         self._other_bytes = 0
@@ -121,6 +124,10 @@ class Keyspace:
 
     def sizes(self, database: int) -> tuple[int, int]:
         """How many keys the database has, and how many of them expire."""
+        (keys, expiring), flush = self.stored_sizes(database), self.store.database_flushes.get(database)
+        return (keys, expiring) if flush is None else (keys - flush.keys, expiring - flush.expiring)
+
+    def stored_sizes(self, database: int) -> tuple[int, int]:
         if database:
             return self.others.get(database, (0, 0))
         others = self.others.values()
@@ -129,7 +136,7 @@ class Keyspace:
     def _count(self, name: bytes, keys: int, expiring: int) -> None:
         """Adds to the counts of the key's database. The numbers may be negative."""
         if database := split_name(name)[0]:
-            before = self.sizes(database)
+            before = self.stored_sizes(database)
             self.others[database] = before[0] + keys, before[1] + expiring
             if not self.others[database][0]:
                 del self.others[database]
@@ -139,7 +146,9 @@ class Keyspace:
     def find(self, name: bytes) -> Key | None:
         """The key, even if it has expired."""
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
-        return self.disk_keys.find(name) if key is None and self.cataloged else key
+        if key is None and self.cataloged:
+            key = self.disk_keys.find(name)
+        return None if key is not None and self.store.database_flushes and self.store.flush_of(key) else key
 
     def _find_resident(self, name: bytes) -> Key | None:
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
@@ -150,17 +159,21 @@ class Keyspace:
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
         if key is None and self.cataloged:
             key = self.disk_keys.find(name)
-        return None if key is None or NO_EXPIRY < key.expire_ms <= now_ms else key
+        if key is None or NO_EXPIRY < key.expire_ms <= now_ms:
+            return None
+        return None if self.store.database_flushes and self.store.flush_of(key) else key
 
     def take(self, name: bytes) -> Key | None:
-        """The key for a command that may change it. One that has expired is freed."""
+        """The key for a command that may change it. One that has expired, or that FLUSHDB has deleted, is freed."""
         if self.flushed or self.store.hidden:
             self._unhide(name)
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
         if key is None and self.cataloged:
             key = self.disk_keys.find(name)
-        if key is not None and NO_EXPIRY < key.expire_ms <= self.time_ms:
-            self._expire(key)
+        if key is not None and (
+            NO_EXPIRY < key.expire_ms <= self.time_ms or (self.store.database_flushes and self.store.flush_of(key))
+        ):
+            self._free(key)
             return None
         return key
 
@@ -212,7 +225,14 @@ class Keyspace:
         """May a write take so much more memory? It may if it only shortens `key` to `value`."""
         store = self.store
         fits = self.is_admitted or store.explicit_bytes + memory <= store.memory_max
-        return fits or self.is_shrunk_by(key, value) or store.cut.refuse()
+        return fits or self.is_shrunk_by(key, value) or self._reclaim(memory) or store.cut.refuse()
+
+    def _reclaim(self, memory: int) -> bool:
+        """Frees what FLUSHDB has deleted, until so much more memory fits. False if it does not."""
+        while self.store.explicit_bytes + memory > self.store.memory_max:
+            if not remove_flushed(self):
+                return False
+        return True
 
     def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
         """Does the new value only free memory? Then a full shard takes it, too."""
@@ -292,6 +312,8 @@ class Keyspace:
     def _enter(self, key: Key) -> None:
         self._file(key)
         self.count += 1
+        if self.store.database_flushes and (flush := self.store.flush_of(key)):
+            flush.spared[key.name] = None
         if key.name.startswith(OTHERS):
             self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
 
@@ -313,10 +335,16 @@ class Keyspace:
         """Deletes a key, but leaves the channel of a stream to the caller."""
         self.touch(key)
         self._unfile(key)
-        self.forgotten[crc32(key.name) % PARTITIONS] = self.index
         self.count -= 1
-        if isinstance(key, StreamKey):
-            self.changes.append(("g", "del", key.name))
+        if self.store.database_flushes and (flush := self.store.flush_of(key)):
+            flush.keys -= 1
+            flush.expiring -= key.expire_ms != NO_EXPIRY
+            if not flush.keys:
+                del self.store.database_flushes[split_name(key.name)[0]]
+        else:
+            self.forgotten[crc32(key.name) % PARTITIONS] = self.index
+            if isinstance(key, StreamKey):
+                self.changes.append(("g", "del", key.name))
         if self.others:
             self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
@@ -332,6 +360,7 @@ class Keyspace:
                 self.forgotten[number] = self.index
         self.flushed += filter(None, old)
         self.store.flushes += 1
+        self.store.database_flushes, self.flush_index = {}, self.index
         self.count = 0
         self.others = {}
         self.charge(-self.bytes)
@@ -340,6 +369,10 @@ class Keyspace:
             self.store.hidden += self.cataloged
             self.cataloged = 0
             self.disk_keys.reset(0)
+
+    @property
+    def is_small(self) -> bool:
+        return self.count + self.store.catalog.channels <= SMALL_NAMES
 
     def _unhide(self, name: bytes) -> None:
         channel = self.store.log_of(name)
@@ -382,10 +415,13 @@ class Keyspace:
             self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
         self._expiries.change(key, expire_ms, self._find_resident)
 
-    def _expire(self, key: Key) -> None:
+    def _free(self, key: Key) -> None:
+        """The key has expired, or FLUSHDB has deleted it."""
+        flush = self.store.flush_of(key) if self.store.database_flushes else None
         self.remove(key)
-        self.expired += 1
-        self.event("x", "expired", key.name)
+        if flush is None:
+            self.expired += 1
+            self.event("x", "expired", key.name)
 
     def expire_due(self) -> None:
         """Frees keys that have expired, within bounds."""
@@ -398,7 +434,7 @@ class Keyspace:
             key = self._expiries.pop_due(self.time_ms, self._find_resident)
             if key is None:
                 return
-            self._expire(key)
+            self._free(key)
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -513,8 +549,9 @@ class Keyspace:
         assert len(keys) == self.count == len(in_memory) + self.cataloged
         assert sum(key.memory for key in in_memory) == self.bytes
         for database in range(DATABASES):
-            expire = [key.expire_ms != NO_EXPIRY for key in self.of(database, keys)]
+            expire = [key.expire_ms != NO_EXPIRY for key in self.of(database, keys) if not self.store.flush_of(key)]
             assert self.sizes(database) == (len(expire), sum(expire))
+        assert all(flush.keys > 0 for flush in self.store.database_flushes.values())
         self._expiries.invariants([key for key in keys if key.expire_ms != NO_EXPIRY and self._find_resident(key.name)])
         pinned = {key.log_name for key in in_memory if type(key) is StreamKey and key.is_on_disk}
         assert self.flushed or self.store.catalog.pinned.keys() == pinned

@@ -1,6 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
-    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, those of page_records.py,
+    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
+    those of page_records.py,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -21,6 +22,7 @@ from riverbus.core.access.rules import User
 from riverbus.core.levels import LEVEL, fault_of
 from riverbus.core.roster import Roster
 from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.producers import Producers, Used
@@ -47,9 +49,9 @@ from riverbus.core.state.snapshot.page_records import (
 from riverbus.messages import MessageId
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
-CLUSTER, SETTINGS, ERASED = 27, 50, 51
+CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
 _OF_PAGES = (ATTENDANCE, HOOKS, COUNTED, SEEN, PLACES)
-RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, COLLECTION, ELEMENTS, *_OF_PAGES)
+RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS, *_OF_PAGES)
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact places
 
 _Item = TypeVar("_Item")
@@ -133,6 +135,7 @@ _decode_group = msgspec.msgpack.Decoder(_Group).decode
 _decode_consumers = msgspec.msgpack.Decoder(tuple[_Consumer, ...]).decode
 _decode_producer = msgspec.msgpack.Decoder(_Producer).decode
 _decode_settings = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
+_decode_flushes = msgspec.msgpack.Decoder(dict[int, DatabaseFlush]).decode
 _decode_cursors = msgspec.msgpack.Decoder(tuple[FrozenCursor, ...]).decode
 
 
@@ -151,6 +154,7 @@ class FrozenKeyspace(NamedTuple):
     pages: FrozenPages
     settings: dict[bytes, bytes]
     erased: int
+    flushes: bytes
 
     @classmethod
     def of(cls, space: Keyspace) -> FrozenKeyspace:
@@ -166,6 +170,7 @@ class FrozenKeyspace(NamedTuple):
             FrozenPages.of(space),
             space.settings,
             space.erased,
+            _encode(space.store.database_flushes) if space.store.database_flushes else b"",
         )
 
     def records(self) -> Iterator[Record]:
@@ -188,6 +193,8 @@ class FrozenKeyspace(NamedTuple):
             yield SETTINGS, _encode(self.settings)
         if self.erased:
             yield ERASED, self.erased.to_bytes(8, "big")
+        if self.flushes:
+            yield FLUSHES, self.flushes
         yield from self.pages.records()
 
 
@@ -237,6 +244,7 @@ class KeyspaceRestore:
     def __init__(self, space: Keyspace) -> None:
         self._space = space
         self._announced: _Keyspace | None = None
+        self._flushes: dict[int, DatabaseFlush] = {}  # set at the end: no key that is read is a new one
         self._stream: StreamKey | None = None
         self._collection: CollectionRestore | None = None
         self._groups_left = 0
@@ -268,6 +276,8 @@ class KeyspaceRestore:
             page_records.restore(self._space, kind, payload)
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")
+        elif kind == FLUSHES:
+            self._flushes = _decode_flushes(payload)
         else:
             self._take_of_key(kind, payload)
 
@@ -298,6 +308,7 @@ class KeyspaceRestore:
     def finish(self) -> None:
         self._close_stream()
         space = self._space
+        space.store.database_flushes = self._flushes
         space.sequences.finish()
         space.recount()
         counted = space.count, space.publish_keys.count, space.sequences.count

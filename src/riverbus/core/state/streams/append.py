@@ -36,7 +36,8 @@ def open_channel(
     if store.may_have_apart:
         channel = _log_for(space, name, channel, kind)
     key = None if channel is None else channel.stream
-    if key is not None and (space.flushed or store.hidden or NO_EXPIRY < key.expire_ms <= space.time_ms):
+    may_be_deleted = space.flushed or store.hidden or store.database_flushes
+    if key is not None and (may_be_deleted or NO_EXPIRY < key.expire_ms <= space.time_ms):
         key = key if space.take(name) is key else None
     if key is None and kind != XADD:
         if store.stored_bytes >= store.stored_max > 0:
@@ -101,7 +102,8 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
     store = space.store
     channel = store.get(name)
     key = None if channel is None else channel.stream
-    if key is None or space.flushed or store.hidden or NO_EXPIRY < key.expire_ms <= space.time_ms:
+    may_be_deleted = space.flushed or store.hidden or store.database_flushes
+    if key is None or may_be_deleted or NO_EXPIRY < key.expire_ms <= space.time_ms:
         if (found := space.take(name)) is not None and not isinstance(found, StreamKey):
             return replies.WRONG_TYPE
         if (key := found) is None and no_mkstream:

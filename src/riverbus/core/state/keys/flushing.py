@@ -1,0 +1,54 @@
+"""FLUSHDB, while other databases have keys too. It is one short step, however many keys there are.
+
+A large shard only notes the entry's index (`DatabaseFlush`). The database's older keys are then like expired ones: no
+command sees them, and the first one that names a key frees it. Each entry frees some of those in memory, and so does a
+write that needs their room. Sweeps free those in the catalog. Until then they are stored as before, in snapshots too.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from riverbus.core.slots import PARTITIONS
+from riverbus.core.state.channels.database_flush import DatabaseFlush
+from riverbus.core.state.keys.key import Key, StreamKey
+
+if TYPE_CHECKING:
+    from riverbus.core.state.keys.keyspace import Keyspace
+
+REMOVAL_STEPS = 4096  # of one entry: some 5 ms. To examine a key is one step
+KEY_STEPS, STREAM_STEPS = 6, 24  # to remove one
+
+
+def flush_lazily(space: Keyspace, database: int) -> None:
+    space.store.database_flushes[database] = DatabaseFlush(space.index, *space.stored_sizes(database))
+    space.forgotten, space.flush_index = array("Q", [space.index]) * PARTITIONS, space.index
+
+
+def remove_flushed(space: Keyspace) -> bool:
+    """Frees a bounded part of the deleted keys in memory. False if there are none."""
+    store, steps = space.store, REMOVAL_STEPS
+    flush = next((each for _, each in sorted(store.database_flushes.items()) if not each.is_only_on_disk), None)
+    if flush is None:
+        return False
+    while steps > 0 and flush.keys and not flush.is_only_on_disk:
+        partition = space.partitions[flush.cursor]
+        examined = len(partition)
+        # By name, since replicas have a partition's keys in different orders.
+        names = sorted([name for name, key in partition.items() if store.flush_of(key) is flush])
+        while names and steps > 0:
+            space.remove(key := partition[names.pop()])
+            steps -= STREAM_STEPS if isinstance(key, StreamKey) else KEY_STEPS
+        steps -= examined
+        flush.cursor += not names
+    return True
+
+
+def memory_by_partition(space: Keyspace, is_counted: Callable[[Key], bool]) -> Iterator[int]:
+    """The memory that it would free to remove these keys."""
+    for partition in space.partitions:
+        keys = [*filter(is_counted, partition.values())]
+        logs = [space.store.get(key.log_name) for key in keys if isinstance(key, StreamKey)]
+        yield sum(key.memory for key in keys) + sum(log.memory() for log in logs if log is not None)
