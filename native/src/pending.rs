@@ -2,7 +2,7 @@
 //!
 //! They lie in order of id, in blocks, 40 bytes each. No block is empty. A copy shares the blocks until one of them
 //! changes, so a snapshot begins by copying references. A dict by id would take 180 bytes an entry, and has no order.
-//! The entries of one consumer are found by a search, which runs at the speed of memory.
+//! The entries of one consumer are found by a search, which skips the blocks that have never had one of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,20 +47,42 @@ struct Block {
     entries: Arc<Vec<PendingEntry>>,
     /// No entry was delivered before this time. It is corrected when it matters.
     oldest: i64,
+    /// In order: the consumers of its entries, and perhaps some former ones.
+    consumers: Arc<Vec<u32>>,
 }
 
 impl Block {
     fn of(entries: Vec<PendingEntry>) -> Block {
-        Block { oldest: earliest(&entries), entries: Arc::new(entries) }
+        Block { oldest: earliest(&entries), consumers: Arc::new(consumers_of(&entries)), entries: Arc::new(entries) }
     }
 
-    /// Its entries, to add `more` of this time.
-    fn grow(&mut self, more: usize, time_ms: i64) -> &mut Vec<PendingEntry> {
+    /// Its entries, to add `more` of this time and consumer.
+    fn grow(&mut self, more: usize, time_ms: i64, consumer: u32) -> &mut Vec<PendingEntry> {
         self.oldest = self.oldest.min(time_ms);
+        if !self.may_have(consumer) {
+            let consumers = Arc::make_mut(&mut self.consumers);
+            if consumers.len() > 2 * self.entries.len() {
+                *consumers = consumers_of(&self.entries);
+            }
+            consumers.insert(consumers.partition_point(|each| *each < consumer), consumer);
+        }
         let entries = Arc::make_mut(&mut self.entries);
         entries.reserve_exact(more);
         entries
     }
+
+    fn may_have(&self, consumer: u32) -> bool {
+        self.consumers.binary_search(&consumer).is_ok()
+    }
+}
+
+fn consumers_of(entries: &[PendingEntry]) -> Vec<u32> {
+    let runs = entries.chunk_by(|one, other| one.consumer == other.consumer);
+    let mut consumers: Vec<u32> = runs.map(|run| run[0].consumer).collect();
+    consumers.sort_unstable();
+    consumers.dedup();
+    consumers.shrink_to_fit();
+    consumers
 }
 
 fn earliest(entries: &[PendingEntry]) -> i64 {
@@ -185,7 +207,7 @@ impl Pending {
         let mut rest = &new[..];
         if let Some(block) = self.blocks.last_mut().filter(|block| block.entries.len() < self.block_entries) {
             let count = new.len().min(self.block_entries - block.entries.len());
-            block.grow(count, time_ms).extend(&new[..count]);
+            block.grow(count, time_ms, consumer).extend(&new[..count]);
             rest = &new[count..];
         }
         self.blocks.extend(rest.chunks(self.block_entries).map(|entries| Block::of(entries.into())));
@@ -200,7 +222,7 @@ impl Pending {
         };
         let block = &mut self.blocks[index];
         if block.entries.get(at).is_some_and(|there| there.id == entry.id) {
-            block.grow(0, entry.time_ms)[at] = entry;
+            block.grow(0, entry.time_ms, entry.consumer)[at] = entry;
             return;
         }
         if block.entries.len() >= self.block_entries {
@@ -209,7 +231,7 @@ impl Pending {
             self.blocks.splice(index..=index, halves);
             (index, at) = if at > half { (index + 1, at - half) } else { (index, at) };
         }
-        self.blocks[index].grow(1, entry.time_ms).insert(at, entry);
+        self.blocks[index].grow(1, entry.time_ms, entry.consumer).insert(at, entry);
         self.length += 1;
     }
 
@@ -222,7 +244,8 @@ impl Pending {
 
     fn remove_consumer(&mut self, consumer: u32) {
         for index in (0..self.blocks.len()).rev() {
-            if self.blocks[index].entries.iter().any(|entry| entry.consumer == consumer) {
+            let block = &self.blocks[index];
+            if block.may_have(consumer) && block.entries.iter().any(|entry| entry.consumer == consumer) {
                 self.shrink(index, |entries| entries.retain(|entry| entry.consumer != consumer));
             }
         }
@@ -265,6 +288,7 @@ impl Pending {
         let all = || self.blocks.iter().flat_map(|block| block.entries.iter());
         self.blocks.iter().all(|block| (1..=self.block_entries).contains(&block.entries.len()))
             && self.blocks.iter().all(|block| block.oldest <= earliest(&block.entries))
+            && self.blocks.iter().all(|block| block.entries.iter().all(|entry| block.may_have(entry.consumer)))
             && all().is_sorted_by(|one, other| one.id < other.id)
             && all().count() == self.length
     }
@@ -290,7 +314,8 @@ impl Walk {
     fn __next__(&mut self, py: Python<'_>) -> Option<PendingEntry> {
         let (pending, is_due) = (self.pending.borrow(py), |time_ms: i64| i128::from(time_ms) <= self.until_ms);
         while let Some(block) = pending.blocks.get(self.index).filter(|block| block.entries[0].id <= self.last) {
-            for entry in block.entries.iter().skip(self.at).take_while(|_| is_due(block.oldest)) {
+            let may_match = is_due(block.oldest) && self.consumer.is_none_or(|wanted| block.may_have(wanted));
+            for entry in block.entries.iter().skip(self.at).take_while(|_| may_match) {
                 self.at += 1;
                 if is_due(entry.time_ms) && self.consumer.is_none_or(|wanted| wanted == entry.consumer) {
                     return (entry.id <= self.last).then_some(*entry);
