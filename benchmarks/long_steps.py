@@ -23,6 +23,9 @@ SITUATIONS = {
     **{name: (situation, TURN_S_MAX) for name, situation in heavy.TURNS.items()},
     "FLUSHALL": (partial(heavy.flush, keys=KEYS, has_snapshot=False), ENTRY_S_MAX),
     "FLUSHALL during a snapshot": (partial(heavy.flush, keys=KEYS, has_snapshot=True), ENTRY_S_MAX),
+    "EXEC of FLUSHDB": (partial(heavy.flush_database, streams=100_000, is_on_disk=False), TURN_S_MAX),
+    "EXEC of FLUSHDB on disk": (partial(heavy.flush_database, streams=100_000, is_on_disk=True), TURN_S_MAX),
+    "pending entries of each consumer": (partial(heavy.search_pending, pending=1_000_000, consumers=2000), TURN_S_MAX),
     "DEL of keys that expire": (partial(heavy.delete_expiring, keys=KEYS), ENTRY_S_MAX),
     "ACL SETUSER with many patterns": (partial(heavy.set_user, count=10_000), 1.5),
 }

@@ -18,6 +18,7 @@ from riverbus.commands import (
     DbSize,
     Exec,
     FlushAll,
+    FlushDatabase,
     Info,
     Keys,
     Multi,
@@ -26,6 +27,7 @@ from riverbus.commands import (
     PubsubNumsub,
     Reset,
     RuleSet,
+    RuleSetStorage,
     Scan,
     SetString,
     Subscribe,
@@ -34,24 +36,32 @@ from riverbus.commands import (
     XAdd,
     XClaim,
     XGroupCreate,
+    XGroupCreateConsumer,
+    XInfoConsumers,
     XInfoStream,
     XPending,
     XRange,
     XReadGroup,
     XTrim,
+    stored_name,
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.core.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
+from riverbus.core.state.execute import execute
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import StringKey
+from riverbus.core.state.streams.append import append
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import FOREVER, START_MS, machine_at
+from tests.core.state.test_on_disk import make_cold
+from tests.core.sweeping_node import SweepingNode
 
 PENDING = 40_000
+CONSUMERS = 20_000
 ENTRY = encode_fields([b"f", b"v"])
 WIDE_ENTRY = encode_fields([b"f", b"v"] * 8000)
 KEYS = 100_000
@@ -103,6 +113,14 @@ def many_groups(client: FakeClient) -> None:
     client.do(*[XGroupCreate(b"s", b"g%d" % number, ID_MIN) for number in range(8)])
 
 
+def many_consumers(client: FakeClient) -> None:
+    client.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True), XAdd(b"s", ENTRY))
+    space = client.node.machines[client.node.shard_of(b"s")].keyspace
+    for number in range(CONSUMERS):
+        execute(space, XGroupCreateConsumer(b"s", b"g", b"%d" % number))
+    client.do(XReadGroup(b"g", b"0", (b"s",), (None,)))
+
+
 def many_keys(client: FakeClient) -> None:
     for machine in client.node.machines:
         for number in range(KEYS // len(client.node.machines)):
@@ -149,6 +167,14 @@ HEAVY = {
     "XRANGE of entries with many fields": Heavy(wide_entries, XRange(b"s", ID_MIN, ID_MAX, None, False), 100),
     "XPENDING of all": Heavy(group_with_pending, XPending(b"s", b"g", limit=PENDING), PENDING),
     "XPENDING IDLE that finds nothing": Heavy(group_with_pending, XPending(b"s", b"g", limit=10, min_idle_ms=10**9), 0),
+    "XINFO CONSUMERS of many": Heavy(many_consumers, XInfoConsumers(b"s", b"g"), CONSUMERS),
+    "EXEC of XINFO CONSUMERS again and again, and a write": Heavy(
+        queued(*[XInfoConsumers(b"s", b"g")] * 10, XAdd(b"s", ENTRY), behind=many_consumers), Exec(), None
+    ),
+    "EXEC of XPENDING again and again, and a write": Heavy(
+        queued(*[XPending(b"s", b"g")] * 100, XAdd(b"s", ENTRY), behind=many_consumers), Exec(), None
+    ),
+    "EXEC of FLUSHALL again and again": Heavy(queued(*[FlushAll(), SetString(b"k", b"v")] * 500), Exec(), None),
     "XCLAIM of many": Heavy(
         group_with_pending,
         XClaim(b"s", b"g", b"d", 0, tuple(MessageId(0, seq) for seq in range(1, 20_000)), just_id=True),
@@ -279,6 +305,40 @@ def flush(meter, keys, has_snapshot):
                 writer = None
             meter.end()
             apply(BatchBuilder(1))
+
+
+class MeteredSweepingNode(MeteredNode, SweepingNode): ...
+
+
+def flush_database(meter, streams, is_on_disk):
+    """In a transaction, with a key in another database. The turns that free the streams are steps too."""
+    node, other = MeteredSweepingNode(), stored_name(b"k", 1)
+    client, space = node.connect(), node.machines[0].keyspace
+    client.do(RuleSetStorage(RuleSet(b"*"), "", "disk" if is_on_disk else "memory"), SetString(other, b"v"))
+    for number in range(streams):
+        append(space, b"s%d" % number, Kind.XADD, [ENTRY])
+    assert space.cataloged == (streams if is_on_disk else 0)
+    make_cold(node.machines[0])
+    with node.measured(meter):
+        assert client.do(Multi(), FlushDatabase(), Exec(), DbSize())[-2:] == [[b"OK"], 0]
+        for _ in range(streams // 50):
+            if space.count > 1:
+                node.after(limits.TICK_S)
+    assert (space.count, space.store.messages) == (1, 0)
+
+
+def search_pending(meter, pending, consumers):
+    """Each consumer's entries are found by a native search, so only time shows the work."""
+    node = MeteredNode(FOREVER)
+    client, space = node.connect(3), node.machines[0].keyspace
+    client.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True))
+    for number in range(consumers):
+        append(space, b"s", Kind.XADD, [ENTRY] * (pending // consumers))
+        execute(space, XReadGroup(b"g", b"%d" % number, (b"s",), (None,)))
+    last = XPending(b"s", b"g", limit=1, consumer=b"%d" % (consumers - 1))
+    with node.measured(meter):
+        assert len(client.do(XInfoStream(b"s", True, 10))) == 9
+        assert len(client.do(Multi(), *[last] * 100, XAdd(b"s", ENTRY), Exec())[-1]) == 101
 
 
 def delete_expiring(meter, keys):

@@ -12,18 +12,23 @@ from riverbus.commands import (
     Del,
     Exec,
     GetString,
+    HSet,
+    ListPush,
     Multi,
     Ping,
     Publish,
     PubsubNumsub,
     SetString,
     Subscribe,
+    XGroupCreate,
     XRange,
     XRead,
 )
 from riverbus.core.levels import LEVEL, LEVEL_MIN
 from riverbus.messages import ID_MAX, ID_MIN, Kind
-from tests.core.heavy import CHANNELS, ENTRY, TURNS, many_keys
+from riverbus.wire.redis.table import command_of
+from tests.core.fakes import words_of
+from tests.core.heavy import CHANNELS, ENTRY, TURNS, flush_database, many_keys
 from tests.core.meters import Lines
 from tests.kit.plugin import variation
 
@@ -34,6 +39,10 @@ TURN_LINES_MAX = {
     "XRANGE of entries with many fields": 390_000,
     "XPENDING of all": 370_000,
     "XPENDING IDLE that finds nothing": 10_000,
+    "XINFO CONSUMERS of many": 40_000,
+    "EXEC of XINFO CONSUMERS again and again, and a write": 10_000,
+    "EXEC of XPENDING again and again, and a write": 12_000,
+    "EXEC of FLUSHALL again and again": 60_000,
     "XCLAIM of many": 40_000,
     "KEYS of all": 160_000,
     "KEYS that finds nothing": 120_000,
@@ -70,6 +79,28 @@ def test_no_turn_is_long(name, shards, level):
     TURNS[name](lines := Lines(), shards=shards, level=level)
     print(f"at most {lines.most} lines: {name}")
     assert 0 < lines.most < TURN_LINES_MAX[name]
+
+
+@pytest.mark.parametrize("is_on_disk", [False, True])
+def test_no_turn_is_long_in_a_flush_of_one_database(is_on_disk):
+    flush_database(lines := Lines(), 2000, is_on_disk)
+    print(f"at most {lines.most} lines")
+    assert 0 < lines.most < 100_000
+
+
+@pytest.mark.parametrize("line", ["LPOS l missing", "HSCAN h 0 COUNT 4000 MATCH missing*", "XINFO GROUPS s"])
+def test_searches_of_many_clients_take_turns_though_their_replies_are_short(make_node, line) -> None:
+    node, elements = make_node(), tuple(b"%d" % number for number in range(8000))
+    clients = [node.connect() for _ in range(200)]
+    clients[0].do(*[ListPush(b"l", elements, "rpush")] * 8, HSet(b"h", elements))
+    clients[0].do(*[XGroupCreate(b"s", name, ID_MIN, mkstream=True) for name in elements[:400]])
+    for each in clients:
+        each.session.handle([command_of(words_of(line))])
+    node.release_reads()
+    node.registry.flush()
+    assert 0 < sum(bool(each.output.data) for each in clients) <= len(clients) // 2
+    node.settle()
+    assert all(len(each.read()) == 1 for each in clients)
 
 
 def test_a_long_subscribe_keeps_the_order_of_its_connection_and_lets_others_in_between(make_node) -> None:

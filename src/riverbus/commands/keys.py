@@ -71,7 +71,10 @@ class DbSize(NamedTuple):
     database: Count = 0
 
 
-@command(order=Order.WRITE, log=21, frees_space=True)
+_FLUSH_WORK = 32  # it visits every partition, even of an empty shard
+
+
+@command(order=Order.WRITE, log=21, frees_space=True, work=lambda _: _FLUSH_WORK)
 class FlushAll(NamedTuple):
     """FLUSHALL of one shard: every key, and what PUBLISH has left in channels.
 
@@ -81,7 +84,7 @@ class FlushAll(NamedTuple):
     command: Word = "flushall"
 
 
-@command("flushdb", Order.WRITE, log=101, level=AT_HOME, frees_space=True)
+@command("flushdb", Order.WRITE, log=101, level=AT_HOME, frees_space=True, work=lambda _: _FLUSH_WORK)
 class FlushDatabase(NamedTuple):
     """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
 

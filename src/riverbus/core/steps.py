@@ -14,6 +14,7 @@ from riverbus.limits import BYTES_PER_US, QUANTUM_US
 from riverbus.messages import Couples, Fields, Members, Reply
 
 NOTHING = object()  # in place of a reply: there is none yet, or none at all
+_NEGLIGIBLE_US = 50  # about what a task costs
 
 Made = TypeVar("Made")
 Task: TypeAlias = Generator[int, None, Made]
@@ -32,6 +33,16 @@ def streamed(reply: Reply) -> Steps:
     """A task that only returns the reply, which therefore goes straight to the streaming encoder."""
     yield from ()
     return reply
+
+
+def costing(reply: Reply, cost_us: int) -> Reply:
+    """For a reply that took more work than its size shows. A task has that work charged to the turn."""
+
+    def task() -> Steps:
+        yield cost_us
+        return reply
+
+    return reply if cost_us < _NEGLIGIBLE_US else task()
 
 
 def slices(items: Iterable[Made]) -> Iterator[list[Made]]:

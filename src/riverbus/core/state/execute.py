@@ -124,6 +124,7 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
             room -= len(outcome)
         elif outcome is not OK and type(outcome) is not int:
             room -= reply_bytes(outcome)
+    space.work += (limits.OUTBOX_REPLIES_BYTES_MAX - room) // limits.WRITE_BYTES
     return together(outcomes)
 
 

@@ -42,7 +42,7 @@ OTHER = stored_name(b"k0", 3)
 @pytest.fixture(autouse=True)
 def slow(monkeypatch):
     """Every shard counts as large, and each entry frees one key."""
-    monkeypatch.setattr(keyspace, "SMALL_NAMES", 0)
+    monkeypatch.setattr(keyspace, "SMALL_KEYS", 0)
     monkeypatch.setattr(flushing, "REMOVAL_STEPS", 1)
 
 
@@ -125,8 +125,8 @@ def test_sweeps_free_the_streams_on_disk_without_a_blocking_read(lines):
     node.do(*lines)
     assert "NOGROUP" in str(waiting.read())
     assert [node.do(line) for line in ("DBSIZE", "XRANGE s5 - +", "XADD s6 1-1 f v")] == [0, [], b"1-1"]
-    assert node.after(2).on_disk() == [stored_name(b"s0", 3), b"s6"]
-    assert (node.store.database_flushes, node.storage.volume.blocking_reads) == ({}, 0)
+    assert (node.after(2).store.database_flushes, node.storage.volume.blocking_reads) == ({}, 0)
+    assert node.on_disk() == [stored_name(b"s0", 3), b"s6"]
     node.machines[0].invariants()
 
 
@@ -168,14 +168,13 @@ def test_replicas_agree_through_snapshots_evictions_and_sweeps(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_it_answers_like_a_flush_that_removes_the_keys_at_once(seed, monkeypatch):
-    """Each entry has a time of its own, as the id after a deleted stream may depend on when that was freed."""
     dice = random.Random(seed)
     eager, lazy = machine_at(LEVEL, RULES), machine_at(LEVEL, RULES)
     for index in range(1, 200):
         writes = [each for each in some_writes(dice, eager) if not isinstance(each, MemoryShare)]
         entry, seen = entry_of(10**6 + 20 * index, *[StoredShare(PLENTY)] * (index == 100), *writes), []
-        for machine, small in ((eager, PLENTY), (lazy, 0)):
-            monkeypatch.setattr(keyspace, "SMALL_NAMES", small)
+        for machine in (eager, lazy):
+            monkeypatch.setattr(keyspace.Keyspace, "is_small", machine is eager)
             replies = replies_of(machine.apply(index, entry, True))
             sizes = [machine.keyspace.sizes(database) for database in (0, 1, 3)]
             seen.append((replies, sizes, sorted(machine.query(Keys(b"*"), 0)), [*map(machine.length, NAMES)]))

@@ -20,10 +20,12 @@ from riverbus.core.state.collections.reading import listing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import ListKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.steps import costing
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
 
 _OUT_OF_RANGE = ErrorReply("ERR index out of range")
 _COMPARED_PER_WRITE = 256  # to search so many elements takes as long as a small write
+_COMPARED_PER_US = 128
 
 
 def _span(length: int, start: int, stop: int) -> range:
@@ -90,6 +92,7 @@ def linsert(space: Keyspace, command: LInsert) -> Reply:
     key = for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or 0
+    space.work += len(key.items) // _COMPARED_PER_WRITE
     if not (found := key.items.find(command.pivot, False, 0, 1, 0)):
         return -1
     if refusal := refusal_to_grow(space, key, (command.element,)):
@@ -117,6 +120,7 @@ def lrem(space: Keyspace, command: LRem) -> Reply:
     key = for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or 0
+    space.work += len(key.items) // _COMPARED_PER_WRITE
     if removed := key.items.remove(command.element, command.limit):
         changed(space, key, "lrem")
     return removed
@@ -128,6 +132,7 @@ def ltrim(space: Keyspace, command: LTrim) -> Reply:
     if not isinstance(key, ListKey):
         return key or OK
     kept = _span(len(key.items), command.start, command.stop)
+    space.work += _cut_work(len(key.items), kept)
     key.items.remove_slice(kept.stop, len(key.items))
     key.items.remove_slice(0, kept.start)
     changed(space, key, "ltrim")
@@ -163,7 +168,8 @@ def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
     if not isinstance(key, ListKey):
         return key or (None if limit is None else [])
     found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
-    return next(iter(found), None) if limit is None else found
+    compared = min(len(key.items), compared_max or len(key.items))
+    return costing(next(iter(found), None) if limit is None else found, compared // _COMPARED_PER_US)
 
 
 # --- estimates --------------------------------------------------------------------------------------------------------
@@ -195,9 +201,12 @@ def _range_work(estimate: Estimate, command: LRange) -> int:
 
 @WORK.register
 def _trim_work(estimate: Estimate, command: LTrim) -> int:
-    """Each of its two cuts visits the smaller side."""
     length = expected_length(estimate, command.key)
-    kept = _span(length, command.start, command.stop)
+    return _cut_work(length, _span(length, command.start, command.stop))
+
+
+def _cut_work(length: int, kept: range) -> int:
+    """Each of LTRIM's two cuts visits the smaller side."""
     return (min(kept.stop, length - kept.stop) + min(kept.start, len(kept))) // limits.READ_ELEMENTS_PER_WRITE
 
 

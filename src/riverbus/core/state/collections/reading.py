@@ -13,7 +13,7 @@ from riverbus.commands import HScan, SScan, ZScan
 from riverbus.core.glob import Glob
 from riverbus.core.state.collections.access import read_work
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.steps import LazyArray, Wrap, streamed
+from riverbus.core.steps import LazyArray, Wrap, costing, streamed
 from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
 from riverbus.messages import ErrorReply, Reply
 
@@ -103,11 +103,13 @@ def scan_page(command: HScan | SScan | ZScan, items: Table[Any], show: Callable[
     """The next cursor, and what `show` makes of the matching names with their values."""
     glob = None if command.pattern is None else Glob(command.pattern)
     cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), _page_bytes(glob))
+    cost_us = 0
     if glob is not None:
         if glob.cost_us(max((len(name) for name, _ in page), default=0)) > SCAN_MATCH_US_MAX:
             return _PATTERN_TOO_SLOW
+        cost_us = len(page) // 2 + glob.cost_us(sum(len(name) for name, _ in page))
         page = [pair for pair in page if glob.matches(pair[0])]
-    return [b"%d" % cursor, show(page)]
+    return costing([b"%d" % cursor, show(page)], cost_us)
 
 
 def _page_bytes(glob: Glob | None) -> int:

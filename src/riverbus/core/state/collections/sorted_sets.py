@@ -126,6 +126,7 @@ def zremrange(space: Keyspace, command: ZRemRange) -> Reply:
     if not isinstance(key, SortedSetKey):
         return key or 0
     if ranks := _ranks(key.items, command)[: command.limit]:
+        space.work += min(len(ranks), len(key.items) - len(ranks)) // SCORED_PER_WRITE
         key.items.remove_slice(ranks.start, ranks.stop)
         changed(space, key, command.command)
     return len(ranks)

@@ -43,6 +43,7 @@ def remove_flushed(space: Keyspace) -> bool:
             steps -= STREAM_STEPS if isinstance(key, StreamKey) else KEY_STEPS
         steps -= examined
         flush.cursor += not names
+    space.work += (REMOVAL_STEPS - steps) // KEY_STEPS
     return True
 
 

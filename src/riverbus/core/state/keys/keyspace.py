@@ -66,7 +66,7 @@ from riverbus.messages import OK, MessageId, Reply
 EXPIRE_STEPS = 256  # keys freed at the end of one entry
 FLUSH_STEPS = 4096  # flushed keys that one entry takes; it always takes whole partitions
 FLUSH_STREAM_STEPS = 5  # a stream counts as so many keys
-SMALL_NAMES = 256  # keys and disk channels of a shard that FLUSHDB may go through at once
+SMALL_KEYS = 256  # FLUSHDB goes through so many at once, if all are in memory
 # Keys that one entry gives back to the allocator. Towards the end there are few: then each key is the last one in its
 # block of memory, and to free a block costs a hundred times as much as to free a key.
 GARBAGE_MIN, GARBAGE_MAX = 32, 2048
@@ -372,7 +372,7 @@ class Keyspace:
 
     @property
     def is_small(self) -> bool:
-        return self.count + self.store.catalog.channels <= SMALL_NAMES
+        return self.count <= SMALL_KEYS and not self.cataloged
 
     def _unhide(self, name: bytes) -> None:
         channel = self.store.log_of(name)
@@ -390,6 +390,7 @@ class Keyspace:
                     steps -= FLUSH_STREAM_STEPS - 1
                     self._unhide(name)
             self.garbage += partition.values()
+        self.work += (FLUSH_STEPS - steps) // FLUSH_STREAM_STEPS
         self._expiries.free_some()
         del self.garbage[-min(GARBAGE_MIN + len(self.garbage) // 64, GARBAGE_MAX) :]
 

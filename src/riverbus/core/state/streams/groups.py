@@ -33,6 +33,7 @@ from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply
 
 _STREAM_IS_APART = ErrorReply('ERR this channel can have no group: a stream has its name, with streams = "apart"')
+_SEARCHED_PER_WRITE = 256  # pending entries that are searched in the time of a small write
 
 Name = TypeVar("Name")
 Item = TypeVar("Item")
@@ -168,6 +169,7 @@ def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
     del group.numbers[consumer.number]
     group.consumers, group.numbers = _shrunk(group.consumers), _shrunk(group.numbers)
     if consumer.pending:
+        space.work += group.pending.length // _SEARCHED_PER_WRITE
         group.pending.remove_consumer(consumer.number)
     held = CONSUMER_COST + len(consumer.name) + PENDING_COST * consumer.pending
     space.charge_stream(place.key, -held)
@@ -177,9 +179,9 @@ def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
 
 @WORK.register
 def _delconsumer_work(estimate: Estimate, command: XGroupDelConsumer) -> int:
-    """All pending entries of the group are searched, 256 in the time of a small write."""
+    """All pending entries of the group may be searched."""
     group = estimate.expect(command.key).groups.get(command.group)
-    return 0 if group is None else group.pending.length // 256
+    return 0 if group is None else group.pending.length // _SEARCHED_PER_WRITE
 
 
 def has_room_for(group: Group, consumer: bytes) -> bool:

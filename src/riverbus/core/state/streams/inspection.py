@@ -8,8 +8,9 @@ A reply that may be long is made in steps. The first step copies what the later 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
+from operator import attrgetter
 
 from riverbus._native import node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
@@ -21,18 +22,24 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group, StreamKey
+from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import NOBODY
+from riverbus.core.state.keys.pending import BLOCK_ENTRIES, NOBODY, Pending, PendingEntry
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.core.steps import Steps, whole
+from riverbus.core.steps import Steps, costing, slices, whole
 from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # messages that are read at a time
+# A row about a group or consumer takes as long as a small write. A transaction is refused only for so many times more,
+# so that it can list the largest group.
+_ROWS_PER_WRITE = 20
+_BLOCKS_PER_US = 32  # of pending entries, that a search for those of a consumer skips
 
 Map = dict[Reply, Reply]
+_ConsumerThen = tuple[bytes, int, int, int, int]
+_consumer_then = attrgetter("name", "number", "seen_ms", "active_ms", "pending")
 
 
 class _TooLarge(Exception):
@@ -176,9 +183,9 @@ def xpending(space: Keyspace, command: XPending, now_ms: int) -> Steps:
     if command.limit is None:
         if not pending.length:
             return [0, None, None, NULL_ARRAY]
-        owners = [[each.name, b"%d" % each.pending] for each in _consumers(group) if each.pending]
+        owners = sorted([[each.name, b"%d" % each.pending] for each in group.consumers.values() if each.pending])
         summary = [pending.length, pending.first_id.to_bytes(), pending.last_id.to_bytes(), owners]
-        yield 2 * len(group.consumers)
+        yield len(group.consumers) // 16 + 2 * len(owners)
         return summary
     number = None
     if command.consumer is not None:
@@ -186,15 +193,21 @@ def xpending(space: Keyspace, command: XPending, now_ms: int) -> Steps:
         if consumer is None or not consumer.pending:
             return []
         number = consumer.number
-    if pending.length > _PAGE:
-        pending = pending.frozen()
-    holders = dict(group.numbers)
+    is_long = min(pending.length, command.limit) > _PAGE
     until_ms = now_ms - command.min_idle_ms if command.min_idle_ms else None
+    walk = (pending.frozen() if is_long else pending).entries
+    entries: Iterable[PendingEntry] = islice(
+        walk(command.first or ID_MIN, command.last or ID_MAX, number, until_ms), command.limit
+    )
+    if is_long:
+        holders = dict(group.numbers)
+    else:
+        entries = list(entries)
+        holders = {entry.consumer: group.numbers[entry.consumer] for entry in entries}
+    yield _search_us(pending) + len(holders) // 32
     room = _Room()
     found: list[Reply] = []
-    for entry in islice(
-        pending.entries(command.first or ID_MIN, command.last or ID_MAX, number, until_ms), command.limit
-    ):
+    for entry in entries:
         owner = holders[entry.consumer].name
         try:
             room.take(ENTRY_BYTES + len(owner))
@@ -206,8 +219,12 @@ def xpending(space: Keyspace, command: XPending, now_ms: int) -> Steps:
     return found
 
 
-def _consumers(group: Group) -> list[Consumer]:
-    return sorted(group.consumers.values(), key=lambda consumer: consumer.name)
+def _search_us(pending: Pending) -> int:
+    return pending.length // (BLOCK_ENTRIES * _BLOCKS_PER_US)
+
+
+def _consumers(group: Group) -> list[_ConsumerThen]:
+    return [*map(_consumer_then, sorted(group.consumers.values(), key=attrgetter("name")))]
 
 
 def _groups(key: StreamKey) -> list[Group]:
@@ -253,14 +270,15 @@ def xinfo_groups(space: Keyspace, command: XInfoGroups, now_ms: int) -> Reply:
     key = _key_of(channel)
     if key is None:
         return []
-    return [
+    rows = [
         {b"name": group.name, b"consumers": len(group.consumers), b"pending": group.pending.length}
         | _group_head(space.level, key, channel, group)
         for group in _groups(key)
     ]
+    return costing(rows, 2 * len(rows))
 
 
-def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Reply:
+def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Reply | Steps:
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
@@ -268,15 +286,24 @@ def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Re
     group = key.groups.get(command.group) if key is not None else None
     if group is None:
         return replies.no_group_in_key(command.key, command.group)
-    return [
-        {
-            b"name": consumer.name,
-            b"pending": consumer.pending,
-            b"idle": max(0, now_ms - consumer.seen_ms),
-            b"inactive": max(0, now_ms - consumer.active_ms) if consumer.active_ms >= 0 else -1,
-        }
-        for consumer in _consumers(group)
-    ]
+    return _consumer_rows(_consumers(group), now_ms)
+
+
+def _consumer_rows(consumers: list[_ConsumerThen], now_ms: int) -> Steps:
+    yield len(consumers)
+    rows: list[Reply] = []
+    for some in slices(consumers):
+        rows += [
+            {
+                b"name": name,
+                b"pending": count,
+                b"idle": max(0, now_ms - seen_ms),
+                b"inactive": max(0, now_ms - active_ms) if active_ms >= 0 else -1,
+            }
+            for name, _, seen_ms, active_ms, count in some
+        ]
+        yield len(some)
+    return rows
 
 
 def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | Steps:
@@ -338,6 +365,7 @@ def _stream_full(
     room = _Room()
     entries: list[Reply] = []
     described: list[Reply] = []
+    yield sum(3 + len(group.consumers) for group in groups)  # to copy them
     try:
         for page in pages:
             if isinstance(page, int):
@@ -361,21 +389,19 @@ class _GroupThen:
         self._head = head
         self._pending = group.pending.frozen()
         self._given_back = {b"nacked-count": group.nobody.pending} if NOBODY in group.numbers else {}
-        self._consumers = [
-            (each.name, each.number, each.seen_ms, each.active_ms, each.pending) for each in _consumers(group)
-        ]
+        self.consumers = _consumers(group)
 
     def described(self, limit: int | None, room: _Room) -> Steps:
-        names = {NOBODY: b""} | {number: name for name, number, *_ in self._consumers}
+        names = {NOBODY: b""} | {number: name for name, number, *_ in self.consumers}
         pending: list[Reply] = []
         for entry in islice(self._pending.entries(ID_MIN, ID_MAX), limit):
             room.take(ENTRY_BYTES)
             pending.append([entry.id.to_bytes(), names[entry.consumer], max(0, entry.time_ms), entry.deliveries])
             yield 3
         consumers: list[Reply] = []
-        for name, number, seen_ms, active_ms, count in self._consumers:
+        for name, number, seen_ms, active_ms, count in self.consumers:
             held: list[Reply] = []
-            for entry in islice(self._pending.entries(ID_MIN, ID_MAX, number), limit) if count else ():
+            for entry in islice(self._pending.entries(ID_MIN, ID_MAX, number), min(count, limit or count)):
                 room.take(ENTRY_BYTES)
                 held.append([entry.id.to_bytes(), entry.time_ms, entry.deliveries])
                 yield 3
@@ -383,7 +409,7 @@ class _GroupThen:
             consumers.append(
                 {b"name": name, b"seen-time": seen_ms, b"active-time": active_ms, b"pel-count": count, b"pending": held}
             )
-            yield 3
+            yield 3 + (_search_us(self._pending) if count else 0)
         return (
             {b"name": self._name}
             | self._head
@@ -419,12 +445,26 @@ def _xinfo_stream_work(estimate: Estimate, command: XInfoStream) -> int:
 
 @WORK.register
 def _xpending_work(estimate: Estimate, command: XPending) -> int:
-    if command.limit is None:
-        return 0
     stream, space = estimate.expect(command.key), estimate.keyspace_of(command.key)
+    if command.limit is None:
+        if (group := stream.groups.get(command.group)) is None or not group.pending.length:
+            return 0
+        return _rows_work(estimate, len(group.consumers) // 16 + min(len(group.consumers), group.pending.length))
     most = min(command.limit, estimate.work_max)
     found = whole(xpending(space, command._replace(key=stream.name, limit=most), max(estimate.now_ms, space.time_ms)))
     return min(most, stream.coming.pending) + (len(found) if isinstance(found, list) else 0)
+
+
+@WORK.register
+def _xinfo_rows_work(estimate: Estimate, command: XInfoConsumers | XInfoGroups) -> int:
+    groups = estimate.expect(command.key).groups
+    if isinstance(command, XInfoGroups):
+        return _rows_work(estimate, len(groups))
+    return _rows_work(estimate, len(groups[command.group].consumers) if command.group in groups else 0)
+
+
+def _rows_work(estimate: Estimate, rows: int) -> int:
+    return rows if estimate.is_cautious else rows // _ROWS_PER_WRITE
 
 
 def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
