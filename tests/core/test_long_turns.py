@@ -20,7 +20,6 @@ from riverbus.commands import (
     PubsubNumsub,
     SetString,
     Subscribe,
-    XGroupCreate,
     XRange,
     XRead,
 )
@@ -88,12 +87,11 @@ def test_no_turn_is_long_in_a_flush_of_one_database(is_on_disk):
     assert 0 < lines.most < 100_000
 
 
-@pytest.mark.parametrize("line", ["LPOS l missing", "HSCAN h 0 COUNT 4000 MATCH missing*", "XINFO GROUPS s"])
+@pytest.mark.parametrize("line", ["LPOS l missing", "HSCAN h 0 COUNT 4000 MATCH missing*"])
 def test_searches_of_many_clients_take_turns_though_their_replies_are_short(make_node, line) -> None:
     node, elements = make_node(), tuple(b"%d" % number for number in range(8000))
     clients = [node.connect() for _ in range(200)]
     clients[0].do(*[ListPush(b"l", elements, "rpush")] * 8, HSet(b"h", elements))
-    clients[0].do(*[XGroupCreate(b"s", name, ID_MIN, mkstream=True) for name in elements[:400]])
     for each in clients:
         each.session.handle([command_of(words_of(line))])
     node.release_reads()

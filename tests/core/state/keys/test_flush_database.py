@@ -148,6 +148,11 @@ def some_writes(dice, machine):
     return writes
 
 
+def depends_on_what_is_stored(write):
+    """A FLUSHDB in parts answers with its cursor, which no client sees."""
+    return isinstance(write, MemoryShare) or (isinstance(write, FlushDatabase) and not write.is_whole)
+
+
 SEEDS = [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
 
 
@@ -171,7 +176,7 @@ def test_it_answers_like_a_flush_that_removes_the_keys_at_once(seed, monkeypatch
     dice = random.Random(seed)
     eager, lazy = machine_at(LEVEL, RULES), machine_at(LEVEL, RULES)
     for index in range(1, 200):
-        writes = [each for each in some_writes(dice, eager) if not isinstance(each, MemoryShare)]
+        writes = [each for each in some_writes(dice, eager) if not depends_on_what_is_stored(each)]
         entry, seen = entry_of(10**6 + 20 * index, *[StoredShare(PLENTY)] * (index == 100), *writes), []
         for machine in (eager, lazy):
             monkeypatch.setattr(keyspace.Keyspace, "is_small", machine is eager)
