@@ -6,10 +6,9 @@ from functools import partial
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
+from tests.kit.plugin import variation
 
 
 @pytest.fixture(params=[SHIPPED, variation(SHARDED_OLD)], ids=name_of)

@@ -8,8 +8,6 @@ from collections import Counter
 
 import pytest
 
-from tests.kit.plugin import variation
-
 from riverbus.core.rules import Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.channels.store import Store
@@ -17,6 +15,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
 from tests.core.churn import Churn, Node
 from tests.faults.tables import table_sizes
+from tests.kit.plugin import variation
 
 LIFE_S = 2  # of channels and keys
 BOUNDED = {

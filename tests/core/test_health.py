@@ -24,9 +24,10 @@ def shard_of(*halves: tuple[int, ...], leader: int) -> Any:
         is_leader=False,
         has_committed_in_term=True,
         applied_index=1,
+        prefetcher=SimpleNamespace(halt=""),
         raft=SimpleNamespace(status=lambda: {"commit": 1}),
     )
-    idle = SimpleNamespace(is_under_way=False)
+    idle = SimpleNamespace(is_under_way=False, is_behind=False)
     return SimpleNamespace(number=0, replica=replica, install=idle, recovery=idle)
 
 

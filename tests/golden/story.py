@@ -114,6 +114,7 @@ from riverbus.messages import Kind, MessageId
 from riverbus.peer_messages import (
     Answer,
     Ask,
+    CheckedForward,
     Forward,
     Health,
     Held,
@@ -126,6 +127,7 @@ from riverbus.peer_messages import (
     Relay,
     SnapshotStatus,
     Stage,
+    StateCopy,
     SubscriberCounts,
     WatchCounts,
 )
@@ -150,6 +152,7 @@ from riverbus.wire.peers.frame_nouns import (
 )
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
+from tests.golden.level_10 import ENTRIES_OF_10
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later
 STEP_MS = 7
@@ -345,6 +348,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     *(XNack(b"acked", b"g", "fail", (_id(ms),)) for ms in (1, 3, 1)),
     Transaction((), (XRead((b"acked",), ("+",), None, None),)),
     *disk_entries(Messages),
+    *ENTRIES_OF_10,
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
@@ -383,4 +387,6 @@ FRAMES: tuple[Frame, ...] = (
     WatchCounts(2),
     SubscriberCounts(9, 5, 1, b"\x91\x93\xa7channel\xc4\x04news\x02"),
     BulkTree(2**62 + 1, True, 3, 18, 70_000),
+    CheckedForward(1, 5, 3 << 61 | 9, 100, b"batch"),
+    StateCopy(1, 100),
 )

@@ -32,11 +32,12 @@ from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
-from tests.golden import level_8, level_9
+from tests.golden import level_8, level_9, level_10
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
-SETS = sorted(path.parent for path in Path(__file__).parent.glob("*/entries.txt"))
+# The oldest first: each has the entries of the one before, and more.
+SETS = [each.parent for each in sorted(Path(__file__).parent.glob("*/entries.txt"), key=lambda it: it.stat().st_size)]
 each_set = pytest.mark.parametrize("stored", SETS, ids=lambda path: path.name)
 
 
@@ -181,6 +182,18 @@ def test_stored_history_on_disk_holds_what_was_written(tmp_path: Path) -> None:
             assert [each.body for each in held[name]] == list(map(level_9.payload_of, range(end - count, end)))
         assert plain(machine.query(XPending(b"pinned", b"g"), START_MS))[0] == 1
         assert 86_000 < machine.query(Ttl(b"expiring", True), START_MS) <= 86_400
+
+
+def test_stored_users_have_their_versions_and_a_flushed_database_stays_empty(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("zzz-level-10")
+    with (stored / "data.backup").open("rb") as file:
+        _, backed_up = next(states(BackupReader(file)))
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
+        space = machine.keyspace
+        assert {name: user.version for name, user in space.users.users.items()} == level_10.VERSIONS
+        assert space.store.database_flushes[level_10.DATABASE].keys == 1  # the stream on disk waits for a sweep
+        assert [space.see(name, START_MS) for name in level_10.DELETED] == [None, None]
+        assert space.see(level_10.SPARED, START_MS).value == b"kept"
 
 
 @each_set

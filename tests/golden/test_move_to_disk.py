@@ -17,7 +17,7 @@ from tests.core.sweeping_node import SweepingNode
 from tests.golden.test_golden import SETS, snapshot_of
 from tests.kit.cluster import until
 
-EARLIER = [stored for stored in SETS if stored.name < f"zzz-level-{ON_DISK}"]
+EARLIER = SETS[: [stored.name for stored in SETS].index(f"zzz-level-{ON_DISK}")]
 FILES = [file for stored in EARLIER for file in (stored / "snapshot.txt", stored / "data.backup") if file.exists()]
 
 

@@ -21,6 +21,7 @@ from riverbus.core.roster import Roster, founded, to_bytes
 from riverbus.peer_messages import (
     Answer,
     Ask,
+    CheckedForward,
     Forward,
     Health,
     Held,
@@ -256,6 +257,7 @@ class _Handler:
 
 MESSAGES: tuple[Frame, ...] = (
     RaftMessage(0, b"\x08\x08\x10\x01\x18\x02\x20\x06"), RaftMessage(63, b""), RaftMessage(1, b"x" * 700),
+    CheckedForward(1, 7, 12, 90, b"batch"),
     Forward(1, 7, 12, b"batch" * 9), Proposed(1, 12, 99, 7), Rejected(0, 3, "CLUSTERDOWN", "no leader"),
     Knock("a:1", "", "0.1"), Known(to_bytes(founded(INCARNATIONS, {}))), Waits("no"),
     Ask(5, b"question"), Answer(5, b"answer" * 20), SnapshotStatus(2, True), Health(False), Ping(123456), Pong(5),

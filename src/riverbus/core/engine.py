@@ -136,9 +136,7 @@ class Engine:
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
-        users = self.shards[USERS_SHARD].replica
-        for shard in self.shards:
-            shard.route.rights = RightsCheck(self, lambda: users.applied_index, partial(self.mark, shard.number))
+        self._check_rights()
         self.feeds = Feeds(self, self._reservations, touch)
         self.upkeep.gateway_origins = self.feeds.lives.origins
         self._cache = self.upkeep.history.cache
@@ -154,6 +152,11 @@ class Engine:
         self.registry.topics.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
+
+    def _check_rights(self) -> None:
+        users = self.shards[USERS_SHARD].replica
+        for shard in self.shards:
+            shard.route.rights = RightsCheck(self, lambda: users.applied_index, partial(self.mark, shard.number))
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
@@ -218,7 +221,8 @@ class Engine:
             case Forward() | CheckedForward():
                 self._on_forward(peer, message)
             case Proposed(number, seq, index):
-                self.on_proposed(self._shard(number).number, seq, index)
+                if not feed_of(seq):
+                    self._shard(number).route.on_proposed(seq, index)
             case Rejected(number, seq, code, reason):
                 self.on_rejected(self._shard(number).number, seq, code, reason)
             case Ask(asked, question):
@@ -437,8 +441,7 @@ class Engine:
         self._in_memory = [each for each in self.shards if each.memory_acks.has_turn]
 
     def on_proposed(self, shard: int, seq: int, index: int) -> None:
-        if not feed_of(seq):
-            self.shards[shard].route.on_proposed(seq, index)
+        self.shards[shard].route.on_proposed(seq, index)
 
     def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None:
         if feed_of(seq):

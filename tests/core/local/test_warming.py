@@ -7,6 +7,7 @@ import pytest
 from riverbus import limits
 from riverbus._native import Volume
 from riverbus.commands import StoredShare
+from riverbus.core.consensus.replica import Replica
 from riverbus.core.levels import LEVEL
 from riverbus.core.storage import Storage
 from riverbus.core.writes import Write
@@ -122,6 +123,7 @@ def test_a_stuck_disk_refuses_a_write_before_the_log(name):
 
 @pytest.mark.parametrize("is_far_behind", [False, True])
 def test_a_read_waits_for_a_committed_entry_that_waits(monkeypatch, is_far_behind):
+    monkeypatch.setattr(Replica, "is_alone", False)  # a lone node fetches before it proposes
     client = client_of(volume := Volume.in_memory(0))
     node, reader = client.node, client.node.connect()
     node.is_reading = False

@@ -27,6 +27,8 @@ async def started_node(data):
     try:
         await node.start()
         async with asyncio.timeout(30):
+            while node.engine is None:  # noqa: ASYNC110 - it tells nobody
+                await asyncio.sleep(0.01)
             yield node
     finally:
         await node.close()

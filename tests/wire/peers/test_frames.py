@@ -12,6 +12,7 @@ from riverbus.limits import HANDSHAKE_FRAME_BYTES_MAX, NODES_MAX, PEER_FRAME_BYT
 from riverbus.peer_messages import (
     Answer,
     Ask,
+    CheckedForward,
     Forward,
     Health,
     Held,
@@ -87,6 +88,7 @@ handshake_frames = st.one_of(
 link_frames = st.one_of(
     st.builds(RaftMessage, shards, data),
     st.builds(Forward, shards, u64, u64, data),
+    st.builds(CheckedForward, shards, u64, u64, u64, data),
     st.builds(Proposed, shards, u64, u64, u64),
     st.builds(Rejected, shards, u64, st.text(max_size=20), reasons),
     st.builds(Ask, u64, data),

@@ -19,19 +19,20 @@ class Deadline:
         self.cut_off_s = cut_off_s
         self.is_cut_off = False
         self.too_old = -inf  # a command that was submitted at or before this time has waited long enough
-        self._ticked_at = self._woke_at = self._reached_at = -inf
+        self.reached_at = -inf  # when it last had a majority
+        self._ticked_at, self._woke_at = inf, -inf
 
     def on_tick(self, now: float, has_majority: bool) -> None:
         # A process that has just started, or was frozen, has yet to make its links. Its cluster is not to blame.
-        if self._ticked_at == -inf:
-            self._reached_at = now + limits.RELINK_S - self.cut_off_s
-        elif now - self._ticked_at > limits.CLOCK_GAP_S:
+        if self.reached_at == -inf:
+            self.reached_at = now + limits.RELINK_S - self.cut_off_s
+        if now - self._ticked_at > limits.CLOCK_GAP_S:
             self._woke_at = now
         self._ticked_at = now
         if has_majority:
-            self._reached_at = now
+            self.reached_at = now
         if now < self._woke_at + limits.RELINK_S:
             self.is_cut_off, self.too_old = False, -inf
             return
-        self.is_cut_off = now - self._reached_at >= self.cut_off_s
+        self.is_cut_off = now - self.reached_at >= self.cut_off_s
         self.too_old = now - (limits.COMMAND_DEADLINE_S if self.is_cut_off else self.wait_s)

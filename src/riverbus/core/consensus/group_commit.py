@@ -181,6 +181,8 @@ class ShardTurns:
     def on_peer_up(self, peer: int) -> None:
         """If the peer leads, the link before this one may have lost batches."""
         self.contact.silent_ticks[peer] = 0
+        if self.has_majority:
+            self.deadline.reached_at = self._timers.now
         for shard in self._shards:
             if not shard.replica.is_leader and shard.replica.leader in (peer, 0):
                 shard.route.send_again()

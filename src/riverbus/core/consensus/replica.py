@@ -21,6 +21,7 @@ from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
+from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.ports import Links
 from riverbus.core.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry
@@ -233,7 +234,8 @@ class Replica:
         self.proposed_index = index
         for peer, seq, _ in submitted:
             if peer is None:
-                self._host.on_proposed(self.shard, seq, index)
+                if not seq & TICKET:  # else it is a gateway's
+                    self._host.on_proposed(self.shard, seq, index)
             else:
                 self.proposed_for[peer] = index
                 self._links.send(peer, Proposed(self.shard, seq, index, self.term))

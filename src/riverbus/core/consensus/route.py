@@ -24,7 +24,7 @@ from riverbus.commands import Command, Receivers, Transaction, count_of
 from riverbus.core.consensus.freeing import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.rights_check import RightsCheck, StaleRights
+from riverbus.core.consensus.rights_check import UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
@@ -75,7 +75,7 @@ class _Batch(msgspec.Struct, eq=False):
     sent: SentBatch
     data: bytes = b""
     submitted_at: float = 0.0  # of its first write
-    users_index: int = 0  # see rights_check.py
+    users_index: int | None = None
     is_refused: bool = False  # by a leader that led no more: the next one gets it
     is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
     is_held: bool = False  # a majority has it in memory
@@ -167,7 +167,11 @@ class BaseRoute(ABC):
             self._again = deque(self._flying)
 
     def users_index(self, seq: int) -> int:
-        return self._flying[seq & SEQ_MASK].users_index
+        """See rights_check.py. Every copy of a batch has the index with which it was first sent."""
+        if (batch := self._flying[seq & SEQ_MASK]).users_index is None:
+            is_ordered = self._level >= RESENDS  # else the leader would take the batches behind a stale one
+            batch.users_index = self.rights.index_for(batch.submitted_at) if is_ordered else UNCHECKED
+        return batch.users_index
 
     def is_first(self, seq: int) -> bool:
         """The leader need not wait for the batch before this one."""
@@ -203,8 +207,6 @@ class BaseRoute(ABC):
                 self._refuse_invalid(writes)
                 continue
             batch.data, batch.submitted_at = encoded, writes[0].submitted_at
-            if self._level >= RESENDS:  # below it, the leader would take the batches behind a stale one
-                batch.users_index = self.rights.index_for(batch.submitted_at)
             self._flying[batch.seq & SEQ_MASK] = batch
             self._last_seq += 1
             self.flying_bytes += batch.charge_bytes

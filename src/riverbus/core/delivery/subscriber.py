@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
@@ -26,6 +27,7 @@ from riverbus.core.steps import Task
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
+    from riverbus.commands import Command
     from riverbus.core.ports import Backend, Output, ReplyEncoder
 
 LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
@@ -106,6 +108,7 @@ class Subscriber:
         "published",
         "published_bytes",
         "registry",
+        "rights_changed_at",
         "subscribed",
         "taken_bytes",
         "user",
@@ -134,6 +137,7 @@ class Subscriber:
         self.wants_room = False  # something waits until what it was sent is written
         self.taken_bytes = 0  # the bytes of all output so far
         self.published = self.published_bytes = 0  # counts all messages that were accepted so far
+        self.rights_changed_at = -inf
         self._unread_bytes = 0
         self._party: Party | None = None
         self.outbox = Outbox(self, encoder)
@@ -298,6 +302,10 @@ class Subscriber:
         """To go on would leave a silent gap. The client can resume at another node."""
         if not self.is_closed:
             self.refuse(HISTORY_UNREADABLE, error)
+
+    def refusal_of(self, command: Command) -> ErrorReply | None:
+        """Only a session has rights that can change."""
+        return None
 
     def count_drop(self, reason: str) -> None:
         """Counts that the client is dropped for this reason."""

@@ -9,7 +9,6 @@ After `on_closed`, only commands that are still being carried out refer to the s
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus.commands import (
@@ -58,7 +57,6 @@ class Session(Subscriber):
         "pipeline",
         "protocol",
         "rights",
-        "rights_changed_at",
         "tracking",
         "transaction",
         "user_created",
@@ -104,7 +102,6 @@ class Session(Subscriber):
         self.database = 0
         self.is_authenticated = self.registry.users.is_open()
         self.take_user("default")
-        self.rights_changed_at = -inf
         self.transaction: QueuedTransaction | None = None
         self.watched: dict[bytes, int] = {}  # versions by key
         self.watched_bytes = 0  # about the memory that they take, while there are any

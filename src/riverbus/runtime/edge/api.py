@@ -235,7 +235,8 @@ def _event_of_query(exchange: Exchange) -> NewEvent:
     if _CHANNELS in exchange.query:
         fields["channels"] = exchange.query[_CHANNELS].split(f"&{_CHANNELS}=")
     if exchange.request.body:
-        fields |= decode(exchange, _objects)
+        body = decode(exchange, _objects)
+        fields |= body
     try:
         return msgspec.convert(fields, NewEvent)
     except msgspec.ValidationError as error:

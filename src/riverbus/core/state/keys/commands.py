@@ -162,9 +162,10 @@ def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
     while number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
         partition = space.partition(number)
         looked_at += 1 + len(partition)
-        for key in filter(None, map(space.find, sorted(key.name for key in space.of(command.database, partition)))):
-            space.remove(key)
-            space.changes.append(("g", "del", key.name))
+        for name in sorted(key.name for key in space.of(command.database, partition)):
+            if (key := space.find(name)) is not None:
+                space.remove(key)
+                space.changes.append(("g", "del", name))
         number += 1
     return number if number < PARTITIONS else 0
 

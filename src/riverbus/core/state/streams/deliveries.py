@@ -341,7 +341,7 @@ def _attempts(group: Group, command: XAutoClaim) -> list[PendingEntry]:
 
 def _must_read(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int) -> Callable[[PendingEntry], bool]:
     """It reads the entries that it returns, and those that may have been trimmed or deleted."""
-    if space.level < UNREAD_ATTEMPTS or not history.is_bulky(channel):
+    if space.level < UNREAD_ATTEMPTS or channel.stream is None or not history.is_bulky(channel):
         return lambda _: True
     first_id, max_deleted, idle_since_ms = channel.first_id, channel.stream.max_deleted, now_ms - command.min_idle_ms
     return lambda it: it.id < first_id or it.id <= max_deleted or (not command.just_id and it.time_ms <= idle_since_ms)
@@ -474,7 +474,7 @@ def candidates(
 
 
 @BOUND.register
-def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int, _: Clock) -> tuple[XReadGroup, int]:
+def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int, clock: Clock) -> tuple[XReadGroup, int]:
     """It also loses its BLOCK. COUNT holds for each stream; with CLAIM, for all streams together."""
     group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
     is_new = claim_ms is None and not any(afters)
