@@ -68,7 +68,7 @@ def test_flags_come_before_the_url_and_the_environment(monkeypatch, flags, writt
     monkeypatch.setenv("RIVERBUS_USER", "eve")
     monkeypatch.setenv("RIVERBUS_PASSWORD", PASSWORD)
     login = Login(TlsFiles(None, None, None), *flags)
-    address = parse_url(login.added_to(f"redis://{written}a:1,b:2/0?deadline=3", is_ours=is_ours))
+    address = parse_url(login.at(f"redis://{written}a:1,b:2/0?deadline=3", is_ours=is_ours).url)
     assert (address.user, address.password) == expected
     assert (address.hosts, address.deadline) == ((("a", 1), ("b", 2)), 3)
 
@@ -131,7 +131,6 @@ def test_commands_reach_a_node_with_tls_a_password_and_a_token(tmp_path):
             command, code = [*line.split(), url, *tls], 2 if "conformance" in line else 1
             assert "needs a password: give it by --password-file" in run(*command, code=code)
             assert printed in run(*command, *login)
-        assert "Check --user" in run("log", "chat", "--url", url, *tls, "--password", "wrong", code=1)
         assert "--token-file" in run("status", "--admin", admin, code=1)
         assert "leader" in run("status", "--admin", admin, "--token-file", token)
         assert "voter" in run("member", "list", "--admin", admin, env={"RIVERBUS_ADMIN_TOKEN": "reader"})

@@ -1,7 +1,7 @@
 """Sends requests to nodes' admin endpoints, and has the options of the commands that do so. Each request blocks.
 
-A command that `asks_cluster` gets a `Cluster`, and has its options: it asks the socket in a node's data directory, or
-with `--admin` the ports of any nodes, which want the operator's token.
+Such a command makes a `Cluster` of its options. That asks the socket in a node's data directory, or with `--admin` the
+ports of any nodes, which want the operator's token.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.options import TlsFiles, secret_in, tls_options, with_options
+from riverbus.cli.options import TlsFiles, secret_in, source_of
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
 
@@ -32,9 +32,22 @@ TIMEOUT_S = 2.0
 _CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
 LOOK_S = 0.5  # between two looks at how far a change is
 TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
+_TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
+DATA_DEFAULT = Path("riverbus-data")
 
 Place = Address | Path  # an admin port, or a node's data directory
 
+Data = Annotated[
+    Path, typer.Option(envvar="RIVERBUS_NODE_DATA", readable=False, help="Data directory of a node on this machine.")
+]
+Admin = Annotated[
+    str | None, typer.Option(metavar="HOST:PORT,...", help="Instead of --data: admin addresses of any nodes.")
+]
+Token = Annotated[
+    str | None,
+    typer.Option(envvar=_TOKEN_VARIABLES, help="For --admin: admin.operator_token, or admin.token to only read."),
+]
+TokenFile = Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")]
 Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
 
 
@@ -72,21 +85,6 @@ class Credentials(NamedTuple):
     token_file: Path | None
 
 
-@with_options(tls_options)
-def credential_options(
-    tls_files: TlsFiles,
-    token: Annotated[
-        str | None,
-        typer.Option(
-            envvar=[TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"],
-            help="For --admin: admin.operator_token, or admin.token to only read.",
-        ),
-    ] = None,
-    token_file: Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")] = None,
-) -> Credentials:
-    return Credentials(tls_files, token, token_file)
-
-
 class NoAnswer(Exception):
     """No node tells anything. The arguments say why."""
 
@@ -94,20 +92,11 @@ class NoAnswer(Exception):
 class Cluster:
     """The nodes that an operator's command may ask. The first one that can answers, and is asked first from then on."""
 
-    def __init__(
-        self,
-        credentials: Credentials,
-        data: Annotated[
-            Path,
-            typer.Option(envvar="RIVERBUS_NODE_DATA", readable=False, help="Data directory of a node on this machine."),
-        ] = Path("riverbus-data"),
-        admin: Annotated[
-            str | None, typer.Option(metavar="HOST:PORT,...", help="Instead of --data: admin addresses of any nodes.")
-        ] = None,
-    ) -> None:
+    def __init__(self, credentials: Credentials, data: Path = DATA_DEFAULT, admin: str | None = None) -> None:
         """The parameters are the options of the command. Ends it if one of them is wrong."""
         self.places: Sequence[Place] = _nodes_in(data)
         self.token: str | None = None
+        self._token_source = ""
         self.tls: ssl.SSLContext | None = None
         if admin is None:
             return
@@ -117,7 +106,20 @@ class Cluster:
             output.fail("--admin: names no node", code=output.USAGE)
         tls_files, token, token_file = credentials
         self.tls = tls_files.context()
-        self.token = token if token_file is None else secret_in(token_file, "--token-file").strip()
+        if token_file is not None:
+            token, self._token_source = secret_in(token_file, "--token-file"), f"--token-file {token_file}"
+        elif token is not None:
+            self._token_source = source_of(token, "--token", *_TOKEN_VARIABLES)
+        self.token = (token or "").strip() or None
+
+    def reasons_of(self, status: int, answer: Any) -> list[str]:
+        """Why a node has refused a request."""
+        if status == 401 and self.token is None:
+            return [f"{answer}: see --token-file, or set {TOKEN_VARIABLE}"]
+        if status == 401:
+            return [f"{answer}: it refuses the token from {self._token_source}"]
+        reasons = answer.get("reasons") if isinstance(answer, dict) else None
+        return list(map(str, reasons)) if isinstance(reasons, list) else [str(answer)]
 
     def ask(self, method: str, path: str, given: Mapping[str, object] | None = None) -> Any:
         """The answer. Ends the command if no node gives one."""
@@ -164,7 +166,7 @@ class Cluster:
             if status == 200:
                 self.places = [place, *(other for other in self.places if other != place)]
                 return answer, ()
-            problems += reasons_of(status, answer)
+            problems += self.reasons_of(status, answer)
             if status != 503:
                 break  # another node would say the same
         return lonely, () if lonely else list(dict.fromkeys(problems))
@@ -199,10 +201,6 @@ def _nodes_in(data: Path) -> list[Path]:
         return [data]
     sockets = (sorted(iglob(f"{place}/{SOCKET_NAME}", root_dir=data)) for place in ("node-*", "dev/node-*"))
     return [(data / name).parent for name in next(filter(None, sockets), [])] or [data]
-
-
-# Decorates a command whose first parameter is a Cluster.
-asks_cluster = with_options(with_options(credential_options)(Cluster))
 
 
 def ask(
@@ -286,10 +284,3 @@ def _why_closed(error: BaseException, place: Place, tls: ssl.SSLContext | None) 
     return (
         "it closed the connection: if it uses admin.tls.ca, it wants a certificate (--tls-cert), and its log says more"
     )
-
-
-def reasons_of(status: int, answer: Any) -> list[str]:
-    """Why a node has refused a request to a command that `asks_cluster`."""
-    if status == 401:
-        return [f"{answer}: see --token-file, or set {TOKEN_VARIABLE}"]
-    return [str(reason) for reason in answer["reasons"]] if isinstance(answer, dict) else [str(answer)]

@@ -24,7 +24,18 @@ import typer
 
 from riverbus import system
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, asks_cluster, decoded, reasons_of, requested
+from riverbus.cli.admin_client import (
+    DATA_DEFAULT,
+    Admin,
+    Cluster,
+    Credentials,
+    Data,
+    Token,
+    TokenFile,
+    decoded,
+    requested,
+)
+from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
 from riverbus.quoting import shell_word
 
@@ -76,12 +87,23 @@ class _Metered:
 
 
 @backup_commands.command()
-@asks_cluster
-def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = None) -> None:
+def save(
+    file: File,
+    json: Json = False,
+    progress: Progress = None,
+    data: Data = DATA_DEFAULT,
+    admin: Admin = None,
+    token: Token = None,
+    token_file: TokenFile = None,
+    tls_ca: TlsCa = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+) -> None:
     """Take a backup of the whole cluster from one node, while it runs. Keep the file secret: it holds all messages."""
     from riverbus.core.state.backup import BackupReader
     from riverbus.runtime.disk.files import new_file
 
+    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if file == "-" and sys.stdout.isatty():
         output.fail("a backup is no text: send standard output to a file or a program", code=output.USAGE)
     _clean_up_when_ended()
@@ -151,7 +173,8 @@ def _begin(cluster: Cluster) -> tuple[ExitStack, Iterator[bytes]]:
             response = opened.enter_context(requested(place, "/backup", cluster.token, cluster.tls, timeout_s=_STALL_S))
             if response.status_code == 200:
                 return opened, response.iter_raw(_MIB)
-            problems += [f"{place}: {reason}" for reason in reasons_of(response.status_code, decoded(response.read()))]
+            reasons = cluster.reasons_of(response.status_code, decoded(response.read()))
+            problems += [f"{place}: {reason}" for reason in reasons]
         except OSError as error:
             problems.append(f"{place}: {output.reason(error)}")
         opened.close()

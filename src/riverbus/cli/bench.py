@@ -11,16 +11,14 @@ from rich.table import Table
 
 from riverbus.cli import output
 from riverbus.cli.bench_load import BenchError, Outcome, Work, measure
-from riverbus.cli.client_options import asks_bus, explained
-from riverbus.cli.options import as_bytes
-from riverbus.client.address import Address, parse_url
+from riverbus.cli.client_options import URL_DEFAULT, Login, Password, PasswordFile, Target, Url, User, plain_target
+from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, as_bytes
+from riverbus.client.address import parse_url
 
 _SHARES = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
 
 
-@asks_bus
 def bench(
-    url: str,
     msgs: Annotated[int, typer.Option(min=1, help="Messages to publish.")] = 100_000,
     size: Annotated[
         int, typer.Option(parser=as_bytes, metavar="BYTES", help="Size of each message, such as 100 or 4KiB.")
@@ -36,14 +34,23 @@ def bench(
         str | None, typer.Option(metavar="URL", help="Measure this server too, and print the ratio.")
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
+    url: Url = URL_DEFAULT,
+    user: User = None,
+    password: Password = None,
+    password_file: PasswordFile = None,
+    tls_ca: TlsCa = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
 ) -> None:
     """Publish at full speed, or at a rate, and print throughput and latencies."""
+    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     work = Work(msgs, size, clients, subscribers, pipeline, rate, channel.encode())
-    targets = {"riverbus": parse_url(url)}
+    targets = {"riverbus": target}
     if peer is not None:
-        targets["peer"] = parse_url(peer)
+        parse_url(peer)  # an error now, and not after the first measurement
+        targets["peer"] = plain_target(peer, "--peer")
     try:
-        outcomes = {name: _measure(name, target, work, json) for name, target in targets.items()}
+        outcomes = {name: _measure(name, each, work, json) for name, each in targets.items()}
     except BenchError as error:
         output.fail(str(error))
     results = {name: _figures(outcome) for name, outcome in outcomes.items()}
@@ -58,14 +65,15 @@ def bench(
             output.write_line(" ".join([name, *(f"{key}={value:.6g}" for key, value in figures.items())]).encode())
 
 
-def _measure(name: str, target: Address, work: Work, is_quiet: bool) -> Outcome:
+def _measure(name: str, target: Target, work: Work, is_quiet: bool) -> Outcome:
+    address = parse_url(target.url)
     try:
         if is_quiet or not output.is_terminal():
-            return uvloop.run(measure(target, work))
+            return uvloop.run(measure(address, work))
         with output.errors.status(f"publishing {work.messages:,} messages of {work.size} bytes to {name}"):
-            return uvloop.run(measure(target, work))
+            return uvloop.run(measure(address, work))
     except BenchError as error:
-        raise BenchError(str(error) if name == "peer" else explained(str(error))) from error
+        raise BenchError(target.explained(str(error))) from error
     except OSError as error:
         raise BenchError(f"{name} cannot be reached: {output.reason(error)}") from error
 

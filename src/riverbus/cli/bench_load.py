@@ -198,6 +198,7 @@ async def _connect(target: Address, number: int, protocol: asyncio.Protocol) -> 
         try:
             await login.call(encode_command(b"AUTH", (target.user or "default").encode(), target.password.encode()))
         except BusError as error:
+            transport.abort()
             raise BenchError(f"-{error.code} {error.reason}") from None
         except ConnectionLost as lost:
             raise BenchError(f"the target closed a connection: {lost}") from None

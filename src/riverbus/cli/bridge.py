@@ -16,8 +16,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json, Login, explained, login_options, run
-from riverbus.cli.options import with_options
+from riverbus.cli.client_options import (
+    URL_VARIABLE,
+    Json,
+    Login,
+    Password,
+    PasswordFile,
+    Target,
+    User,
+    plain_target,
+    run,
+)
+from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, source_of
 from riverbus.client.address import Address, parse_url
 from riverbus.client.nouns import Unreachable
 from riverbus.runtime.config.units import format_duration, parse_duration
@@ -27,20 +37,20 @@ if TYPE_CHECKING:
     from riverbus.bridge.prepare import Place
 
 REDIS_PORT = 6379
+REDIS_VARIABLE = "REDIS_URL"
 OPEN = "the bridge is open: clients can move, one by one, in any order"
 NOT_MOVED = "the bridge does not move hashes, sets, sorted sets, lists or strings"
 CLIENTS_SHOWN = 5
 CHANNELS_SHOWN = 20
 
 
-@with_options(login_options)
 def bridge(
-    login: Login,
     source: Annotated[
-        str, typer.Argument(metavar="FROM", envvar="REDIS_URL", help="The Redis: redis://[USER:PASSWORD@]HOST[:PORT].")
+        str,
+        typer.Argument(metavar="FROM", envvar=REDIS_VARIABLE, help="The Redis: redis://[USER:PASSWORD@]HOST[:PORT]."),
     ],
     target: Annotated[
-        str, typer.Argument(metavar="TO", envvar="RIVERBUS_URL", help="Riverbus: redis://HOST:PORT[,HOST:PORT...].")
+        str, typer.Argument(metavar="TO", envvar=URL_VARIABLE, help="Riverbus: redis://HOST:PORT[,HOST:PORT...].")
     ],
     channels: Annotated[
         list[str] | None,
@@ -65,6 +75,12 @@ def bridge(
         str, typer.Option(metavar="TIME", help="Redis can go when nothing was published there for so long.")
     ] = "10m",
     json: Json = False,
+    user: User = None,
+    password: Password = None,
+    password_file: PasswordFile = None,
+    tls_ca: TlsCa = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
 ) -> None:
     """Mirror a Redis and Riverbus both ways, while clients move from one to the other. Ctrl-C ends it.
 
@@ -75,17 +91,19 @@ def bridge(
     from riverbus.bridge.mirror import Plan
     from riverbus.bridge.prepare import parse_place
 
+    ours = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(target, "the URL TO")
+    theirs = plain_target(source, source_of(source, "the URL FROM", REDIS_VARIABLE))
     with output.usage_errors():
         redis, database = _parse_redis(source)
         patterns, keys = (tuple(map(os.fsencode, dict.fromkeys(globs))) for globs in (channels or ["*"], streams or []))
         every_s, quiet_s = (parse_duration(each) / 1000 for each in (every, quiet))
-        plan = Plan(redis, parse_url(login.added_to(target)), name, patterns, keys, database, quiet_s)
+        plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database, quiet_s)
         places = [parse_place(each) for each in prepare or []]
         if not re.fullmatch(r"[\w.-]{1,64}", name, re.ASCII):
             raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")
         if not every_s:
             raise ValueError("the time between two reports is above 0")
-    run(_prepare(plan, places) if places else _mirror(plan, every_s, json))
+    run(ours, _prepare(plan, places) if places else _mirror(plan, ours, theirs, every_s, json))
 
 
 def _parse_redis(url: str) -> tuple[Address, int]:
@@ -109,7 +127,7 @@ async def _prepare(plan: Plan, places: list[Place]) -> None:
         output.write_line(f"{place.name}: messages of the {kind} {place.target} are kept from now on".encode())
 
 
-async def _mirror(plan: Plan, every_s: float, json: bool) -> None:
+async def _mirror(plan: Plan, ours: Target, theirs: Target, every_s: float, json: bool) -> None:
     from riverbus.bridge.mirror import Mirror
 
     mirror = Mirror(plan, f"{socket.gethostname()}, process {os.getpid()}")
@@ -127,7 +145,7 @@ async def _mirror(plan: Plan, every_s: float, json: bool) -> None:
         await mirror.run()
     except Unreachable as error:
         problem = str(error.args[0])
-        output.fail(explained(problem) if problem.startswith("Riverbus") else problem)
+        output.fail((ours if problem.startswith("Riverbus") else theirs).explained(problem))
     finally:
         printing.cancel()
     if not reporter.print(is_last=True):

@@ -12,91 +12,128 @@ import typer
 import uvloop
 
 from riverbus.cli import output
-from riverbus.cli.options import TlsFiles, secret_in, tls_options, with_options
+from riverbus.cli.options import TlsFiles, secret_in, source_of
 from riverbus.client.nouns import Refused
 from riverbus.messages import NotAccepted
+
+URL_VARIABLE = "RIVERBUS_URL"
+USER_VARIABLE = "RIVERBUS_USER"
+PASSWORD_VARIABLE = "RIVERBUS_PASSWORD"
+URL_DEFAULT = "redis://127.0.0.1:6380"
+DEADLINE_S = 10.0  # how long a command looks for a node that accepts it
+_IN_URL = "redis://[USER]:PASSWORD@HOST:PORT"
 
 Url = Annotated[
     str,
     typer.Option(
         "--url",
-        envvar="RIVERBUS_URL",
+        envvar=URL_VARIABLE,
         help="redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS. "
         "Without a password in it, RIVERBUS_USER and RIVERBUS_PASSWORD apply.",
     ),
 ]
+User = Annotated[str | None, typer.Option(help="Log in as this user.")]
+Password = Annotated[str | None, typer.Option(help="The password. Other users of the machine can see it.")]
+PasswordFile = Annotated[Path | None, typer.Option(help="Instead of --password: a file with it.")]
 Json = Annotated[bool, typer.Option("--json", help="Print one line of JSON for each result.")]
-URL_DEFAULT = "redis://127.0.0.1:6380"
-DEADLINE_S = 10.0  # how long a command looks for a node that accepts it
-USER_VARIABLE = "RIVERBUS_USER"
-PASSWORD_VARIABLE = "RIVERBUS_PASSWORD"
+
+
+class Target(NamedTuple):
+    """A server's URL with the login in it. The sources are flags or variables, and empty if nothing was given."""
+
+    url: str
+    user_source: str
+    password_source: str
+    ways: str  # to give a password
+
+    def explained(self, problem: str) -> str:
+        """If the server has refused the login or a right, this adds where the login came from."""
+        before, code, _ = problem.partition("NOAUTH")
+        if code:
+            return f"{before}NOAUTH the server needs a password: give it by {self.ways}"
+        if "WRONGPASS" not in problem and "NOPERM" not in problem:
+            return problem
+        return f"{problem.removesuffix('.')}. {self._origin()}"
+
+    def _origin(self) -> str:
+        user, password = self.user_source, self.password_source
+        if not user and not password:
+            return "No login was given, so the user is `default`."
+        if not user:
+            origin = f"The password came from {password}, and the user is `default`."
+        elif not password:
+            origin = f"The user came from {user}, and no password was given."
+        elif user == password:
+            origin = f"The user and the password came from {user}."
+        else:
+            origin = f"The user came from {user}, and the password from {password}."
+        if variables := [name for name in (USER_VARIABLE, PASSWORD_VARIABLE) if name in (user, password)]:
+            origin += f" If that is another program's login, unset {' and '.join(variables)} for this command."
+        return origin
 
 
 class Login(NamedTuple):
     """The options that complete a URL."""
 
-    tls_files: TlsFiles
-    user: str | None
-    password: str | None
+    tls_files: TlsFiles = TlsFiles(None, None, None)
+    user: str | None = None
+    password: str | None = None
+    password_file: Path | None = None
 
-    def added_to(self, url: str, *, is_ours: bool = True) -> str:
-        """Flags come first, then the URL, then the environment, whose password is not for others' servers."""
+    def at(self, url: str, flag: str = "--url", *, is_ours: bool = True) -> Target:
+        """Flags come first, then the URL, then the environment, whose password is not for others' servers.
+
+        `flag` is the option or argument that has the URL. Ends the command if an option is wrong.
+        """
+        self.tls_files.check()
         scheme, _, rest = url.partition("://")
         if scheme not in ("redis", "rediss"):
-            return url  # for parse_url to refuse
+            return Target(url, "", "", "")  # for parse_url to refuse
         rest, _, query = rest.partition("?")
         credentials, _, hosts = rest.rpartition("@")
         user, colon, password = credentials.partition(":")
+        url_source = source_of(url, flag, URL_VARIABLE) if is_ours else flag
+        users = {"--user": _quoted(self.user), url_source: user}
+        passwords = self._flagged_password() | {url_source: password}
         if is_ours and not colon:
-            user = user or _quoted(os.environ.get(USER_VARIABLE))
-            password = _quoted(os.environ.get(PASSWORD_VARIABLE))
-        user, password = _quoted(self.user) or user, _quoted(self.password) or password
-        # Without a password the client would not log in, and so act as the default user.
-        credentials = f"{user}:{password}" if password or colon or self.user else user
+            users[USER_VARIABLE] = _quoted(os.environ.get(USER_VARIABLE))
+            passwords[PASSWORD_VARIABLE] = _quoted(os.environ.get(PASSWORD_VARIABLE))
+        (user_source, user), (password_source, password) = _first(users), _first(passwords)
+        # Without a password the client does not log in, and so acts as the default user.
+        logs_in = password or colon or self.user
+        credentials = f"{user}:{password}" if logs_in else user
         if any(self.tls_files):
             files = zip(("ssl_ca_certs", "ssl_certfile", "ssl_keyfile"), self.tls_files, strict=True)
             more = urlencode({name: path for name, path in files if path})
             scheme, query = "rediss", f"{query}&{more}".removeprefix("&")
-        return f"{scheme}://{credentials}@{hosts}?{query}"
+        ways = f"--password-file{f', {PASSWORD_VARIABLE}' if is_ours else ''} or {_IN_URL}"
+        url = f"{scheme}://{credentials}@{hosts}?{query}"
+        return Target(url, user_source if logs_in else "", password_source, ways)
+
+    def _flagged_password(self) -> dict[str, str]:
+        if self.password_file is None:
+            return {"--password": _quoted(self.password)}
+        if not (password := secret_in(self.password_file, "--password-file")):
+            output.fail(f"--password-file {self.password_file}: is empty", code=output.USAGE)
+        return {f"--password-file {self.password_file}": _quoted(password)}
+
+
+def plain_target(url: str, source: str) -> Target:
+    """A second server of a command, to which no option or variable for the login applies."""
+    return Login().at(url, source, is_ours=False)._replace(url=url, ways=f"{_IN_URL} in {source}")
+
+
+def _first(values: dict[str, str]) -> tuple[str, str]:
+    """The first source that has a value, and the value."""
+    return next(((source, value) for source, value in values.items() if value), ("", ""))
 
 
 def _quoted(text: str | None) -> str:
     return quote(text or "", safe="", errors="surrogateescape")
 
 
-@with_options(tls_options)
-def login_options(
-    tls_files: TlsFiles,
-    user: Annotated[str | None, typer.Option(help="Log in as this user.")] = None,
-    password: Annotated[str | None, typer.Option(help="The password. Other users of the machine can see it.")] = None,
-    password_file: Annotated[Path | None, typer.Option(help="Instead of --password: a file with it.")] = None,
-) -> Login:
-    if password_file is not None and not (password := secret_in(password_file, "--password-file")):
-        output.fail(f"--password-file {password_file}: is empty", code=output.USAGE)
-    return Login(tls_files, user, password)
-
-
-@with_options(login_options)
-def _url_options(login: Login, url: Url = URL_DEFAULT) -> str:
-    return login.added_to(url)
-
-
-# Decorates a command whose first parameter is a URL.
-asks_bus = with_options(_url_options)
-
-
-def explained(problem: str, *, is_ours: bool = True) -> str:
-    """If a server has refused the login, this says how to give a password."""
-    variable = f", {PASSWORD_VARIABLE}" if is_ours else ""
-    ways = f"--password-file{variable} or redis://[USER]:PASSWORD@HOST:PORT"
-    before, code, _ = problem.partition("NOAUTH")
-    if code:
-        return f"{before}NOAUTH the server needs a password: give it by {ways}"
-    return f"{problem} Check --user, and {ways}" if "WRONGPASS" in problem else problem
-
-
-def run(work: Coroutine[Any, Any, None], *, interrupted_code: int = 130) -> None:
-    """Ends the process with `interrupted_code` on Ctrl-C."""
+def run(target: Target, work: Coroutine[Any, Any, None], *, interrupted_code: int = 130) -> None:
+    """Runs a client of `target`. Ends the process with `interrupted_code` on Ctrl-C."""
     try:
         uvloop.run(work)
     except KeyboardInterrupt:
@@ -106,6 +143,6 @@ def run(work: Coroutine[Any, Any, None], *, interrupted_code: int = 130) -> None
     except Refused as error:
         if "unknown command 'BUS." in error.reason:
             output.fail("the server at this URL is not a Riverbus node, but perhaps a Redis")
-        if error.code in ("NOAUTH", "WRONGPASS"):
-            output.fail(explained(f"{error.code} {error.reason}"))
+        if error.code in ("NOAUTH", "WRONGPASS", "NOPERM"):
+            output.fail(target.explained(f"{error.code} {error.reason}"))
         raise

@@ -9,7 +9,8 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, ask, asks_cluster, reasons_of
+from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile, ask
+from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.text_files import read_first_line
 
 config_commands = typer.Typer(
@@ -56,9 +57,17 @@ def password() -> None:
 
 
 @config_commands.command()
-@asks_cluster
-def reload(cluster: Cluster) -> None:
+def reload(
+    data: Data = DATA_DEFAULT,
+    admin: Admin = None,
+    token: Token = None,
+    token_file: TokenFile = None,
+    tls_ca: TlsCa = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+) -> None:
     """Tell running nodes to read their configuration again: users, channel rules and limits. SIGHUP does the same."""
+    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     problems = []
     for place in cluster.places:
         try:
@@ -67,7 +76,7 @@ def reload(cluster: Cluster) -> None:
             problems.append(f"no node answers at {place}: {output.reason(error)}")
             continue
         if code != 200:
-            problems += [f"{place} keeps its old settings: {reason}" for reason in reasons_of(code, answer)]
+            problems += [f"{place} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
             continue
         output.say(f"{place}: taken: {', '.join(answer['taken']) or 'nothing has changed'}")
         if answer["needs_restart"]:

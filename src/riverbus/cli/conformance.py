@@ -14,8 +14,8 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json, Login, explained, login_options
-from riverbus.cli.options import with_options
+from riverbus.cli.client_options import Json, Login, Password, PasswordFile, User
+from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.client.address import parse_url
 
 if TYPE_CHECKING:
@@ -25,9 +25,7 @@ _COLOURS = {"holds": "green", "differs": "bold red", "not supported": "yellow", 
 _WIDTH = 17
 
 
-@with_options(login_options)
 def conformance(
-    login: Login,
     url: Annotated[
         str,
         typer.Argument(help="redis://HOST:PORT[,HOST:PORT...], or for Pusher http://KEY:SECRET@HOST:PORT/apps/ID."),
@@ -41,14 +39,22 @@ def conformance(
     ] = False,
     strict: Annotated[bool, typer.Option("--strict", help="What is not supported is a failure, too.")] = False,
     json: Json = False,
+    user: User = None,
+    password: Password = None,
+    password_file: PasswordFile = None,
+    tls_ca: TlsCa = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
 ) -> None:
     """Ask a server whether it keeps what clients rely on. You may ask a live one: it only uses names of its own."""
     from riverbus.conformance.verdicts import Unreachable, Verdict
 
+    login = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file)
+    target = login.at(url, "the URL", is_ours=False)
     counts: Counter[Verdict] = Counter()
     group = ""
     try:
-        for result in _results(url, login, [each.lower() for each in only or []], configure):
+        for result in _results(target.url, login, [each.lower() for each in only or []], configure):
             counts[result.verdict] += 1
             if json:
                 output.print_json(result._asdict())
@@ -60,7 +66,7 @@ def conformance(
     except ValueError as error:
         output.fail(str(error), code=output.USAGE)
     except Unreachable as error:
-        output.fail(explained(str(error), is_ours=False), code=output.USAGE)
+        output.fail(target.explained(str(error)), code=output.USAGE)
     if not counts:
         output.fail("there is no such check", code=output.USAGE)
     output.errors.print("\n" * (not json) + ", ".join(f"{counts[each]} {each}" for each in Verdict if counts[each]))
@@ -77,11 +83,11 @@ def _results(url: str, login: Login, words: list[str], may_configure: bool) -> I
     if url.startswith(("redis://", "rediss://")):
         from riverbus.conformance.redis.suite import check_redis
 
-        return check_redis(parse_url(login.added_to(url, is_ours=False)), may_configure, is_wanted)
+        return check_redis(parse_url(url), may_configure, is_wanted)
     from riverbus.conformance.pusher.promises import check_pusher
     from riverbus.conformance.pusher.site import site_of
 
-    if login.user or login.password:
+    if login.user or login.password or login.password_file:
         raise ValueError("a Pusher server has no users: write the app's KEY:SECRET@ before the host")
     return check_pusher(site_of(url, login.tls_files.context()), is_wanted)
 

@@ -1,13 +1,15 @@
-"""What the options of all commands share: groups of options, TLS, files with secrets, and values with units."""
+"""What the options of all commands share: TLS, files with secrets, and values with units.
+
+Typer has no groups of options. So a shared option is an annotated type, and each command lists those that it takes.
+"""
 
 from __future__ import annotations
 
-import functools
-import inspect
+import os
 import ssl
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import typer
 
@@ -16,31 +18,11 @@ from riverbus.cli import output
 from riverbus.text_files import read_text
 from riverbus.units import parse_bytes, parse_duration, parse_seconds
 
-T = TypeVar("T")
-
 TlsCa = Annotated[Path | None, typer.Option(help="Use TLS, and trust the authorities in this file.")]
 TlsCert = Annotated[
     Path | None, typer.Option(help="For nodes that ask for one: the certificate to show, and perhaps its key.")
 ]
 TlsKey = Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")]
-
-
-def with_options(group: Callable[..., object]) -> Callable[[Callable[..., T]], Callable[..., T]]:
-    """Gives a command, or another group, the parameters of `group` as options. Its first argument is their result."""
-    options = inspect.signature(group, eval_str=True).parameters
-
-    def decorate(command: Callable[..., T]) -> Callable[..., T]:
-        _, *own = inspect.signature(command, eval_str=True).parameters.values()
-
-        @functools.wraps(command, updated=())
-        def run(**given: Any) -> T:
-            first = group(**{name: given.pop(name) for name in options})
-            return command(first, **given)
-
-        run.__signature__ = inspect.Signature([*own, *options.values()])  # type: ignore[attr-defined]  # typer reads it
-        return run
-
-    return decorate
 
 
 class TlsFiles(NamedTuple):
@@ -50,16 +32,21 @@ class TlsFiles(NamedTuple):
     cert: Path | None
     key: Path | None
 
+    def check(self) -> None:
+        """Ends the command if the options don't go together."""
+        if self.key is not None and self.cert is None:
+            output.fail("--tls-key goes with --tls-cert", code=output.USAGE)
+
     def context(self) -> ssl.SSLContext | None:
         """Ends the command if one of the files is wrong."""
+        self.check()
         with output.usage_errors("TLS: "):
             return client_context(*self) if any(self) else None
 
 
-def tls_options(tls_ca: TlsCa = None, tls_cert: TlsCert = None, tls_key: TlsKey = None) -> TlsFiles:
-    if tls_key is not None and tls_cert is None:
-        output.fail("--tls-key goes with --tls-cert", code=output.USAGE)
-    return TlsFiles(tls_ca, tls_cert, tls_key)
+def source_of(value: str, flag: str, *variables: str) -> str:
+    """The name of the variable that has an option's value, or else its flag."""
+    return next((name for name in variables if os.environ.get(name) == value), flag)
 
 
 def secret_in(path: Path, flag: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,8 +13,8 @@ from rich.panel import Panel
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, Credentials, Place, ask, credential_options, reasons_of
-from riverbus.cli.options import with_options
+from riverbus.cli.admin_client import Cluster, Credentials, Place, Token, TokenFile, ask
+from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.core.roster import name_of
 from riverbus.core.status import GatewayStatus, ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
@@ -24,9 +23,7 @@ ADMIN_DEFAULT = "127.0.0.1:9601"
 _COLUMNS = ("shard", "role", "leader", "term", "commit", "applied", "channels", "messages", "bytes")
 
 
-@with_options(credential_options)
 def status(
-    credentials: Credentials,
     admin: Annotated[
         str | None,
         typer.Option(
@@ -40,16 +37,22 @@ def status(
         typer.Option(envvar="RIVERBUS_NODE_DATA", help="Instead of --admin: a node's data directory."),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON: an object, or a list for several nodes.")] = False,
+    token: Token = None,
+    token_file: TokenFile = None,
+    tls_ca: TlsCa = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
 ) -> None:
     """Show whether nodes are ready, who leads which shard, and how far each replica has come.
 
     If one of several nodes doesn't answer, the others are still shown, and the exit code is 1.
     """
+    credentials = Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file)
     if data is not None and admin is None:
         cluster = Cluster(credentials, data)
     else:
         cluster = Cluster(credentials, admin=admin or ADMIN_DEFAULT)
-    found = [_status_of(place, cluster.token, cluster.tls) for place in cluster.places]
+    found = [_status_of(cluster, place) for place in cluster.places]
     problems = [state["error"] for state in found if "error" in state]
     if json and not (problems and len(found) == 1):
         output.print_json(found[0] if len(found) == 1 else found)
@@ -66,15 +69,15 @@ def status(
         output.fail(*problems)
 
 
-def _status_of(address: Place, token: str | None, tls: ssl.SSLContext | None) -> dict[str, Any]:
+def _status_of(cluster: Cluster, address: Place) -> dict[str, Any]:
     """The node's state, or only its address and an `error`."""
     try:
-        code, state = ask(address, "/status", token, tls)
-        ready = ask(address, "/readyz", None, tls)[1]
+        code, state = ask(address, "/status", cluster.token, cluster.tls)
+        ready = ask(address, "/readyz", None, cluster.tls)[1]
     except OSError as error:
         return {"admin": str(address), "error": f"no node answers at {address}: {output.reason(error)}"}
     if code == 401:
-        state = reasons_of(code, state)[0]
+        state = cluster.reasons_of(code, state)[0]
     if code != 200 or not isinstance(state, dict) or not isinstance(ready, dict):
         return {"admin": str(address), "error": f"{address} answers {code}: {state}"}
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import Enum
 from itertools import count
 from typing import Any, NamedTuple
@@ -224,9 +224,11 @@ def connect(address: Address, ends_at: float, host: int = 0) -> Client:
     """Logged in. Raises Unreachable."""
     place, port = address.hosts[host]
     try:
-        client = Client(Wire(port, place, address.tls, CONNECT_S), ends_at)
-        if address.password is not None:
-            client("AUTH", *([] if address.user is None else [address.user]), address.password)
+        with ExitStack() as on_failure:
+            client = Client(on_failure.enter_context(closing(Wire(port, place, address.tls, CONNECT_S))), ends_at)
+            if address.password is not None:
+                client("AUTH", *([] if address.user is None else [address.user]), address.password)
+            on_failure.pop_all()
     except (OSError, Refused) as error:
         raise Unreachable(f"{place}:{port}: {error}") from None
     return client

@@ -1,0 +1,115 @@
+"""A refused login says where its user and password, or its token, came from. It never shows them."""
+
+import pytest
+
+from riverbus.cli.client_options import Login
+from tests.cli.test_options import COMMANDS, run
+from tests.kit.processes import node
+
+SECRET = "s3cr3t"
+APPLICATION = {"RIVERBUS_USER": "app", "RIVERBUS_PASSWORD": SECRET}
+CONFIG = """
+[admin]
+token = "to read"
+operator_token = "the token of the operator"
+[[user]]
+name = "ann"
+password = "hers"
+rules = "+@all -@write -publish -bus.erase &* ~*"
+"""
+CLIENTS = {
+    "pub": "pub chat hello",
+    "sub": "sub chat",
+    "log": "log chat",
+    "channels": "channels",
+    "erase": "erase chat --all",
+    "bench": "bench --msgs 1",
+    "bridge": "bridge",
+    "conformance": "conformance --only ping",
+}
+ARGUMENTS = {"explain": "chat", "member": "list", "drain": "1", "transfer": "0 auto", "upgrade": "status"}
+
+
+@pytest.mark.parametrize(
+    ("flags", "written", "variables", "origin"),
+    [
+        ({}, "", {}, "No login was given, so the user is `default`."),
+        ({}, "", {"RIVERBUS_USER": "app"}, "No login was given, so the user is `default`."),
+        ({}, f"ann:{SECRET}@", APPLICATION, "The user and the password came from --url."),
+        ({}, "ann:x@", {"RIVERBUS_URL": "redis://ann:x@a"}, "The user and the password came from RIVERBUS_URL."),
+        ({"password": SECRET}, "", {}, "The password came from --password, and the user is `default`."),
+        ({"password": SECRET}, "ann:x@", {}, "The user came from --url, and the password from --password."),
+        ({"user": "ann"}, "", {}, "The user came from --user, and no password was given."),
+        (
+            {"user": "ann"},
+            "",
+            APPLICATION,
+            "The user came from --user, and the password from RIVERBUS_PASSWORD. "
+            "If that is another program's login, unset RIVERBUS_PASSWORD for this command.",
+        ),
+    ],
+)
+def test_each_part_of_a_login_has_its_own_source(flags, written, variables, origin, monkeypatch):
+    monkeypatch.setattr("os.environ", variables)
+    assert Login(**flags).at(f"redis://{written}a").explained("WRONGPASS no.") == f"WRONGPASS no. {origin}"
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory):
+    path = tmp_path_factory.mktemp("guarded")
+    (path / "riverbus.toml").write_text(CONFIG)
+    with node(path / "data", f"--config={path / 'riverbus.toml'}") as addresses:
+        yield addresses
+
+
+def refusal(*words, code=1, **variables):
+    said = run(*words, code=code, env=variables)
+    assert SECRET not in said
+    return said
+
+
+def commands_with(flag):
+    return sorted(name for name, command in COMMANDS.items() if any(flag in each.opts for each in command.params))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", commands_with("--password"))
+def test_a_refused_login_names_its_source(name, guarded, tmp_path):
+    url, file = guarded[0], tmp_path / "password"
+    file.write_text(SECRET)
+    before = {"bridge": [url.replace("//", "//ann:hers@")], "conformance": []}.get(name, ["--url"])
+    words, code = [*CLIENTS[name].split(), *before], 2 if name == "conformance" else 1
+    said = refusal(*words, url, "--user", "app", "--password-file", file, code=code)
+    assert "WRONGPASS" in said
+    assert f"The user came from --user, and the password from --password-file {file}." in said
+    source = {"bridge": "the URL TO", "conformance": "the URL"}.get(name, "--url")
+    assert f"the password came from {source}." in refusal(*words, url.replace("//", f"//app:{SECRET}@"), code=code)
+    if name != "conformance":
+        assert "unset RIVERBUS_USER and RIVERBUS_PASSWORD" in refusal(*words, url, **APPLICATION)
+
+
+@pytest.mark.full
+def test_a_missing_right_and_the_redis_of_a_bridge_name_their_logins(guarded):
+    url = guarded[0]
+    said = refusal("erase", "chat", "--all", "--url", url, RIVERBUS_USER="ann", RIVERBUS_PASSWORD="hers")
+    assert "NOPERM" in said
+    assert "The user came from RIVERBUS_USER" in said
+    said = refusal("bridge", REDIS_URL=url.replace("//", f"//app:{SECRET}@"), RIVERBUS_URL=url)
+    assert "The user and the password came from REDIS_URL." in said
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", sorted({*commands_with("--token")} - {"console", "backup save"}))
+def test_a_refused_token_names_its_source(name, guarded, tmp_path):
+    words, code = [*name.split(), *ARGUMENTS.get(name, "").split(), "--admin", guarded[1]], 2 if name == "doctor" else 1
+    (file := tmp_path / "token").write_text(SECRET)
+    assert "the token from --token\n" in refusal(*words, "--token", SECRET, code=code)
+    assert f"the token from --token-file {file}" in refusal(*words, "--token-file", file, code=code)
+    assert "the token from RIVERBUS_ADMIN_TOKEN" in refusal(*words, code=code, RIVERBUS_ADMIN_TOKEN=SECRET)
+
+
+@pytest.mark.full
+def test_a_token_may_end_with_white_space_and_its_file_may_be_empty(guarded, tmp_path):
+    assert "leader" in run("status", "--admin", guarded[1], env={"RIVERBUS_ADMIN_TOKEN": "to read \n"})
+    (file := tmp_path / "token").touch()
+    assert "give admin.token" in refusal("status", "--admin", guarded[1], "--token-file", file)
