@@ -40,6 +40,7 @@ from riverbus.core.status import BasicStatus, Status
 from riverbus.core.writes import submit_one
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.runtime.admin import logs
+from riverbus.runtime.admin.answers import Membership, Upgrade
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
@@ -509,7 +510,7 @@ class Node(Driver):
         reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
         return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
 
-    def members(self) -> dict[str, object]:
+    def members(self) -> Membership:
         links = self.links
         return members_of(self._ready_engine(), lambda peer: "" if links is None else links.trouble_with(peer))
 
@@ -518,7 +519,7 @@ class Node(Driver):
             raise NotAccepted("; ".join(self.unready()))  # perhaps the members have not let it in
         return self.engine
 
-    def upgrade(self) -> dict[str, object]:
+    def upgrade(self) -> Upgrade:
         return upgrade_of(self._ready_engine())
 
     def facts(self) -> Mapping[int, NodeFacts]:

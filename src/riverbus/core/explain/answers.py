@@ -1,4 +1,4 @@
-"""A node's answers about past messages, as JSON.
+"""The answers about past messages, as JSON: each node's, and those that /api/explain makes of them.
 
 Times are Unix milliseconds, by the clocks of the majority of the nodes.
 
@@ -8,6 +8,7 @@ at one node did not miss it at another.
 
 from __future__ import annotations
 
+from typing import TypedDict
 from zlib import crc32
 
 import msgspec
@@ -165,3 +166,66 @@ class Trip(msgspec.Struct, omit_defaults=True):
     heard: list[int] = []  # the origins of the gateways whose subscribers are included
     forgetful: dict[int, str] = {}  # by origin: gateways that may have delivered it, and can't tell this node
     lagging: list[str] = []  # gateways that have not been fed the message yet
+
+
+# --- the answers of all nodes, joined ---------------------------------------------------------------------------------
+
+
+class Step(msgspec.Struct):
+    """`after_ms` is since the first step; `what` is received, waited, sent, proposed, on_disk or applied."""
+
+    after_ms: int
+    at_ms: int
+    node: str
+    what: str
+    text: str
+
+
+class Absent(msgspec.Struct, omit_defaults=True):
+    """A subscriber that did not get the message. `what` is one of OUTCOMES."""
+
+    node: str
+    who: Who
+    what: str
+    text: str
+    has_elsewhere: bool = False  # another connection of this name has the message
+
+
+class Life(msgspec.Struct):
+    channel: str
+    id: str
+    is_known: bool  # some node knows its entry in the log
+    is_kept: bool  # it is in the channel's history now
+    is_settled: bool  # all nodes have answered and have applied it, and it is on its way to nobody
+    summary: str
+    entry: dict[str, int]  # shard, index, term
+    leader: str  # the node that proposed it, if it is known
+    steps: list[Step]
+    deliveries: dict[str, dict[str, int]]  # by node: subscriptions, by outcome
+    missed: list[Absent]
+    left_out: int  # the number of further ones, which are not named
+    remarks: list[str]  # what can't be known, and why
+    silent: dict[str, str]  # nodes that gave no answer, with the reason
+
+
+class DescribedPortion(TypedDict):
+    """A `Portion`, with its outcome as a sentence."""
+
+    first: str
+    last: str
+    count: int
+    what: str
+    text: str
+
+
+class Following(msgspec.Struct):
+    """By node: connections, refusals, and connections by this name that are not subscribed to the channel."""
+
+    channel: str
+    subscriber: str
+    summary: str
+    connections: dict[str, list[Connection]]
+    portions: list[DescribedPortion]
+    refusals: dict[str, list[RefusedTo]]
+    others: dict[str, list[Who]]
+    silent: dict[str, str]

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from riverbus.core.explain import answers
-from riverbus.core.explain.answers import Connection, Followed, Portion, RefusedTo, Who
+from riverbus.core.explain.answers import DescribedPortion, Followed, Following, Portion
 from riverbus.core.explain.witness import id_of
 from riverbus.messages import MessageId
 
@@ -31,19 +31,6 @@ TEXTS = {
     answers.GONE: "not delivered: it was not subscribed",
     answers.UNKNOWN: "not known: a node that may have served it then has started since, or does not answer",
 }
-
-
-class Following(msgspec.Struct):
-    """By node: connections, refusals, and connections by this name that are not subscribed to the channel."""
-
-    channel: str
-    subscriber: str
-    summary: str
-    connections: dict[str, list[Connection]]
-    portions: list[dict[str, object]]  # portions of messages: `first`, `last`, `count`, `what`, and `text`
-    refusals: dict[str, list[RefusedTo]]
-    others: dict[str, list[Who]]
-    silent: dict[str, str]
 
 
 class Answers:
@@ -78,7 +65,10 @@ class Answers:
             subscriber,
             self._summary(subscriber, joined),
             {node: followed.connections for node, followed in nodes if followed.connections},
-            [{**msgspec.structs.asdict(each), "text": TEXTS[each.what]} for each in joined],
+            [
+                DescribedPortion(first=it.first, last=it.last, count=it.count, what=it.what, text=TEXTS[it.what])
+                for it in joined
+            ],
             {node: followed.refusals for node, followed in nodes if followed.refusals},
             {node: followed.others for node, followed in nodes if followed.others},
             self._silent,

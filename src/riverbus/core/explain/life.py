@@ -11,47 +11,10 @@ from typing import Any
 import msgspec
 
 from riverbus.core.explain import answers
-from riverbus.core.explain.answers import Missed, SeenEntry, Trip, Who, described, digest_of
+from riverbus.core.explain.answers import Absent, Life, Missed, SeenEntry, Step, Trip, described, digest_of
 from riverbus.core.explain.witness import id_of
 
 _decode = msgspec.json.Decoder(Trip).decode
-
-
-class Step(msgspec.Struct):
-    """`after_ms` is since the first step; `what` is received, waited, sent, proposed, on_disk or applied."""
-
-    after_ms: int
-    at_ms: int
-    node: str
-    what: str
-    text: str
-
-
-class Absent(msgspec.Struct, omit_defaults=True):
-    """A subscriber that did not get the message. `what` is one of OUTCOMES in answers.py."""
-
-    node: str
-    who: Who
-    what: str
-    text: str
-    has_elsewhere: bool = False  # another connection of this name has the message
-
-
-class Life(msgspec.Struct):
-    channel: str
-    id: str
-    is_known: bool  # some node knows its entry in the log
-    is_kept: bool  # it is in the channel's history now
-    is_settled: bool  # all nodes have answered and have applied it, and it is on its way to nobody
-    summary: str
-    entry: dict[str, int]  # shard, index, term
-    leader: str  # the node that proposed it, if it is known
-    steps: list[Step]
-    deliveries: dict[str, dict[str, int]]  # by node: subscriptions, by outcome
-    missed: list[Absent]
-    left_out: int  # the number of further ones, which are not named
-    remarks: list[str]  # what can't be known, and why
-    silent: dict[str, str]  # nodes that gave no answer, with the reason
 
 
 def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:

@@ -15,12 +15,13 @@ from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
 from riverbus.core.roster import Roster, Row, life_of, name_of, node_of
 from riverbus.limits import NODES_MAX
+from riverbus.runtime.admin.answers import Member, Membership, RefusedNode
 
 Given = Mapping[str, Any]
 
 
-def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> dict[str, object]:
-    """The cluster's members, as this node knows them. `shards_done`: groups that are as the roster wants them.
+def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> Membership:
+    """The cluster's members, as this node knows them.
 
     `trouble_with` says why a peer has no link. A node that was removed misses nobody: the others leave it.
     """
@@ -35,7 +36,7 @@ def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> dict[str, 
         "is_removed": is_removed,
         "lacks": [] if is_removed else lacking(engine),
         "members": [
-            {**_row_of(engine, row), "trouble": "" if is_removed else trouble_with(row.peer)}
+            _row_of(engine, row, "" if is_removed else trouble_with(row.peer))
             for row in sorted(rows, key=lambda row: (node_of(row.peer), life_of(row.peer)))
         ],
     }
@@ -47,7 +48,7 @@ def lacking(engine: Engine) -> list[str]:
     return [name_of(peer) for peer in missing_majority(replicas, engine.members, engine.links)]
 
 
-def _row_of(engine: Engine, row: Row) -> dict[str, object]:
+def _row_of(engine: Engine, row: Row, trouble: str) -> Member:
     peer, replicas = row.peer, [shard.replica for shard in engine.shards]
     votes = sum(any(peer in half for half in replica.electorate.halves) for replica in replicas)
     return {
@@ -64,6 +65,7 @@ def _row_of(engine: Engine, row: Row) -> dict[str, object]:
         "address": row.address,
         "client_address": row.client_address,
         "release": row.release,
+        "trouble": trouble,
     }
 
 
@@ -74,15 +76,18 @@ class Seen(msgspec.Struct, frozen=True):
     trouble: str = ""  # its own trouble
 
 
-def with_seen(members: Mapping[str, Any], told: Mapping[str, Any]) -> dict[str, object]:
+def with_seen(members: Membership, told: Mapping[str, Any]) -> Membership:
     """The members, with who knocks and is not let in, and with the troubles that the nodes in reach tell."""
     seen = {name: msgspec.json.decode(answer, type=Seen) for name, answer in told["nodes"].items()}
-    rows = [{**row, "trouble": seen[row["name"]].trouble} if row["name"] in seen else row for row in members["members"]]
+    rows: list[Member] = [
+        {**row, "trouble": seen[row["name"]].trouble} if row["name"] in seen else row for row in members["members"]
+    ]
     visitors = [visitor for each in seen.values() for visitor in each.visitors]
     found = {}
     for visitor in sorted(visitors, key=lambda each: each["version"] or 0):  # the roster's reason names a command
-        if visitor.pop("version") in (None, members["version"]):
-            found[visitor["node"], visitor["host"]] = visitor
+        if visitor["version"] in (None, members["version"]):
+            node, host = visitor["node"], visitor["host"]
+            found[node, host] = RefusedNode(node=node, host=host, reason=visitor["reason"])
     return {
         **members,
         "members": rows,
@@ -91,14 +96,14 @@ def with_seen(members: Mapping[str, Any], told: Mapping[str, Any]) -> dict[str, 
     }
 
 
-def being_replaced(members: Mapping[str, Any]) -> set[int]:
+def being_replaced(members: Membership) -> set[int]:
     """The nodes that are in reach with a new disk, while their old one has not left all shards yet."""
     rows = members["members"]
     there = {row["node"] for row in rows if row["wants"] != "gone" and row["is_linked"]}
     return {row["node"] for row in rows if row["wants"] == "gone"} & there
 
 
-def obstacle_of(members: Mapping[str, Any], given: Given) -> str | None:
+def obstacle_of(members: Membership, given: Given) -> str | None:
     """Why a change that `edit_of` knows can't be made in this cluster now. `members`: as the asked node sees them."""
     if given.get("change") == "replace":
         for row in members["members"]:
@@ -129,7 +134,7 @@ def obstacle_of(members: Mapping[str, Any], given: Given) -> str | None:
     return None
 
 
-def no_majority(members: Mapping[str, Any]) -> str | None:
+def no_majority(members: Membership) -> str | None:
     """Why no change is possible, if too many voters are out of the asked node's reach."""
     if not members["lacks"]:
         return None

@@ -26,6 +26,7 @@ from riverbus.core.health import alarming
 from riverbus.core.roster import NodeFacts
 from riverbus.core.roster import Refusal as Refused
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
+from riverbus.runtime.admin.answers import Membership, Reload, Upgrade
 from riverbus.runtime.admin.checkup import examined
 from riverbus.runtime.admin.doors import Door
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
@@ -59,13 +60,13 @@ class Operated(Protocol):
 
     def warnings(self) -> dict[str, str]: ...
 
-    def members(self) -> dict[str, object]: ...
+    def members(self) -> Membership: ...
 
     async def change_members(self, edit: Edit) -> None:
         """Returns when it has happened. Raises core.roster.Refusal, BusError."""
         ...
 
-    def upgrade(self) -> dict[str, object]: ...
+    def upgrade(self) -> Upgrade: ...
 
     def facts(self) -> Mapping[int, NodeFacts]:
         """What the members in reach say about themselves, by peer."""
@@ -105,7 +106,7 @@ async def _reload(node: Operated, given: Given) -> object:
         reloaded = node.reload()
     except ConfigError as error:
         raise Refusal(*error.problems, status=400) from None
-    return {**reloaded._asdict(), "warnings": alarming(node.warnings())}
+    return Reload(taken=reloaded.taken, needs_restart=reloaded.needs_restart, warnings=alarming(node.warnings()))
 
 
 async def _members(node: Operated, given: Given) -> object:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from riverbus.core.engine import Engine
 from riverbus.core.roster import name_of
+from riverbus.runtime.admin.answers import Upgrade
 
 
-def upgrade_of(engine: Engine) -> dict[str, object]:
-    """`newest` is the highest level that a member in reach knows. `shards_done`: those at the level in force."""
+def upgrade_of(engine: Engine) -> Upgrade:
     roster, facts = engine.members.roster, engine.upkeep.agreement.facts
     newest = max(each.levels.high for each in facts.values())
     shards_done = sum(shard.replica.machine.level >= roster.level for shard in engine.shards)

@@ -8,10 +8,31 @@ from __future__ import annotations
 
 from enum import IntEnum, unique
 from struct import Struct
-from typing import NamedTuple
+from typing import NamedTuple, NotRequired, TypedDict
 
 FORMAT = 1  # nodes of another release may have another one: then their records can't be read
 PACKED = Struct("<QQHHIQQ")
+
+
+class Begun(TypedDict):
+    """A node's answer to the request to begin a trace."""
+
+    refused: NotRequired[str]
+
+
+class Head(TypedDict):
+    """What a node says about its records."""
+
+    format: int
+    node: int
+    is_whole: bool
+    wall_ns: int
+    clock_ns: int
+
+
+class Part(Head):
+    parts: int
+    records: bytes
 
 
 class Record(NamedTuple):

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from riverbus import limits
 from riverbus.core.delivery.topics import Given
 from riverbus.runtime.tracing.recorder import Recorder
-from riverbus.runtime.tracing.records import FORMAT
+from riverbus.runtime.tracing.records import FORMAT, Begun, Head, Part
 
 
 class Tracing:
@@ -32,7 +32,7 @@ class Tracing:
         self._asked_at = 0.0
         self._timers: list[asyncio.TimerHandle] = []
 
-    def begin(self, given: Given) -> object:
+    def begin(self, given: Given) -> Begun:
         name, seconds = given.get("name", ""), _seconds(given.get("seconds", ""))
         if self._recorder is not None or Recorder.is_on():
             return {} if name == self._name else {"refused": "another trace is being recorded"}
@@ -45,17 +45,19 @@ class Tracing:
         ]
         return {}
 
-    def part(self, given: Given) -> object:
+    def part(self, given: Given) -> Head:
         recorder = self._known(given)
         self._asked_at = self._loop.time()
         records, size = recorder.records, limits.TRACE_PART_BYTES
-        told = {"format": FORMAT, "node": self._node, "is_whole": len(records) <= limits.TRACE_BYTES_MAX}
-        told |= {"wall_ns": time.time_ns(), "clock_ns": time.perf_counter_ns()}
+        is_whole = len(records) <= limits.TRACE_BYTES_MAX
+        head = Head(
+            format=FORMAT, node=self._node, is_whole=is_whole, wall_ns=time.time_ns(), clock_ns=time.perf_counter_ns()
+        )
         if "part" not in given:
-            return told
+            return head
         recorder.stop()
         start = int(given["part"]) * size
-        return told | {"parts": -(-len(records) // size), "records": bytes(records[start : start + size])}
+        return Part(**head, parts=-(-len(records) // size), records=bytes(records[start : start + size]))
 
     def end(self, given: Given) -> object:
         if given.get("name") == self._name:

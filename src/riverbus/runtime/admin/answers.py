@@ -1,0 +1,84 @@
+"""The JSON of the admin endpoints that commands read. A node builds these types, and the command line decodes by them.
+
+The field names are public. A new field is `NotRequired`, so that the answer of an earlier release decodes too. The
+other answers are in core/status.py, core/explain/answers.py, console/facts.py and runtime/tracing/records.py.
+"""
+
+from __future__ import annotations
+
+from typing import Generic, NotRequired, TypedDict, TypeVar
+
+T = TypeVar("T")
+
+
+class ByNode(TypedDict, Generic[T]):
+    """The answers about a topic by the names of nodes, and for each node without one the reason."""
+
+    nodes: dict[str, T]
+    silent: dict[str, str]
+
+
+class Member(TypedDict):
+    node: int
+    name: str
+    wants: str  # voter, learner, invited or gone
+    votes_in: int  # shards
+    learns_in: int
+    leads: list[int]
+    is_to_lead: list[int]
+    is_linked: bool
+    is_drained: bool
+    is_away: bool
+    address: str
+    client_address: str
+    release: str
+    trouble: str
+
+
+class RefusedNode(TypedDict):
+    """A node that asked to join, and was refused."""
+
+    node: int  # 0 if it gave no number
+    host: str
+    reason: str
+
+
+class Membership(TypedDict):
+    """GET /members, and the answer to a change, which lacks the last two fields."""
+
+    version: int
+    shards: int
+    shards_done: int  # those whose Raft group has this membership
+    refused: str
+    is_removed: bool
+    lacks: list[str]
+    members: list[Member]
+    visitors: NotRequired[list[RefusedNode]]
+    trouble: NotRequired[str]
+
+
+class MemberRelease(TypedDict):
+    name: str
+    release: str
+    levels: tuple[int, int]
+    is_linked: bool
+
+
+class Upgrade(TypedDict):
+    """GET and POST /upgrade."""
+
+    level: int
+    newest: int  # the highest level that a member in reach knows
+    shards: int
+    shards_done: int  # those at the level in force
+    obstacles: list[str]
+    next: str
+    members: list[MemberRelease]
+
+
+class Reload(TypedDict):
+    """POST /reload. The first two fields are names of changed settings."""
+
+    taken: list[str]
+    needs_restart: list[str]
+    warnings: list[str]
