@@ -15,6 +15,11 @@ from riverbus.cli.main import app
 from riverbus.core.roster import peer_of
 from tests.kit.processes import DEADLINE_S, node
 
+MEMBER = {"node": 3, "name": "3", "wants": "voter", "votes_in": 1, "learns_in": 0, "leads": [], "is_to_lead": []}
+MEMBER |= {"is_linked": True, "is_drained": False, "is_away": False}
+MEMBER |= {"address": "", "client_address": "", "release": "", "trouble": ""}
+MEMBERSHIP = {"version": 1, "shards": 1, "shards_done": 1, "refused": "", "is_removed": False, "lacks": []}
+
 
 @pytest.fixture(scope="module")
 def data(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
@@ -104,9 +109,7 @@ def test_a_command_waits_for_the_nodes_that_it_names_and_not_for_others_that_are
 def test_a_node_that_is_asked_to_remove_itself_may_stop_before_it_has_told_that_it_is_done(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    row = {"node": 3, "name": "3", "wants": "voter", "votes_in": 5, "leads": [], "is_linked": False, "trouble": ""}
-    row |= {"is_drained": False, "is_away": False, "address": "", "release": ""}
-    seen = {"is_removed": True, "shards": 8, "shards_done": 5, "members": [row], "trouble": ""}
+    seen = MEMBERSHIP | {"is_removed": True, "shards": 8, "shards_done": 5, "members": [MEMBER | {"is_linked": False}]}
     answers = iter([(200, seen), (200, seen)])
 
     def ask(*_: object) -> tuple[int, object]:
@@ -125,9 +128,7 @@ def test_a_node_that_is_asked_to_remove_itself_may_stop_before_it_has_told_that_
 def test_an_even_number_of_voters_is_named_unless_a_node_is_still_to_come(
     third: str, is_warned: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    row = {"node": 3, "name": "3", "votes_in": 1, "learns_in": 0, "leads": [], "is_linked": True, "trouble": ""}
-    row |= {"is_drained": False, "is_away": False, "address": "", "release": ""}
-    seen = {"shards": 1, "shards_done": 1, "members": [row | {"wants": each} for each in ("voter", "voter", third)]}
+    seen = MEMBERSHIP | {"members": [MEMBER | {"wants": each} for each in ("voter", "voter", third)]}
     monkeypatch.setattr("riverbus.cli.admin_client.ask", lambda *_: (200, seen))
     said = CliRunner().invoke(app, ["member", "replace", "3", "--wait", "0s"]).output
     assert ("2 voters survive the loss of 0" in said) == is_warned, said
@@ -140,8 +141,18 @@ def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.Monke
     assert f"{answer[1]}: see --token-file, or set RIVERBUS_ADMIN_OPERATOR_TOKEN" in " ".join(said.split())
 
 
+@pytest.mark.parametrize("line", ["member list", "upgrade status", "config reload", "explain chat", "top", "trace"])
+@pytest.mark.parametrize("answer", ["<html>", {"status": "ok"}])
+def test_an_answer_of_another_shape_is_an_error_and_no_traceback(line, answer, monkeypatch) -> None:
+    for module in ("admin_client", "config"):
+        monkeypatch.setattr(f"riverbus.cli.{module}.ask", lambda *_: (200, answer))
+    done = CliRunner().invoke(app, line.split(), catch_exceptions=False)
+    assert (done.exit_code, "riverbus-data" in done.output) == (1, True), done.output
+
+
 def test_status_reads_other_releases_and_refuses_what_is_no_status(monkeypatch: pytest.MonkeyPatch) -> None:
     state = {"node": 1, "ready": True, "sessions": {"connected": 2}, "shards": [{"term": 7}], "of_the_future": 1}
+    state["data"] = {"keys": {"0": [2, 1]}}
     monkeypatch.setattr("riverbus.cli.status.ask", lambda *_: (200, state))
     assert CliRunner().invoke(app, ["status"]).output.split("\t")[4] == "7"
     assert "of_the_future" in CliRunner().invoke(app, ["status", "--json"]).output

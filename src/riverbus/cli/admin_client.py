@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from glob import iglob
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -22,6 +22,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.options import TlsFiles, secret_in, source_of
+from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
 
@@ -35,6 +36,8 @@ TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
 _TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
 DATA_DEFAULT = Path("riverbus-data")
 
+T = TypeVar("T")
+Change = TypeVar("Change", bound=Mapping[str, object])
 Place = Address | Path  # an admin port, or a node's data directory
 
 Data = Annotated[
@@ -121,38 +124,45 @@ class Cluster:
         reasons = answer.get("reasons") if isinstance(answer, dict) else None
         return list(map(str, reasons)) if isinstance(reasons, list) else [str(answer)]
 
-    def ask(self, method: str, path: str, given: Mapping[str, object] | None = None) -> Any:
-        """The answer. Ends the command if no node gives one."""
-        answer, problems = self.first_answer(method, path, given)
+    def ask(self, method: str, path: str, kind: type[T], given: Mapping[str, object] | None = None) -> T:
+        """The answer, as the type that the node has made it of. Ends the command if no node gives one."""
+        answer, problems = self.first_answer(method, path, kind, given)
         return output.fail(*problems) if answer is None else answer
 
     def change(
-        self, path: str, given: Mapping[str, object], wait: str, look_at: str, progress: Callable[[Any], str]
-    ) -> tuple[Any, str]:
+        self,
+        path: str,
+        kind: type[Change],
+        given: Mapping[str, object],
+        wait: str,
+        look_at: str,
+        progress: Callable[[Change], str],
+    ) -> tuple[Change, str]:
         """Ask for a change, and look until the cluster has followed it. Ends the command if it is refused.
 
         `progress` gets each look, and returns what is left to do, or nothing. Returns the last look, and what was left
         then.
         """
         patience_s = patience_of(wait)
-        found = self.ask("POST", path, given)
+        found = self.ask("POST", path, kind, given)
         until, said = time.monotonic() + patience_s, ""
         while (left := progress(found)) and time.monotonic() < until:
             if left != said:
                 output.errors.print(left)
             said = left
             time.sleep(LOOK_S)
-            answer, problems = self.first_answer("GET", look_at)
+            answer, problems = self.first_answer("GET", look_at, kind)
             if answer is None:  # a node that was removed stops as soon as no shard needs it
                 return found, "" if found.get("is_removed") else "; ".join(problems)
             found = answer
         return found, left
 
     def first_answer(
-        self, method: str, path: str, given: Mapping[str, object] | None = None
-    ) -> tuple[Any, Sequence[str]]:
+        self, method: str, path: str, kind: type[T], given: Mapping[str, object] | None = None
+    ) -> tuple[T | None, Sequence[str]]:
         """The first answer, or None and the reasons. A node that says it has no majority speaks only for itself."""
-        problems, lonely = [], None
+        problems: list[str] = []
+        lonely: T | None = None
         for place in self.places:
             try:
                 timeout_s = TIMEOUT_S if lonely else _CHANGE_TIMEOUT_S
@@ -160,15 +170,21 @@ class Cluster:
             except OSError as error:
                 problems.append(f"no node answers at {place}: {output.reason(error)}")
                 continue
-            if status == 200 and method == "GET" and isinstance(answer, dict) and answer.get("trouble"):
-                lonely = lonely or answer
-                continue
-            if status == 200:
-                self.places = [place, *(other for other in self.places if other != place)]
-                return answer, ()
-            problems += self.reasons_of(status, answer)
-            if status != 503:
+            if status != 200:
+                problems += self.reasons_of(status, answer)
+                if status == 503:
+                    continue
                 break  # another node would say the same
+            try:
+                found = shaped(answer, kind)
+            except msgspec.ValidationError as error:
+                problems.append(f"{place} gives an answer that this release can't read: {error}")
+                break  # it may have carried the request out
+            if method == "GET" and isinstance(answer, dict) and answer.get("trouble"):
+                lonely = lonely or found
+                continue
+            self.places = [place, *(other for other in self.places if other != place)]
+            return found, ()
         return lonely, () if lonely else list(dict.fromkeys(problems))
 
     async def about(self, topic: str, given: Mapping[str, str]) -> Mapping[str, Any]:
@@ -178,7 +194,7 @@ class Cluster:
         all places are asked, and what they tell is joined.
         """
         path = f"/api/{topic}?{urlencode(given)}"
-        first, problems = self.first_answer("GET", path)
+        first, problems = self.first_answer("GET", path, ByNode[Any])
         if first is None:
             raise NoAnswer(*problems)
         others = self.places[1:] if first["silent"] else ()
@@ -215,6 +231,15 @@ def ask(
     """The status code, and the answer as decoded JSON or text. Uses HTTPS if `tls` is given. Raises OSError."""
     with requested(place, path, token, tls, method, given, timeout_s) as response:
         return response.status_code, decoded(response.read())
+
+
+def shaped(answer: Any, kind: type[T]) -> T:
+    """An answer of `ask` as the type that the node has encoded. Raises msgspec.ValidationError.
+
+    It goes through the JSON decoder, which is the inverse of the node's encoder. `msgspec.convert` is not: in JSON the
+    keys of a dict are strings, whatever their type.
+    """
+    return msgspec.json.decode(msgspec.json.encode(answer), type=kind)
 
 
 def decoded(body: bytes) -> Any:

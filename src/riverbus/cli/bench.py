@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import asdict
 from typing import Annotated, Any
 
@@ -44,7 +45,7 @@ def bench(
 ) -> None:
     """Publish at full speed, or at a rate, and print throughput and latencies."""
     target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
-    work = Work(msgs, size, clients, subscribers, pipeline, rate, channel.encode())
+    work = Work(msgs, size, clients, subscribers, pipeline, rate, os.fsencode(channel))
     targets = {"riverbus": target}
     if peer is not None:
         parse_url(peer)  # an error now, and not after the first measurement

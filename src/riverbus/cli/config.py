@@ -6,11 +6,13 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile, ask
+from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile, ask, shaped
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.runtime.admin.answers import Reload
 from riverbus.text_files import read_first_line
 
 config_commands = typer.Typer(
@@ -68,20 +70,21 @@ def reload(
 ) -> None:
     """Tell running nodes to read their configuration again: users, channel rules and limits. SIGHUP does the same."""
     cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
-    problems = []
+    problems: list[str] = []
     for place in cluster.places:
         try:
             code, answer = ask(place, "/reload", cluster.token, cluster.tls, "POST")
-        except OSError as error:
+            reloaded = shaped(answer, Reload) if code == 200 else None
+        except (OSError, msgspec.ValidationError) as error:
             problems.append(f"no node answers at {place}: {output.reason(error)}")
             continue
-        if code != 200:
+        if reloaded is None:
             problems += [f"{place} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
             continue
-        output.say(f"{place}: taken: {', '.join(answer['taken']) or 'nothing has changed'}")
-        if answer["needs_restart"]:
-            output.say(f"{place}: needs a restart: {', '.join(answer['needs_restart'])}")
-        for warning in answer["warnings"]:
+        output.say(f"{place}: taken: {', '.join(reloaded['taken']) or 'nothing has changed'}")
+        if reloaded["needs_restart"]:
+            output.say(f"{place}: needs a restart: {', '.join(reloaded['needs_restart'])}")
+        for warning in reloaded["warnings"]:
             output.say(f"{place}: {warning}")
     if problems:
         output.fail(*problems)

@@ -44,7 +44,7 @@ async def _serve(cluster: Cluster, port: int) -> None:
     if not cluster.token and isinstance(cluster.places[0], Address):
         output.fail(f"--admin needs the operator's token: see --token-file, or set {TOKEN_VARIABLE}", code=output.USAGE)
     if not isinstance(cluster.places[0], Address):
-        cluster.ask("GET", "/livez")  # or say now that no node runs there
+        cluster.ask("GET", "/livez", object)  # or say now that no node runs there
     with ExitStack() as opened:
         nodes = []
         for place in cluster.places:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Any
+from collections.abc import Callable
+from typing import Annotated, TypeVar
 from urllib.parse import urlencode
 
 import typer
@@ -11,8 +12,11 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.core.delivery.topics import text_of
-from riverbus.core.explain.answers import Who, described
+from riverbus.core.delivery.topics import shown
+from riverbus.core.explain.answers import Brief, Following, Life, Newest, RefusedTo, described
+from riverbus.runtime.admin.answers import ByNode
+
+T = TypeVar("T")
 
 
 def explain(
@@ -41,90 +45,89 @@ def explain(
     cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if id_ is not None and missing is not None:
         output.fail("ask about a message or about a subscriber: ID or --missing", code=output.USAGE)
-    given = {"channel": text_of(channel.encode("utf-8", "surrogateescape"))}
-    given |= {} if id_ is None else {"id": id_}
-    given |= {} if missing is None else {"subscriber": missing}
-    found = cluster.ask("GET", f"/api/explain?{urlencode(given)}")
+    path = f"/api/explain?{urlencode({'channel': shown(channel)})}"
+    if id_ is not None:
+        life = cluster.ask("GET", f"{path}&{urlencode({'id': shown(id_)})}", Life)
+        _show(life, life.silent, _print_life, json)
+    elif missing is not None:
+        following = cluster.ask("GET", f"{path}&{urlencode({'subscriber': missing}, errors='replace')}", Following)
+        _show(following, following.silent, _print_following, json)
+    else:
+        newest = cluster.ask("GET", path, ByNode[Newest])
+        _show(newest, newest["silent"], _print_newest, json)
+
+
+def _show(found: T, silent: dict[str, str], in_words: Callable[[T], None], json: bool) -> None:
     if json:
         output.print_json(found)
-    elif id_ is not None:
-        _print_life(found)
-    elif missing is not None:
-        _print_following(found)
     else:
-        _print_newest(found)
-    for node, reason in found["silent"].items():
+        in_words(found)
+    for node, reason in silent.items():
         output.errors.print(f"node {node} gave no answer: {reason}")
 
 
-def _print_life(life: dict[str, Any]) -> None:
-    lines = [f"{life['channel']} {life['id']}: {life['summary']}"]
-    if life["entry"] and not life["steps"]:
-        lines += ["", "entry {index} of shard {shard}, in term {term}".format(**life["entry"])]
-    if life["steps"]:
-        lines += ["", f"published {_clock(life['steps'][0]['at_ms'])}"]
-        lines += [f"{step['after_ms']:>6} ms  node {step['node']}  {step['text']}" for step in life["steps"]]
-    if life["deliveries"]:
+def _print_life(life: Life) -> None:
+    lines = [f"{life.channel} {life.id}: {life.summary}"]
+    if life.entry and not life.steps:
+        lines += ["", "entry {index} of shard {shard}, in term {term}".format(**life.entry)]
+    if life.steps:
+        lines += ["", f"published {_clock(life.steps[0].at_ms)}"]
+        lines += [f"{step.after_ms:>6} ms  node {step.node}  {step.text}" for step in life.steps]
+    if life.deliveries:
         lines += ["", "delivered"]
-        for node, counts in life["deliveries"].items():
+        for node, counts in life.deliveries.items():
             told = ", ".join(f"{count} {what.replace('_', ' ')}" for what, count in counts.items())
             lines.append(f"  node {node}  {told or 'nobody was subscribed'}")
-    if life["missed"]:
+    if life.missed:
         lines += ["", "not delivered"]
-        for missed in life["missed"]:
-            besides = " (another connection of this name has it)" if missed.get("has_elsewhere") else ""
-            lines.append(f"  node {missed['node']}  {_who(missed['who'])} {missed['text']}{besides}")
-    if life["left_out"]:
-        lines.append(f"  and {life['left_out']} more")
-    _print([*lines, *([""] if life["remarks"] else []), *life["remarks"]])
+        for missed in life.missed:
+            besides = " (another connection of this name has it)" if missed.has_elsewhere else ""
+            lines.append(f"  node {missed.node}  {described(missed.who)} {missed.text}{besides}")
+    if life.left_out:
+        lines.append(f"  and {life.left_out} more")
+    _print([*lines, *([""] if life.remarks else []), *life.remarks])
 
 
-def _print_following(following: dict[str, Any]) -> None:
-    lines = [f"{following['channel']}: {following['summary']}"]
-    if following["connections"]:
+def _print_following(following: Following) -> None:
+    lines = [f"{following.channel}: {following.summary}"]
+    if following.connections:
         lines += ["", "subscribed"]
-    connections = [(each["since_ms"], node, each) for node, some in following["connections"].items() for each in some]
-    for since_ms, node, each in sorted(connections, key=lambda found: found[0]):
-        until = each.get("until_ms")
-        end = "until now" if until is None else f"until {_clock(until)}"
-        why = f", ended by the node: {each['why']}" if each.get("why") else ""
-        lines.append(f"  node {node}  {_clock(since_ms)} {end}  {_who(each['who'])}{why}")
-    if following["portions"]:
+    connections = [(node, each) for node, some in following.connections.items() for each in some]
+    for node, each in sorted(connections, key=lambda found: found[1].since_ms):
+        end = "until now" if each.until_ms is None else f"until {_clock(each.until_ms)}"
+        why = f", ended by the node: {each.why}" if each.why else ""
+        lines.append(f"  node {node}  {_clock(each.since_ms)} {end}  {described(each.who)}{why}")
+    if following.portions:
         lines += ["", "messages"]
-    for each in following["portions"]:
-        lines.append(f"  {each['count']:>8}  {each['first']} to {each['last']}  {each['text']}")
-    if following["refusals"]:
+    lines += ["  {count:>8}  {first} to {last}  {text}".format(**each) for each in following.portions]
+    if following.refusals:
         lines += ["", "refused"]
-    for node, refusals in following["refusals"].items():
+    for node, refusals in following.refusals.items():
         lines += [f"  node {node}  {_refusal(each)}" for each in refusals]
     _print(lines)
 
 
-def _print_newest(found: dict[str, Any]) -> None:
+def _print_newest(found: ByNode[Newest]) -> None:
     """Only the node that published a message knows who it was."""
-    messages: dict[str, dict[str, Any]] = {}
+    by_id: dict[str, Brief] = {}
     refusals = []
     for node, newest in found["nodes"].items():
-        refusals += [f"node {node}  {_refusal(each)}" for each in newest.get("refusals", [])]
-        for message in newest.get("messages", []):
-            messages[message["id"]] = {**messages.get(message["id"], {}), **message}
+        refusals += [f"node {node}  {_refusal(each)}" for each in newest.refusals]
+        for message in newest.messages:
+            known = by_id.setdefault(message.id, message)
+            known.who, known.text = message.who or known.who, message.text or known.text
+    messages = sorted(by_id.values(), key=lambda each: each.at_ms)
     if not messages:
         output.errors.print("the nodes know no message of this channel")
     elif output.is_terminal():
         table = output.table("id", "time", "bytes", "published by", "message")
-        for message in sorted(messages.values(), key=lambda each: each["at_ms"]):
-            who = _who(message["who"]) if "who" in message else ""
-            table.add_row(
-                message["id"],
-                _clock(message["at_ms"]),
-                str(message["bytes"]),
-                who,
-                output.printable(message.get("text", "").encode()),
-            )
+        for each in messages:
+            who = "" if each.who is None else described(each.who)
+            table.add_row(each.id, _clock(each.at_ms), str(each.bytes), who, output.printable(each.text.encode()))
         output.console().print(table)
     else:
-        for message in sorted(messages.values(), key=lambda each: each["at_ms"]):
-            output.write_line(message["id"].encode())
+        for message in messages:
+            output.write_line(message.id.encode())
     if refusals:
         _print(["refused", *refusals])
 
@@ -134,13 +137,9 @@ def _print(lines: list[str]) -> None:
         output.write_line(output.printable(line.encode()).encode())
 
 
-def _refusal(refusal: dict[str, Any]) -> str:
-    times = f", {refusal['count']} times" if refusal.get("count", 1) > 1 else ""
-    return f"{_clock(refusal['at_ms'])}  {refusal['command']} by {_who(refusal['who'])}{times}: {refusal['error']}"
-
-
-def _who(who: dict[str, Any]) -> str:
-    return described(Who(**who))
+def _refusal(refusal: RefusedTo) -> str:
+    times = f", {refusal.count} times" if refusal.count > 1 else ""
+    return f"{_clock(refusal.at_ms)}  {refusal.command} by {described(refusal.who)}{times}: {refusal.error}"
 
 
 def _clock(ms: int) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import StrEnum
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -27,6 +27,7 @@ from riverbus.cli.admin_client import (
     node_numbers,
 )
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.runtime.admin.answers import Member, Membership, RefusedNode
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
 
@@ -75,13 +76,13 @@ def member(
     if learner and change is not Change.ADD:
         output.fail("--learner goes with add: a member becomes one by `riverbus member demote 4`", code=output.USAGE)
     if change is Change.LIST:
-        _show(cluster.ask("GET", "/members"), json)
+        _show(cluster.ask("GET", "/members", Membership), json)
         return
     if not nodes:
         output.fail(f"name the nodes: riverbus member {change} 4", code=output.USAGE)
     numbers = node_numbers(nodes)
     given = {"nodes": numbers, "learner": learner} if change is Change.ADD else {"nodes": numbers}
-    found, left = cluster.change(f"/members/{change}", given, wait, "/members", partial(_progress, numbers))
+    found, left = cluster.change(f"/members/{change}", Membership, given, wait, "/members", partial(_progress, numbers))
     _show(found, json)
     wishes = [row["wants"] for row in found["members"]]
     if (voters := wishes.count("voter")) % 2 == 0 and "invited" not in wishes:
@@ -89,7 +90,7 @@ def member(
     end_with(left, "member list")
 
 
-def _show(found: Any, json: bool) -> None:
+def _show(found: Membership, json: bool) -> None:
     if json:
         output.print_json(found)
         return
@@ -103,48 +104,48 @@ def _show(found: Any, json: bool) -> None:
         table.add_row(*cells, row["address"], row["release"])
     output.console().print(table)
     for row in found["members"]:
-        for shard in row.get("is_to_lead", ()):
+        for shard in row["is_to_lead"]:
             output.say(f"node {row['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
         if row["wants"] == "invited":
             output.say(f"node {row['name']} is invited: `riverbus member remove {row['node']}` takes that back")
-    visitors = found.get("visitors", ())
+    visitors = found.get("visitors", [])
     for row in found["members"]:
         if row["trouble"] and row["wants"] != "gone" and all(row["node"] != visitor["node"] for visitor in visitors):
             output.say(f"node {row['name']}: {row['trouble']}")
     for visitor in visitors:
         output.say(_refused(visitor))
-    if found.get("is_removed"):
+    if found["is_removed"]:
         output.say("the node that was asked is no member any more: ask another one how the cluster is now")
     if found.get("trouble"):
         output.say(f"no majority: {found['trouble']}")
 
 
-def _refused(visitor: Any) -> str:
+def _refused(visitor: RefusedNode) -> str:
     who = f"node {visitor['node']}" if visitor["node"] else "somebody"
     return f"{who} knocks from {visitor['host']} and is not let in: {visitor['reason']}"
 
 
-def _progress(asked: Sequence[int], found: Any) -> str:
+def _progress(asked: Sequence[int], found: Membership) -> str:
     """What is left to do, for the nodes that a command has named."""
     invited = {
         row["node"]: row["name"] for row in found["members"] if row["wants"] == "invited" and row["node"] in asked
     }
     if invited:
-        refused = [_refused(each) for each in found.get("visitors", ()) if each["node"] in (0, *invited)]
+        refused = [_refused(each) for each in found.get("visitors", []) if each["node"] in (0, *invited)]
         waits = f"waiting for node {', '.join(invited.values())} to come up with an empty directory"
         return "; ".join([waits, *refused])
     if found["shards_done"] == found["shards"]:
         return ""
-    rows = [] if found.get("is_removed") else found["members"]  # all others leave a node that was removed
+    rows = [] if found["is_removed"] else found["members"]  # all others leave a node that was removed
     troubles = [f"; node {row['name']}: {_trouble(row)}" for row in rows if _trouble(row)]
     return f"{found['shards_done']} of {found['shards']} shards have followed{''.join(troubles)}"
 
 
-def _trouble(row: Any) -> str:
+def _trouble(row: Member) -> str:
     """The trouble with a node, if the node is meant to stay."""
     if row["wants"] == "gone":
         return ""
-    return str(row["trouble"]) or ("" if row["is_linked"] else "no link")
+    return row["trouble"] or ("" if row["is_linked"] else "no link")
 
 
 def drain(
@@ -167,11 +168,13 @@ def drain(
         output.fail("drain one node after the other", code=output.USAGE)
     [node] = numbers
 
-    def progress(found: Any) -> str:
+    def progress(found: Membership) -> str:
         led = [shard for row in found["members"] if row["node"] == node for shard in row["leads"]]
         return "" if end or not led else f"node {node} still leads shard {', '.join(map(str, led))}"
 
-    found, left = cluster.change("/members/drain", {"nodes": [node], "end": end}, wait, "/members", progress)
+    found, left = cluster.change(
+        "/members/drain", Membership, {"nodes": [node], "end": end}, wait, "/members", progress
+    )
     _show(found, json)
     end_with(left, "member list")
 
@@ -195,12 +198,12 @@ def transfer(
         output.fail(f"{node!r} is neither a node's number nor auto", code=output.USAGE)
     wanted = None if node.lower() == "auto" else int(node)
 
-    def progress(found: Any) -> str:
+    def progress(found: Membership) -> str:
         if wanted is None or any(row["node"] == wanted and shard in row["leads"] for row in found["members"]):
             return ""
         troubles = [f": {_trouble(row)}" for row in found["members"] if row["node"] == wanted and _trouble(row)]
         return f"node {wanted} does not lead shard {shard} yet{''.join(troubles)}"
 
-    found, left = cluster.change(f"/shards/{shard}/leader", {"node": wanted}, wait, "/members", progress)
+    found, left = cluster.change(f"/shards/{shard}/leader", Membership, {"node": wanted}, wait, "/members", progress)
     _show(found, json)
     end_with(left, "member list")

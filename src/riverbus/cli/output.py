@@ -94,7 +94,10 @@ def reason(error: BaseException) -> str:
 
 
 def print_json(value: Any) -> None:
-    text = _encoder.encode(value).decode()
+    try:
+        text = _encoder.encode(value).decode()
+    except UnicodeEncodeError:  # an argument or a path that is not UTF-8; its surrogates are escaped below
+        text = json.dumps(msgspec.to_builtins(value), ensure_ascii=False, separators=(",", ":"))
     if not text.isprintable():  # JSON allows some control characters unescaped
         text = "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
     write_line(text.encode())

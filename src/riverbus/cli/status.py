@@ -13,7 +13,7 @@ from rich.panel import Panel
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, Credentials, Place, Token, TokenFile, ask
+from riverbus.cli.admin_client import Cluster, Credentials, Place, Token, TokenFile, ask, shaped
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.core.roster import name_of
 from riverbus.core.status import GatewayStatus, ShardStatus, Status
@@ -60,7 +60,7 @@ def status(
         for place, state in zip(cluster.places, found, strict=True):
             if "error" in state:
                 continue
-            node = msgspec.convert(state, Status)
+            node = shaped(state, Status)
             if output.is_terminal():
                 output.console().print(_panel(place, node))
             else:
@@ -81,7 +81,7 @@ def _status_of(cluster: Cluster, address: Place) -> dict[str, Any]:
     if code != 200 or not isinstance(state, dict) or not isinstance(ready, dict):
         return {"admin": str(address), "error": f"{address} answers {code}: {state}"}
     try:
-        msgspec.convert(state, Status)
+        shaped(state, Status)
     except msgspec.ValidationError as error:
         return {"admin": str(address), "error": f"{address} answers with no node's status: {error}"}
     return {**state, "admin": str(address), "reasons": ready.get("reasons", [])}

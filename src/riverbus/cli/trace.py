@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import secrets
 import time
-from base64 import b64decode
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -20,7 +19,8 @@ from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, as_seconds
 from riverbus.cli.trace_file import write
 from riverbus.cli.trace_records import NodeTrace, align
 from riverbus.cli.trace_summary import lines
-from riverbus.runtime.tracing.records import FORMAT
+from riverbus.runtime.admin.answers import ByNode
+from riverbus.runtime.tracing.records import FORMAT, Begun, Head, Part
 
 PATH = "/api/trace"
 _SIGN_S = 1.0  # nodes end a trace when nobody asks for it
@@ -51,7 +51,7 @@ def trace(
     if not 0 < seconds <= limits.TRACE_S_MAX:
         output.fail(f"--seconds: more than 0, and up to {limits.TRACE_S_MAX:.0f}", code=output.USAGE)
     given = {"name": secrets.token_hex(8)}
-    begun = cluster.ask("POST", PATH, {**given, "seconds": seconds})
+    begun = cluster.ask("POST", PATH, ByNode[Begun], {**given, "seconds": seconds})
     try:
         for node, told in begun["nodes"].items():
             if "refused" in told:
@@ -62,7 +62,7 @@ def trace(
             _wait(cluster, given, seconds)
         traces = _collect(cluster, given, begun["nodes"])
     finally:
-        cluster.ask("DELETE", PATH, given)
+        cluster.ask("DELETE", PATH, object, given)
     for node, reason in begun["silent"].items():
         output.errors.print(f"node {node} is not in the trace: {reason}")
     if not traces:
@@ -78,25 +78,25 @@ def _wait(cluster: Cluster, given: Mapping[str, object], seconds: float) -> None
     until = time.monotonic() + seconds
     while (left := until - time.monotonic()) > 0:
         time.sleep(min(left, _SIGN_S))
-        cluster.ask("GET", PATH, given)
+        cluster.ask("GET", PATH, ByNode[Head], given)
 
 
-def _collect(cluster: Cluster, given: Mapping[str, object], nodes: Mapping[str, Any]) -> list[NodeTrace]:
+def _collect(cluster: Cluster, given: Mapping[str, object], nodes: Mapping[str, Begun]) -> list[NodeTrace]:
     """Part by part, of all nodes at once."""
     parts: dict[str, list[bytes]] = {node: [] for node in nodes}
-    heads: dict[str, Any] = {}
+    heads: dict[str, Head] = {}
     missed: Counter[str] = Counter()
     waiting = list(nodes)
     while waiting:
         part = min(len(parts[node]) for node in waiting)
-        answer = cluster.ask("GET", PATH, {**given, "part": part})
+        answer = cluster.ask("GET", PATH, ByNode[Part], {**given, "part": part})
         for node in [node for node in waiting if len(parts[node]) == part]:
             told = answer["nodes"].get(node)
             if told is None:
                 missed[node] += 1
             else:
                 heads[node] = told
-                parts[node].append(b64decode(told["records"]))
+                parts[node].append(told["records"])
             if missed[node] == _TRIES:
                 output.errors.print(f"node {node} is not in the trace: {answer['silent'].get(node)}")
                 del parts[node]

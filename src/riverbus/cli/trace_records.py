@@ -9,18 +9,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from riverbus.runtime.tracing.records import PACKED, Record, Step
+from riverbus.runtime.tracing.records import PACKED, Head, Record, Step
 
 
 class NodeTrace:
-    def __init__(self, name: str, told: Mapping[str, int], packed: bytes) -> None:
-        """`told` is what the node says beside its records (runtime/tracing/tracing.py)."""
+    def __init__(self, name: str, told: Head, packed: bytes) -> None:
         self.name = name
         self.peer = told["node"]
-        self.is_whole = bool(told["is_whole"])
+        self.is_whole = told["is_whole"]
         self.wall_ns = told["wall_ns"] - told["clock_ns"]  # the time of its wall clock when its own clock was 0
         self.shift = 0  # to be added to its times
         self.by_step: defaultdict[int, list[Record]] = defaultdict(list)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -21,6 +21,7 @@ from riverbus.cli.admin_client import (
     node_numbers,
 )
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.runtime.admin.answers import Upgrade
 
 
 class Step(StrEnum):
@@ -52,19 +53,20 @@ def upgrade(
     if without and step is Step.STATUS:
         output.fail("--without goes with finalize", code=output.USAGE)
     if step is Step.STATUS:
-        _show(cluster.ask("GET", "/upgrade"), json)
+        _show(cluster.ask("GET", "/upgrade", Upgrade), json)
         return
-    found, left = cluster.change("/upgrade", {"without": node_numbers(without or [])}, wait, "/upgrade", _progress)
+    given = {"without": node_numbers(without or [])}
+    found, left = cluster.change("/upgrade", Upgrade, given, wait, "/upgrade", _progress)
     _show(found, json)
     end_with(left, "upgrade status")
 
 
-def _progress(found: Any) -> str:
+def _progress(found: Upgrade) -> str:
     is_done = found["shards_done"] == found["shards"]
     return "" if is_done else f"{found['shards_done']} of {found['shards']} shards have followed"
 
 
-def _show(found: Any, json: bool) -> None:
+def _show(found: Upgrade, json: bool) -> None:
     if json:
         output.print_json(found)
         return
