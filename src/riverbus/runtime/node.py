@@ -103,7 +103,7 @@ class Node(Driver):
         self._stopped: asyncio.Future[None] = self.loop.create_future()
         self.loop.set_exception_handler(self._on_loop_exception)
         self.stalls = StallWatch(self.loop)
-        self._machine = MachineWatch(self.stalls, config.node.data)
+        self._machine = MachineWatch(self.stalls, config)
         self.certificates = NodeCertificates(config)
         self.links: PeerLinks | None = None
         self.place: Place | None = None

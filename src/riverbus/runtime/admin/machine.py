@@ -9,11 +9,9 @@ from __future__ import annotations
 import os
 import platform
 import resource
-import ssl
 import sys
 import sysconfig
 import time
-from _ssl import _test_decode_cert  # type: ignore[attr-defined]  # all others verify a certificate first
 from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -33,6 +31,7 @@ from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_bytes
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.stalls import StallWatch
+from riverbus.text_files import read_text
 
 _NOW_S, _MINUTE_S = 5, 60
 _TICKS_EVERY = 10  # they are read every so many samples: with many processors, the kernel takes a millisecond
@@ -64,9 +63,10 @@ class _Slow(NamedTuple):
 
 
 class MachineWatch:
-    def __init__(self, stalls: StallWatch, data: Path) -> None:
+    def __init__(self, stalls: StallWatch, config: Config) -> None:
+        _certificates(config)  # loads their parser, which would later hold the event loop for 50 ms
         self._stalls = stalls
-        self._data = data
+        self._data = config.node.data
         self._samples: deque[_Sample] = deque(maxlen=_MINUTE_S + 1)
         self._looks = 0
         self._ticks = (0, 0, 0)
@@ -238,8 +238,11 @@ def _certificates(config: Config) -> dict[str, float]:
     found: dict[str, float] = {}
     for name, tls in config.tls_sections.items():
         if tls.cert is not None:
-            with suppress(OSError, ValueError):  # the log says if a file can't be read (runtime/security/tls.py)
-                found[f"{name}.cert"] = ssl.cert_time_to_seconds(str(_test_decode_cert(tls.cert)["notAfter"]))
+            from cryptography import x509  # it takes 10 MiB, which a node without TLS saves
+
+            with suppress(OSError, ValueError, x509.InvalidVersion):  # runtime/security/tls.py logs an unusable file
+                certificate = x509.load_pem_x509_certificate(read_text(tls.cert, errors="replace").encode())
+                found[f"{name}.cert"] = certificate.not_valid_after_utc.timestamp()
     return found
 
 
