@@ -148,10 +148,11 @@ class Subscriber(broadcaster._base.Subscriber):
 class Broadcast(broadcaster.Broadcast):
     """broadcaster's `Broadcast`, with `riverbus://` URLs and subscriptions that begin at an id."""
 
-    def _create_backend(self, url: str) -> BroadcastBackend:
-        if url.partition("://")[0] in SCHEMES:
-            return RiverbusBackend(url)
-        return super()._create_backend(url)
+    def __init__(self, url: str | None = None, *, backend: BroadcastBackend | None = None) -> None:
+        if backend is None and url is not None and url.partition("://")[0] in SCHEMES:
+            backend = RiverbusBackend(url)
+        super().__init__(url, backend=backend)
+        self._given_backend = backend
 
     async def __aenter__(self) -> Broadcast:
         await self.connect()
@@ -166,7 +167,7 @@ class Broadcast(broadcaster.Broadcast):
         Events of Riverbus have an `id`. `on_gap` replaces the backend's function for this subscriber. Raises ValueError
         if the backend is not Riverbus, because others have no history.
         """
-        backend = self._backend
+        backend = self._given_backend
         if not isinstance(backend, RiverbusBackend):
             if since is not None or on_gap is not None:
                 raise ValueError("only the Riverbus backend has history")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 from riverbus.fuzz.comparisons import Comparison, Errors, same
 from riverbus.fuzz.hints import Hint
@@ -61,7 +61,7 @@ def make_contract(
     for each in (reference, test):
         if not callable(each):
             raise Unusable(f"{each!r} cannot be called: give a class, or a function that makes an implementation")
-        if inspect.isabstract(each) or getattr(each, "_is_protocol", False):
+        if inspect.isabstract(each) or Protocol in getattr(each, "__bases__", ()):
             raise Unusable(f"{each.__qualname__} is abstract: give an implementation")
     names = [getattr(each, "__name__", "") for each in (reference, test)]
     if names[0] == names[1] or not all(name.isidentifier() for name in names):

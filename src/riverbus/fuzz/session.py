@@ -278,7 +278,7 @@ class Session:
         if not inspect.isawaitable(value):
             return value
         if self._runner is None:
-            if asyncio._get_running_loop() is not None:
+            if _is_in_a_loop():
                 if inspect.iscoroutine(value):
                     value.close()
                 raise Unusable("async members need a loop of their own: compare from a function that is not async")
@@ -347,3 +347,11 @@ class Session:
                     names = " and ".join(side.name for side in sides)
                     return Difference("", f"{names} broke the invariant {check.__name__}, which {outcome.text()}")
         return None
+
+
+def _is_in_a_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import re
-
-from websockets.utils import accept_key
+from base64 import b64encode
+from hashlib import sha1
 
 from riverbus.runtime.edge.responses import Response, text
 from riverbus.runtime.http_server import Request
 
 _SUBPROTOCOLS = ("pusher-channels-protocol-7", "pusher")  # Pusher's Swift library offers the first
 _KEY = re.compile(rb"[A-Za-z0-9+/]{22}==")
+_GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _UPGRADE = ("upgrade: websocket", "connection: Upgrade")
 
 
@@ -31,7 +32,8 @@ def _upgrade_required(reason: str) -> Response:
 
 def acceptance(request: Request) -> bytes:
     """Accepts a valid handshake. It declines extensions, since all clients get the same frames."""
-    accept = f"sec-websocket-accept: {accept_key(request.header(b'sec-websocket-key'))}"
+    digest = sha1(request.header(b"sec-websocket-key").encode("latin-1") + _GUID, usedforsecurity=False).digest()
+    accept = f"sec-websocket-accept: {b64encode(digest).decode()}"
     offered = request.tokens(b"sec-websocket-protocol")
     known = [f"sec-websocket-protocol: {name}" for name in offered if name in _SUBPROTOCOLS]
     return "\r\n".join(["HTTP/1.1 101 Switching Protocols", *_UPGRADE, accept, *known[:1], "", ""]).encode()
