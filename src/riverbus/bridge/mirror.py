@@ -195,6 +195,13 @@ class Mirror:
         self.riverbus.listener.dialer = SocketDialer(replace(self._plan.riverbus, client_name=name))
         return is_first
 
+    async def wait_started(self) -> None:
+        """Returns when a report says whether the channels and the streams are mirrored."""
+        await self.started.wait()
+        if self._streaming is not None and self._streams is not None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._streams.attempted.wait(), FIRST_S)
+
     def stop(self) -> None:
         self._is_stopping = True
         self._change.set()

@@ -72,6 +72,7 @@ class Streams:
         self.refused: dict[bytes, str] = {}  # streams that are not mirrored, or not to their end, and why
         self.pending: dict[tuple[bytes, bytes], int] = {}  # by stream and group: not acknowledged at Redis
         self.problem = "not connected yet"
+        self.attempted = asyncio.Event()  # the first attempt to connect has succeeded or failed
         self.news_at = float("-inf")  # when an entry came from Redis
         self._dialers = (redis, riverbus)
         self._database = database
@@ -88,6 +89,7 @@ class Streams:
                 await self._mirror(backoff)
             except* (ConnectionError, ConnectionLost, BusError) as errors:
                 self.problem = str(errors.exceptions[0])
+                self.attempted.set()
             await backoff.wait()
 
     async def _mirror(self, backoff: Backoff) -> None:
@@ -103,6 +105,7 @@ class Streams:
             await self._give_up_unreadable()
             await self._find()
             self.problem = ""
+            self.attempted.set()
             backoff.reset()
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._follow(REDIS, opened[2]))

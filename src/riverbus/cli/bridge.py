@@ -161,7 +161,7 @@ class Reporter:
         self._said: set[str] = set()  # the lines of the last report, without its first one
 
     async def print_for_ever(self, every_s: float) -> None:
-        await self._mirror.started.wait()
+        await self._mirror.wait_started()
         if not self._json:
             problems = self._mirror.report()["problems"]
             output.write_line("; ".join(problems or [OPEN]).encode())
