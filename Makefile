@@ -201,7 +201,7 @@ bench: setup peers
 
 # The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := 15e86f2f
+PREVIOUS_COMMIT := 73367993
 
 $(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	rm -rf $(PREVIOUS)
@@ -212,7 +212,7 @@ $(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	$(MAKE) --directory $(PREVIOUS) .venv/.built PYTHON=$(PYTHON)
 	@touch $@
 
-# A rolling upgrade from there to here, and back before it is finished.
+# A rolling upgrade from there to here, and back before it is finished; each release's commands with the other's nodes.
 upgrade: setup $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)
 	$(PYTEST) -m long -s tests/upgrade
 

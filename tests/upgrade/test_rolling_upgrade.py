@@ -45,6 +45,7 @@ class Release(NamedTuple):
 
 
 BEFORE = Release(("riverbus.cli",), str(Path(__file__).parents[2] / ".venv-previous/.venv/bin/python"))
+LEVEL_BEFORE = 9  # the highest that it knows
 THIS = Release(("riverbus.cli",))
 NEXT = Release(("tests.upgrade.next_release",))
 
@@ -84,7 +85,11 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_fini
     load = {"count": 8, "burst": 10} if is_long else {"count": 2, "burst": 2}
     if is_long:
         need(Path(BEFORE.python))
-        old, new, refusal = BEFORE, THIS, f"level {LEVEL} is in force, and this release knows levels up to 5"
+        old, new, refusal = (
+            BEFORE,
+            THIS,
+            f"level {LEVEL} is in force, and this release knows levels up to {LEVEL_BEFORE}",
+        )
 
     history = History(["c0", "c1", "c2"])
     cluster = make_cluster(tmp_path, 3, shards, CONFIG)

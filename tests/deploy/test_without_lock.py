@@ -1,0 +1,76 @@
+"""Riverbus with the newest dependencies that pyproject.toml allows: pip does not read the lock."""
+
+import json
+import os
+import re
+import shutil
+import sys
+
+import pytest
+
+from riverbus import _native
+from tests.cli.stocked import stocked
+from tests.cli.test_options import COMMANDS
+from tests.cli.tour import Tour
+from tests.deploy.test_packages import output
+from tests.kit import processes
+from tools.surface import stored
+
+pytestmark = pytest.mark.full
+
+HELP = """
+import json, sys
+from typer.testing import CliRunner
+from riverbus.cli.main import app
+
+runner = CliRunner(env={"COLUMNS": "400"})
+print(json.dumps({name: runner.invoke(app, [*name.split(), "--help"]).output for name in sys.argv[1:]}))
+"""
+
+
+@pytest.fixture(scope="module")
+def python(tmp_path_factory):
+    """That of a new environment. It gets the native module of this one, which would take minutes to compile."""
+    home = tmp_path_factory.mktemp("unlocked")
+    pip = (sys.executable, "-m", "pip", "--disable-pip-version-check")
+    output(*pip, "wheel", "--no-deps", "--no-build-isolation", "--config-settings=native=false", "-w", home, ".")
+    output(sys.executable, "-m", "venv", "--without-pip", home / "venv")
+    [wheel], python = home.glob("*.whl"), home / "venv/bin/python"
+    output(*pip, "--python", python, "install", "--no-compile", f"{wheel}[server,fuzz]")
+    [package] = home.glob("venv/lib/*/site-packages/riverbus")
+    shutil.copy(_native.__file__, package)
+    return python
+
+
+@pytest.fixture
+def _installed(python, monkeypatch):
+    monkeypatch.setattr(processes, "PROGRAM", [str(python.with_name("riverbus"))])
+    for name in ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.mark.usefixtures("_installed")
+def test_every_command_keeps_its_flags_variables_and_help_and_erase_reads_the_url(python, tmp_path, monkeypatch):
+    helps = json.loads(output(python, "-c", HELP, *COMMANDS))
+    promised = [re.fullmatch(r"cli riverbus ([a-z ]+) \$?(-\S+|[A-Z_]+)(?: VALUE)?", line) for line in stored()]
+    wanted = [found.groups() for found in promised if found]
+    wanted += [(name, each.help) for name, command in COMMANDS.items() for each in command.params if each.help]
+    assert ("erase", "RIVERBUS_URL") in wanted
+    # This comes first, because a command that has lost its variable would go to the default address.
+    assert [(name, text) for name, text in wanted if text not in helps[name]] == []
+
+    with processes.node(tmp_path) as (url, admin):
+        variables = processes.environment() | {"RIVERBUS_URL": url, "RIVERBUS_ADMIN_LISTEN": admin}
+        monkeypatch.setattr(processes, "environment", lambda: variables)
+        processes.riverbus("pub", "chat", os.fsdecode(b"\xff"))
+        assert processes.riverbus("log", "chat", "--url", url).stdout == b"\xff\n"
+        assert b"1 message erased" in processes.riverbus("erase", "chat", "--all").stdout
+        assert b"leader" in processes.riverbus("status").stdout
+
+
+@pytest.mark.variation
+@pytest.mark.usefixtures("_installed")
+async def test_every_command_works_with_something_of_every_kind(python, tmp_path):
+    output(python, "-c", "import riverbus.cli.main, riverbus.runtime.node")  # or each node would compile it
+    async with stocked(tmp_path, str(python)) as made:
+        await Tour(made, tmp_path).everything()
