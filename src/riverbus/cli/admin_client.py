@@ -37,7 +37,7 @@ _TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
 DATA_DEFAULT = Path("riverbus-data")
 
 T = TypeVar("T")
-Change = TypeVar("Change", bound=Mapping[str, object])
+Progress = TypeVar("Progress", bound=Mapping[str, object])
 Place = Address | Path  # an admin port, or a node's data directory
 
 Data = Annotated[
@@ -132,12 +132,12 @@ class Cluster:
     def change(
         self,
         path: str,
-        kind: type[Change],
+        kind: type[Progress],
         given: Mapping[str, object],
         wait: str,
         look_at: str,
-        progress: Callable[[Change], str],
-    ) -> tuple[Change, str]:
+        progress: Callable[[Progress], str],
+    ) -> tuple[Progress, str]:
         """Ask for a change, and look until the cluster has followed it. Ends the command if it is refused.
 
         `progress` gets each look, and returns what is left to do, or nothing. Returns the last look, and what was left

@@ -92,7 +92,10 @@ def _panel(address: Place, node: Status) -> Panel:
     lines += [Text(f"  {reason}", style="red") for reason in node.reasons]
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
     clients = node.all_sessions.connected + node.all_sessions.browsers
-    lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
+    if node.is_gateway:
+        lines.append(Text(f"home: {f'node {name_of(node.home)}' if node.has_home else 'none'}; clients: {clients}"))
+    elif node.voters:  # a node that starts may not know them yet
+        lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
     lines += map(_gateway, node.gateways.linked)
     if (history := node.history).channels:
         stored, budget, files = map(decimal, (history.stored_bytes, history.stored_bytes_max, history.file_bytes))
@@ -100,7 +103,8 @@ def _panel(address: Place, node: Status) -> Panel:
     table = output.table(*_COLUMNS, right=set(_COLUMNS) - {"role"})
     for shard in node.shards:
         table.add_row(*_cells(shard)[:-1], format_bytes(shard.bytes), style="bold" if shard.is_leader else None)
-    return Panel(Group(*lines, table), title=Text(f"node {name_of(node.node)} at {address}"), title_align="left")
+    title = f"{'edge' if node.is_gateway else f'node {name_of(node.node)}'} at {address}"
+    return Panel(Group(*lines, *([table] if node.shards else [])), title=Text(title), title_align="left")
 
 
 def _gateway(gateway: GatewayStatus) -> Text:
