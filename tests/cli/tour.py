@@ -54,7 +54,7 @@ class Tour:
         await together(
             self.run("status", *self.admin, shows="leader", forms=FORMS),
             self.run("status", *self.data, shows="worker", forms=[TERMINAL]),
-            self.run("status --admin", f"127.0.0.1:{self.edge.admin_port}", shows="ready", forms=[JSON, TERMINAL]),
+            self.run("status --admin", f"127.0.0.1:{self.edge.admin_port}", shows="home: node 2", forms=[TERMINAL]),
         )
 
     async def watch(self):
@@ -152,8 +152,9 @@ class Tour:
         self.lines.append("bridge")
         with processes.node(restored) as (url, _):
             assert processes.riverbus("log", "disk.jobs", "--url", url).stdout.count(b"job=") == 3
-            with started("bridge", url, self.cluster.url, "--streams", "disk.*") as process:
-                assert read_line(process).startswith(b"the bridge is open")
+            alive_and_lost = ",".join(f"127.0.0.1:{self.cluster.node(each).resp_port}" for each in (1, 3))
+            with started("bridge", url, f"redis://{alive_and_lost}", "--streams", "disk.*") as process:
+                assert (said := read_line(process)).startswith(b"the bridge is open"), said
                 assert stop(process, signal.SIGINT) == 0, process.stdout.read()
 
 

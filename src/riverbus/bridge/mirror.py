@@ -25,7 +25,7 @@ from riverbus.client.address import Address
 from riverbus.client.bus import Bus
 from riverbus.client.commander import ONCE_S_MAX, Backoff
 from riverbus.client.connection import Connection, encode_command
-from riverbus.client.dialer import SocketDialer
+from riverbus.client.dialer import AnyNodeDialer, SocketDialer
 from riverbus.client.nouns import ConnectionLost, Refused
 from riverbus.limits import BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_HIGH_BYTES, BRIDGE_HELD_LOW_BYTES
 from riverbus.messages import BusError
@@ -83,7 +83,7 @@ class Mirror:
         self.lock = Lock(SocketDialer(riverbus), plan.name, place)
         self._streams: Streams | None = None
         if plan.streams:
-            dialers = SocketDialer(redis), SocketDialer(riverbus)
+            dialers = SocketDialer(redis), AnyNodeDialer(riverbus)
             self._streams = Streams(*dialers, plan.database, plan.streams, self._on_entries_missing)
         self._streaming: asyncio.Task[None] | None = None  # while this bridge publishes
         self._servers = RedisServers(redis)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from riverbus.bridge.lock import Lock
 from riverbus.client.address import Address
 from riverbus.client.connection import encode_command
-from riverbus.client.dialer import SocketDialer
+from riverbus.client.dialer import AnyNodeDialer
 from riverbus.client.nouns import Unreachable
 
 
@@ -36,14 +36,14 @@ def parse_place(text: str) -> Place:
 
 async def prepare(riverbus: Address, bridge: str, places: list[Place]) -> None:
     """Raises Unreachable if no bridge is at work: then the subscriber would miss what is published at Redis."""
-    lock = Lock(SocketDialer(riverbus), bridge, "")
+    lock = Lock(AnyNodeDialer(riverbus), bridge, "")
     try:
         if not await lock.is_held(bridge):
             raise Unreachable("no bridge is at work: start one first, and leave it running")
     finally:
         lock.close()
     for place in places:
-        connection = await SocketDialer(replace(riverbus, client_name=place.name)).dial()
+        connection = await AnyNodeDialer(replace(riverbus, client_name=place.name)).dial()
         try:
             command = b"PSUBSCRIBE" if place.is_pattern else b"SUBSCRIBE"
             await connection.call(encode_command(command, place.target.encode("utf-8", "surrogateescape")))

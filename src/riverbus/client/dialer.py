@@ -125,6 +125,16 @@ class SocketDialer:
         return None
 
 
+class AnyNodeDialer(SocketDialer):
+    """Tries all hosts in one `dial`, for callers that would otherwise give up at a node that is down."""
+
+    async def dial(self, on_push: PushHandler | None = None) -> Connection:
+        for _ in self._address.hosts[1:]:
+            with suppress(ConnectionError):
+                return await super().dial(on_push)
+        return await super().dial(on_push)
+
+
 def program_name() -> str:
     """How CLIENT LIST names a program that does not name itself: `worker.py:4711`, with its process id."""
     program = "".join(each for each in Path(sys.argv[0]).name if "!" <= each <= "~")[:64]
