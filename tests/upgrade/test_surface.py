@@ -24,6 +24,9 @@ def test_the_stored_list_is_complete(surface):
     [
         "python riverbus.contrib.socketio.RiverbusManager accepts on_gap=None",
         "cli riverbus serve --shards VALUE",
+        "cli riverbus member change = promote",
+        "variable RIVERBUS_PASSWORD",
+        "field /status data.keys",
         "command config|get",
         "setting node.shards",
         "route admin POST /reload",

@@ -1,4 +1,4 @@
-"""The command line, settings, Redis commands, HTTP routes and metrics.
+"""The command line, settings, Redis commands, HTTP routes, the fields of /status, and metrics.
 
 Definitions are found by their names, because releases keep them in different modules.
 """
@@ -8,13 +8,15 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from enum import EnumType
 from functools import cache
 from http import HTTPMethod
 from importlib import import_module
-from inspect import Parameter
+from inspect import Parameter, signature
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
 
+import msgspec.inspect
 from pydantic import BaseModel
 from typer.main import get_command
 
@@ -28,6 +30,10 @@ _PACKAGE = Path(riverbus.__file__).parent
 def lines() -> Iterator[str]:
     yield from _command_line("cli riverbus", get_command(app))
     yield from _settings((), _defined("runtime", "Config"))
+    for source in _sources("cli").values():
+        yield from (f"variable {name}" for name in re.findall(r'^\w+_VARIABLE = "(\w+)"', source, re.M))
+    if _definitions("core", "Status"):  # earlier releases have no such type
+        yield from _fields((), msgspec.inspect.type_info(_defined("core", "Status")))
     for row in _defined("wire", "ROWS").values():
         yield from (f"command {each.name}" for each in (row, *row.subcommands.values()))
     for path, source in (_sources("runtime") | _sources("console")).items():
@@ -42,10 +48,14 @@ def _sources(folder: str) -> dict[Path, str]:
     return {path.relative_to(_PACKAGE.parent): path.read_text() for path in (_PACKAGE / folder).rglob("*.py")}
 
 
-def _defined(folder: str, name: str) -> Any:
-    [path] = [
+def _definitions(folder: str, name: str) -> list[Path]:
+    return [
         path for path, source in _sources(folder).items() if re.search(rf"^(class {name}\(|{name}: dict)", source, re.M)
     ]
+
+
+def _defined(folder: str, name: str) -> Any:
+    [path] = _definitions(folder, name)
     return getattr(import_module(".".join(path.with_suffix("").parts)), name)
 
 
@@ -65,6 +75,10 @@ def _command_line(path: str, command: Any) -> Iterator[str]:
             parameters.append(Parameter(each.name, Parameter.POSITIONAL_ONLY, default=default))
         variables = [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
         yield from (f"{path} ${variable}" for variable in variables)
+    for name, declared in signature(command.callback, eval_str=True).parameters.items() if command.callback else ():
+        for kind in get_args(declared.annotation):
+            if isinstance(kind, EnumType):
+                yield from (f"{path} {name} = {choice.value}" for choice in kind)
     yield path + SEPARATOR + text_of(sorted(parameters, key=lambda each: each.kind))
     for word, subcommand in getattr(command, "commands", {}).items():
         yield from _command_line(f"{path} {word}", subcommand)
@@ -81,6 +95,19 @@ def _settings(path: tuple[str, ...], annotation: Any) -> Iterator[str]:
     else:
         for inner in get_args(annotation):
             yield from _settings(path, inner)
+
+
+def _fields(path: tuple[str, ...], kind: msgspec.inspect.Type) -> Iterator[str]:
+    match kind:
+        case msgspec.inspect.StructType():
+            for field in kind.fields:
+                yield f"field /status {'.'.join((*path, field.encode_name))}"
+                yield from _fields((*path, field.encode_name), field.type)
+        case msgspec.inspect.ListType():
+            yield from _fields(path, kind.item_type)
+        case msgspec.inspect.UnionType():
+            for each in kind.types:
+                yield from _fields(path, each)
 
 
 def _routes(port: str, source: str) -> Iterator[str]:
