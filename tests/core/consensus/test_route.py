@@ -247,6 +247,19 @@ def test_what_was_returned_runs_out_of_time_as_not_accepted() -> None:
     assert [type(outcome) for outcome in waiter.outcomes] == [NotAccepted]
 
 
+def test_a_refused_batch_fails_only_the_writes_that_have_waited_long_enough() -> None:
+    route = new_route()
+    log, old, young = Log(route), submit(route), submit(route, now=0.5)
+    seq, _ = take(route)
+    route.on_rejected(seq, "CLUSTERDOWN", "leads no more")
+    tick(route, 1.0)
+    assert ([type(outcome) for outcome in old.outcomes], young.outcomes) == ([NotAccepted], [])
+    log.apply(term=NEXT_LEADER[1])
+    log.apply(take(route, NEXT_LEADER)[1], term=NEXT_LEADER[1])
+    assert (len(old.outcomes), [type(outcome) for outcome in young.outcomes]) == (1, [MessageId])
+    assert route.unknown_outcomes == 0
+
+
 def submit_write(route: Route, noun: Command, now: float = 0.0, ack: str = QUORUM) -> Waiter:
     waiter = Waiter()
     route.submit(Write([noun], waiter.done, waiter, ack=ack), now)

@@ -385,17 +385,14 @@ class BaseRoute(ABC):
         fault = fault or NotAccepted("the shard's leader did not get to it in time; retry is safe")
         while self._queue and self._queue[0].submitted_at <= too_old:
             self._fail_write(self._queue.popleft(), fault)
+        unknown = OutcomeUnknown("not confirmed in time: the message may or may not be accepted")
         for batch in [batch for batch in self._flying.values() if batch.submitted_at <= too_old]:
-            if batch.is_refused:
-                self._fail(batch.seq, fault)
-            else:
-                self._time_out(batch, now, too_old)
+            self._time_out(batch, now, too_old, fault if batch.is_refused else unknown)
 
-    def _time_out(self, batch: _Batch, now: float, too_old: float) -> None:
+    def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
         """The batch stays in flight while a write has time left. Placeholders take the results of the others."""
-        error = OutcomeUnknown("not confirmed in time: the message may or may not be accepted")
         late = [write for write in batch.unanswered() if write.submitted_at <= min(too_old, now - write.grace_s)]
-        self.unknown_outcomes += bool(late)
+        self.unknown_outcomes += bool(late) and not batch.is_refused
         if len(late) == len(batch.unanswered()):
             self._fail(batch.seq, error)
             return
