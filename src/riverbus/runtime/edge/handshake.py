@@ -32,7 +32,7 @@ def _upgrade_required(reason: str) -> Response:
 
 def acceptance(request: Request) -> bytes:
     """Accepts a valid handshake. It declines extensions, since all clients get the same frames."""
-    digest = sha1(request.header(b"sec-websocket-key").encode("latin-1") + _GUID, usedforsecurity=False).digest()
+    digest = sha1(request.headers[b"sec-websocket-key"] + _GUID, usedforsecurity=False).digest()
     accept = f"sec-websocket-accept: {b64encode(digest).decode()}"
     offered = request.tokens(b"sec-websocket-protocol")
     known = [f"sec-websocket-protocol: {name}" for name in offered if name in _SUBPROTOCOLS]
