@@ -2,6 +2,7 @@
 
 Only addresses are changed. They run at a node whose channel `chat` has lost the beginning of its history, as every
 channel has after a while. A program that ends has to end well; one that goes on for ever has to say something first.
+The tutorial's programs are only type-checked here: test_tutorial.py runs them.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from pathlib import Path
 import pytest
 
 from riverbus.runtime.config import config
+from tests.docs.tutorial import TUTORIAL, Listing, steps
 from tests.kit.cluster import running
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {TUTORIAL})]
 UNTYPED = "# mypy: allow-untyped-calls\n"  # redis-py has types for a part of itself only
 ENDLESS = ("async for message in", ".listen()")
 
@@ -114,6 +116,10 @@ def test_each_addition_belongs_to_a_program() -> None:
 def test_programs_in_the_docs_pass_the_type_checker(tmp_path: Path) -> None:
     programs = write_programs(tmp_path)
     assert len(programs) >= 9
+    listings = [step for step in steps(TUTORIAL.read_text()) if isinstance(step, Listing) and step.name.endswith(".py")]
+    for listing in listings:
+        listing.save(tmp_path)
+    programs += {tmp_path / listing.name for listing in listings}
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", *map(str, programs)],
         cwd=ROOT,
