@@ -58,6 +58,11 @@ def test_the_table_of_levels_has_every_level():
     assert {int(level): release for level, release in rows} == RELEASES
 
 
+def test_only_the_guide_to_upgrading_speaks_of_levels():
+    guides = [page for page in PAGES if page.parent.name in ("start", "use", "operate", "reference")]
+    assert [page.name for page in guides if re.search(r"\blevels?\s+\d", page.read_text(), re.I)] == ["upgrading.md"]
+
+
 def test_commands_and_flags_in_the_docs_exist():
     program = get_command(app)
     text = "\n".join(page.read_text() for page in PAGES).replace("\\\n", "")
