@@ -117,3 +117,25 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
             assert (later.status_code, later.headers["content-type"]) == (200, "text/event-stream")
             assert later.headers["access-control-allow-origin"] == "*"
             assert (await client.post("/apps/1/events")).status_code in (502, 503)
+
+
+@pytest.mark.parametrize("name", ["haproxy", "caddy"])  # nginx has no active checks
+@pytest.mark.uvloop
+@pytest.mark.full
+async def test_the_proxy_avoids_a_node_that_runs_but_is_not_ready(name, tmp_path, monkeypatch):
+    async with AsyncExitStack() as stack:
+        fronts = [await stack.enter_async_context(serving(APP)) for _ in range(3)]
+        monkeypatch.setattr(fronts[0].server.http, "is_draining", True)
+        address = await stack.enter_async_context(proxy(name, tmp_path, [front.address for front in fronts]))
+        client = await stack.enter_async_context(httpx.AsyncClient())
+        assert (await client.get(f"http://{fronts[0].address}/ready")).status_code == 503
+
+        async def all_reach_a_ready_node():
+            try:
+                for _ in range(30):
+                    (await client.get(f"http://{address}/ready")).raise_for_status()
+            except httpx.HTTPError:
+                return False
+            return True
+
+        await until(all_reach_a_ready_node, f"{name} avoids the node", 10)
