@@ -10,12 +10,13 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from benchmarks import pages, peers, streams_group
+from benchmarks import pages, peers
 from benchmarks.harness import FULL, BenchmarkError, Budget
 from benchmarks.load import Option, consume, interactive
 from benchmarks.peers import CHANNEL, DELIVERED, Cluster
 from riverbus.client.connection import encode_command
 
+GROUPS, GROUP_ENTRIES = 50, 600
 NAMES = 5_000
 SMALL, LARGE = 100, 1_000_000  # members of a collection
 _BATCH = 500  # members in one command, or commands in one pipeline, while a server is filled
@@ -144,11 +145,11 @@ def centrifugo(servers: list[Cluster], budget: Budget) -> Iterator[Run]:
 
 @contextmanager
 def groups(servers: list[Cluster], _: Budget) -> Iterator[Run]:
-    """The last row of streams_group.py. Each run consumes a new stream, whose length follows from the seconds."""
-    port, count, runs = servers[0].leader, streams_group.GROUPS, itertools.count()
+    """Each group has one consumer. Each run consumes a new stream, whose length follows from the seconds."""
+    port, count, runs = servers[0].leader, GROUPS, itertools.count()
 
     def run(seconds: float) -> Result:
-        entries = max(2, round(streams_group.GROUP_ENTRIES * seconds / FULL.seconds))
+        entries = max(2, round(GROUP_ENTRIES * seconds / FULL.seconds))
         where: dict[str, Option] = {"publish_port": port, "consume_ports": [port], "stream": f"{CHANNEL}.{next(runs)}"}
         return Result(entries * count, consume(FULL, entries=entries, groups=count, consumers=count, count=1, **where))
 
@@ -157,7 +158,7 @@ def groups(servers: list[Cluster], _: Budget) -> Iterator[Run]:
 
 @contextmanager
 def events(servers: list[Cluster], _: Budget) -> Iterator[Run]:
-    """The row `POST /events` of pages.py."""
+    """Backends that post events as fast as they are answered. Nobody is subscribed."""
     with pages.backends_of(servers[0], [server.pages for server in servers]) as backends:
         yield lambda seconds: _result(backends.do("publish", 0, 0, seconds))
 

@@ -165,7 +165,8 @@ def against(before: Checkout, budget: Budget) -> Iterator[Row]:
         for checkout in [before, THIS] * budget.pairs:
             one = applications.compare(applications.CASES[name], replace(budget, pairs=1), checkout, has_peer=False)
             rates[checkout] += one.samples_ours
-        yield Row("history", name, "messages/s", "history in memory", floor=floor, aim=aim).take(*rates.values())
+        text = f"{name}, with history on disk enabled"
+        yield Row("history", text, "messages/s", "history in memory", floor=floor, aim=aim).take(*rates.values())
 
 
 def main(arguments: list[str] | None = None) -> int:

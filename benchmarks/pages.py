@@ -63,8 +63,7 @@ def measure(budget: Budget) -> list[Row]:
 
 def _rows(one: Pairs, three: Pairs, many: int, some: int) -> list[Row]:
     def row(pairs: Pairs, key: str, figure: str, unit: str, floor: float, aim: float, *more: str) -> Row:
-        is_rate = unit.endswith("/s")
-        row = Row("pages", figure, unit, CENTRIFUGO, judged="ours", is_more_better=is_rate, floor=floor, aim=aim)
+        row = Row("pages", figure, unit, CENTRIFUGO, judged="ours", is_more_better=False, floor=floor, aim=aim)
         row.details = {name: pairs.ours.get(name) for name in more}
         return pairs.fill(row, key)
 
@@ -73,7 +72,6 @@ def _rows(one: Pairs, three: Pairs, many: int, some: int) -> list[Row]:
         row(one, "last", f"one event to {many:,} browsers: the last has it", "ms", 250, 120, _PING),
         row(one, "stream", f"{RATE:,} events/s to {some:,} browsers, p99", "ms", 150, 50),
         row(three, "back", f"{many:,} browsers subscribed again after a kill -9", "s", 12, 6, _PING, _TOLD),
-        row(three, "rate", f"POST /events, 3 nodes, {BACKENDS} connections", "requests/s", 1500, 3000),
         row(three, "post", f"POST /events at {RATE:,}/s, p99", "ms", 50, 20),
     ]
     if any(three.ours.get(_TOLD, [])):
@@ -156,14 +154,10 @@ def centrifugo_backends(server: Cluster, channels: int, connections: int) -> Abs
 
 
 def _posted(nodes: list[Cluster], seconds: float) -> dict[str, float]:
-    """How many requests a second are answered, and how soon when there are fewer. No page is subscribed."""
+    """How soon requests at a fixed rate are answered, without subscribers. applications.py has the highest rate."""
     with backends_of(nodes[0], [node.pages for node in nodes]) as backends:
         backends.do("publish", 0, 0, seconds / 3)
-        closed = backends.do("publish", 0, 0, seconds)
-        return {
-            "rate": closed["sent"] / closed["seconds"],
-            "post": _times(backends.do("publish", 0, RATE, seconds), "ack_us").p99,
-        }
+        return {"post": _times(backends.do("publish", 0, RATE, seconds), "ack_us").p99}
 
 
 def posting_rate(node: Cluster, ports: list[int], budget: Budget) -> float:

@@ -1,6 +1,8 @@
 """Results as people and programs read them: results.json (kept over partial runs), results.md, results.png.
 
 A partial run replaces the rows of the benchmarks that it ran; every row carries when it was measured and on what.
+Floors and aims are for developers: the terminal and results.json have them, and the manual has only the results.
+`python -m benchmarks.report` writes results.md and results.png again from results.json, without measuring.
 """
 
 from __future__ import annotations
@@ -11,8 +13,10 @@ import platform
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +28,7 @@ from benchmarks.harness import FULL, BenchmarkError, Row, find_program
 RESULTS = Path(__file__).parent.parent / "docs" / "benchmarks"
 _STYLES = {"aim": "green", "floor": "yellow", "below floor": "bold red", "error": "bold red", "shown": "dim"}
 _COLUMNS = ("question", "Riverbus", "peer", "ratio", "floor", "aim", "verdict")
+_MEASURED = "Measured {measured}, on {cores} cores: {cpu}."
 
 
 def machine() -> dict[str, str]:
@@ -74,16 +79,16 @@ def show(rows: Sequence[Row], console: Console) -> None:
         table.add_column(column, justify="left" if column in ("question", "verdict") else "right")
     for row in rows:
         style = _STYLES[row.verdict]
-        table.add_row(*_cells(row), f"[{style}]{row.verdict}[/{style}]")
+        table.add_row(*_figures(row), _bound(row, row.floor), _aim(row), f"[{style}]{row.verdict}[/{style}]")
         if row.error:
             table.add_row(f"[red]  {row.error}[/red]")
     console.print(table)
 
 
-def _cells(row: Row) -> list[str]:
+def _figures(row: Row) -> list[str]:
     peer = f"{_number(row.peer)} {row.peer_name}" if row.peer_name else ""
     ratio = "" if row.ratio is None else f"{row.ratio:.3g} of it" if row.judged == "share" else f"{row.ratio:.2f}x"
-    return [row.figure, f"{_number(row.ours)} {row.unit}", peer, ratio, _bound(row, row.floor), _aim(row)]
+    return [row.figure, f"{_number(row.ours)} {row.unit}", peer, ratio]
 
 
 def _aim(row: Row) -> str:
@@ -108,74 +113,97 @@ def _number(value: float | None) -> str:
 # --- files ------------------------------------------------------------------------------------------------------------
 
 
+def recorded(directory: Path) -> list[dict[str, Any]]:
+    path = directory / "results.json"
+    return json.loads(path.read_text())["rows"] if path.exists() else []
+
+
 def save(rows: Sequence[Row], directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
-    path = directory / "results.json"
-    kept: list[dict[str, Any]] = json.loads(path.read_text())["rows"] if path.exists() else []
     measured = {row.benchmark for row in rows}
     on = machine()
-    entries = [entry for entry in kept if entry["benchmark"] not in measured]
+    entries = [entry for entry in recorded(directory) if entry["benchmark"] not in measured]
     entries += [asdict(row) | {"verdict": row.verdict, "on": on} for row in rows]
     order = {name: at for at, name in enumerate(NAMES)}
     entries.sort(key=lambda entry: order.get(entry["benchmark"], len(order)))
-    path.write_text(json.dumps({"rows": entries}, indent=1) + "\n")
-    (directory / "results.md").write_text(_markdown(entries))
+    (directory / "results.json").write_text(json.dumps({"rows": entries}, indent=1) + "\n")
+    _publish(entries, directory)
+
+
+def _publish(entries: Sequence[dict[str, Any]], directory: Path) -> None:
+    (directory / "results.md").write_text(markdown(entries))
     _plot(entries, directory / "results.png")
 
 
-NAMES = (
-    "applications",
-    "publish_pipelined",
-    "publish_many",
-    "publish_channels",
-    "streams_add",
-    "streams_group",
-    "pipelines",
-    "fanout",
-    "publish_none",
-    "latency",
-    "one_node",
-    "pause",
-    "snapshot",
-    "memory",
-    "clients",
-    "pages",
-    "workers",
-)
+TITLES = {
+    "applications": "Application loads",
+    "publish_pipelined": "One publisher with a pipeline",
+    "publish_many": "Many publishers",
+    "publish_channels": "Many channels",
+    "streams_add": "Adding to a stream",
+    "streams_group": "Consumer groups",
+    "pipelines": "Other pipelines",
+    "fanout": "Fan-out",
+    "publish_none": "Durability none",
+    "latency": "Latency",
+    "one_node": "One node",
+    "pause": "Pauses under load",
+    "snapshot": "Pauses during snapshots",
+    "memory": "Memory for each message",
+    "clients": "The Python client",
+    "pages": "Browsers",
+    "workers": "Workers",
+    "history": "History on disk",
+}
+NAMES = tuple(name for name in TITLES if name != "history")  # those of `make bench`
 
 
 def _row(entry: dict[str, Any]) -> Row:
     return Row(**{name: value for name, value in entry.items() if name not in ("verdict", "on")})
 
 
-def _markdown(entries: Sequence[dict[str, Any]]) -> str:
+def markdown(entries: Sequence[dict[str, Any]]) -> str:
     lines = [
-        "# Benchmarks: results",
+        "# Benchmark results",
         "",
-        "Made by `make bench`; do not edit. [README.md](README.md) says what each row asks and how it is measured.",
-        f"Medians of {FULL.pairs} or more interleaved pairs, servers and load generator on the same cores; ratios",
-        "above 1 mean that Riverbus is better. *Of it* marks a cost as a share of the peer's, where less is better.",
-        "*shown*: for orientation, without a floor.",
-        "",
-        "| " + " | ".join(_COLUMNS) + " |",
-        "|---|---:|---:|---:|---:|---:|---|",
+        "Made by `make bench`; do not edit. The [method](README.md) describes each load. Unless it says otherwise,",
+        f"figures are medians of {FULL.pairs} or more interleaved pairs, with servers and load generator on the same",
+        "cores. A ratio above 1 means that Riverbus is better. *Of it* marks a cost as a share of the peer's, where",
+        "less is better. [results.json](results.json) has every sample, and a [chart](results.png) the ratios.",
     ]
-    for entry in entries:
-        row = _row(entry)
-        verdict = f"**{row.verdict}**" if row.verdict in ("below floor", "error") else row.verdict
-        lines.append("| " + " | ".join([*_cells(row), verdict + (f": {row.error}" if row.error else "")]) + " |")
-    lines += ["", "![ratios and bounds](results.png)", "", "## Where and when", ""]
-    for text, names in _machines(entries).items():
-        lines.append(f"- {', '.join(names)}: {text}")
-    lines += ["", "## Every sample", "", "| question | Riverbus | peer | steal | details |", "|---|---|---|---|---|"]
-    for entry in entries:
-        row = _row(entry)
-        ours, peer = (", ".join(map(_number, samples)) for samples in (row.samples_ours, row.samples_peer))
-        details = "; ".join(f"{name}: {_detail(value)}" for name, value in row.details.items())
-        steal = "?" if row.steal_percent is None else f"{row.steal_percent:g} %"
-        steal += f", and {row.void_samples} void" if row.void_samples else ""
-        lines.append(f"| {row.figure} | {ours} | {peer} | {steal} | {details} |")
-    return "\n".join(lines) + "\n"
+    for benchmark, group in groupby(entries, itemgetter("benchmark")):
+        section = list(group)
+        lines += ["", f"## {TITLES.get(benchmark, benchmark)}", "", _MEASURED.format_map(section[0]["on"]), ""]
+        lines += _table(("load", "Riverbus", "peer", "ratio"), map(_result, _by_load(section)), "---:")
+    lines += ["", "## Where and when", ""]
+    lines += [f"- {', '.join(names)}: {text}" for text, names in _machines(entries).items()]
+    lines += ["", "## Costs and other details", ""]
+    details = ([row.figure, _details(row)] for row in map(_row, entries) if _details(row))
+    return "\n".join(lines + _table(("load", "details"), details, "---")) + "\n"
+
+
+def _table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str) -> list[str]:
+    rule = ["---", *[alignment] * (len(head) - 1)]
+    return ["| " + " | ".join(cells) + " |" for cells in (head, rule, *rows)]
+
+
+def _by_load(entries: Sequence[dict[str, Any]]) -> Iterable[list[Row]]:
+    """A load that is compared with several peers has a `Row` for each."""
+    loads: dict[str, list[Row]] = {}
+    for row in map(_row, entries):
+        loads.setdefault(row.figure, []).append(row)
+    return loads.values()
+
+
+def _result(rows: Sequence[Row]) -> list[str]:
+    """One line for a load, with all of its peers."""
+    loads, ours, peers, ratios = zip(*map(_figures, rows), strict=True)
+    outcomes = [f"**error**: {row.error}" if row.error else ratio for row, ratio in zip(rows, ratios, strict=True)]
+    return [loads[0], ours[0], "<br>".join(peers), "<br>".join(outcomes)]
+
+
+def _details(row: Row) -> str:
+    return "; ".join(f"{name}: {_detail(value)}" for name, value in row.details.items())
 
 
 def _detail(value: object) -> str:
@@ -188,46 +216,38 @@ def _machines(entries: Sequence[dict[str, Any]]) -> dict[str, list[str]]:
     result: dict[str, list[str]] = {}
     for entry in entries:
         names = result.setdefault(", ".join(f"{key} {value}" for key, value in entry["on"].items()), [])
-        if entry["benchmark"] not in names:
-            names.append(entry["benchmark"])
+        if (title := TITLES.get(entry["benchmark"], entry["benchmark"])) not in names:
+            names.append(title)
     return result
 
 
 def _plot(entries: Sequence[dict[str, Any]], path: Path) -> None:
-    """Bars on logarithmic axes: left the ratios to the peers, right what has a bound of its own unit."""
+    """The ratios to the peers, as bars from 1 on a logarithmic axis."""
     import matplotlib as mpl
 
     mpl.use("agg")
     from matplotlib import pyplot, ticker
 
-    rows = [row for row in map(_row, entries) if row.ours is not None]
-    ratios = [row for row in rows if row.judged == "ratio" and row.ratio is not None]
-    bounded = [row for row in rows if row.judged != "ratio" and row.floor is not None]
-    figure, panels = pyplot.subplots(1, 2, figsize=(15, 0.6 + 0.42 * max(len(ratios), len(bounded), 4)))
-    for panel, chosen, title in (
-        (panels[0], ratios, "times the peer (longer is better)"),
-        (panels[1], bounded, "ms, bytes or shares (shorter is better)"),
-    ):
-        values = [float((row.ours if row.judged == "ours" else row.ratio) or 0) for row in chosen]
-        colours = [_COLOURS[row.verdict] for row in chosen]
-        panel.barh(range(len(chosen)), values, color=colours, height=0.6)
-        for at, (row, value) in enumerate(zip(chosen, values, strict=True)):
-            for bound, colour in ((row.floor, "black"), (row.aim, "tab:blue")):
-                if bound is not None:
-                    panel.plot([bound, bound], [at - 0.4, at + 0.4], color=colour, linewidth=2)
-            panel.annotate(f" {value:.3g}", (value, at), va="center", fontsize=8)
-        panel.set_yticks(range(len(chosen)), [row.figure for row in chosen], fontsize=8)
-        panel.invert_yaxis()
-        panel.set_title(f"{title}; black: floor, blue: aim", fontsize=9)
-        if chosen:
-            panel.set_xscale("log")
-            panel.set_xlim(min(values) / 2, max(values + [row.floor or 0 for row in chosen]) * 1.3)
-            panel.xaxis.set_major_formatter(ticker.FuncFormatter(lambda value, _: f"{value:g}"))
-            panel.xaxis.set_minor_formatter(ticker.NullFormatter())
-        panel.spines[["top", "right"]].set_visible(False)
+    ratios = [
+        (f"{row.figure} / {row.peer_name}", 1 / row.ratio if row.judged == "share" else row.ratio)
+        for row in map(_row, entries)
+        if row.ratio
+    ]
+    figure, panel = pyplot.subplots(figsize=(13, 1.2 + 0.18 * len(ratios)))
+    for at, (_, ratio) in enumerate(ratios):
+        panel.barh(at, ratio - 1, left=1, height=0.7, color="tab:blue" if ratio >= 1 else "tab:orange")
+        panel.annotate(f" {ratio:.3g}", (max(ratio, 1), at), va="center", fontsize=7)
+    panel.set_yticks(range(len(ratios)), [label for label, _ in ratios], fontsize=7)
+    panel.set_ylim(len(ratios), -1)
+    panel.set_title("Riverbus against each peer: above 1 it is better", fontsize=9)
+    panel.set_xscale("log")
+    panel.xaxis.set_major_formatter(ticker.FuncFormatter(lambda value, _: f"{value:g}"))
+    panel.xaxis.set_minor_formatter(ticker.NullFormatter())
+    panel.spines[["top", "right"]].set_visible(False)
     figure.tight_layout()
-    figure.savefig(path, dpi=90)
+    figure.savefig(path, dpi=80, bbox_inches="tight")
     pyplot.close(figure)
 
 
-_COLOURS = {"aim": "tab:green", "floor": "gold", "below floor": "tab:red", "error": "tab:red", "shown": "lightgrey"}
+if __name__ == "__main__":
+    _publish(recorded(RESULTS), RESULTS)

@@ -4,8 +4,7 @@ Each consumer asks for 100 (XREADGROUP COUNT 100 BLOCK), acknowledges them by on
 First from a stream that was filled beforehand; then while a publisher keeps adding, 256 in flight, so that XADD is in
 the figure too. Against Streams of one redis-server, and of one Valkey, with appendfsync always: all have what was
 handed out and acknowledged on disk before they answer, Riverbus on two of its three nodes. All clients are connected
-to the node that leads; shown once more with the consumers dealt over the three nodes. The last row has 50 groups,
-each with one consumer that takes one entry at a time.
+to the node that leads; shown once more with the consumers dealt over the three nodes.
 """
 
 from __future__ import annotations
@@ -18,8 +17,7 @@ CONSUMERS = 4
 COUNT = 100
 ENTRIES = 300_000
 BEHIND_MAX = 20_000  # the publisher waits while the group is so many entries behind
-GROUPS, GROUP_ENTRIES = 50, 600
-_FILLED, _FED, _SPREAD, _SMALL = "filled", "fed", "spread", "small"
+_FILLED, _FED, _SPREAD = "filled", "fed", "spread"
 
 
 def measure(budget: Budget) -> list[Row]:
@@ -32,9 +30,6 @@ def measure(budget: Budget) -> list[Row]:
         return {
             _FILLED: rate(_FILLED, [port], entries=budget.scaled(ENTRIES)),
             _FED: rate(_FED, [port], entries=BEHIND_MAX, feeds=1),
-            _SMALL: rate(
-                _SMALL, [port], entries=budget.scaled(GROUP_ENTRIES), groups=GROUPS, consumers=GROUPS, count=1
-            ),
         }
 
     def peer(name: str) -> dict[str, float]:
@@ -55,5 +50,4 @@ def measure(budget: Budget) -> list[Row]:
         for name in pairs.peers
     ]
     spread = Row("streams_group", "the same, filled beforehand, consumers over all nodes", "entries/s", REDIS)
-    small = Row("streams_group", f"3 nodes, {GROUPS} groups that each take one entry a time", "entries/s", REDIS)
-    return [*rows, pairs.fill(spread, _SPREAD, _FILLED), pairs.fill(small, _SMALL)]
+    return [*rows, pairs.fill(spread, _SPREAD, _FILLED)]

@@ -74,8 +74,22 @@ def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> Non
         ("pause", 4.0 / 9.0, "floor"),
     ]
     text = (tmp_path / "results.md").read_text()
-    assert "| to 10 | 200 deliveries/s | 100 redis | 2.00x | 0.8x | 1.2x | aim |" in text
+    assert "| to 10 | 200 deliveries/s | 100 redis | 2.00x |\n" in text
     assert (tmp_path / "results.png").stat().st_size < 200_000
+
+
+def test_a_load_stands_once_with_all_its_peers_and_their_errors(tmp_path, monkeypatch):
+    monkeypatch.setattr(report, "_plot", lambda *_: None)
+    absent = replace(a_row(), peer_name="valkey", error="it is missing").take([200.0], [])
+    report.save([a_row().take([200.0], [100.0]), absent], tmp_path)
+    line = "| to 10 | 200 deliveries/s | 100 redis<br>- valkey | 2.00x<br>**error**: it is missing |"
+    assert [each for each in (tmp_path / "results.md").read_text().splitlines() if "to 10" in each] == [line]
+
+
+def test_the_published_results_are_the_recorded_ones_with_one_value_for_each_load():
+    entries = report.recorded(report.RESULTS)
+    assert (report.RESULTS / "results.md").read_text() == report.markdown(entries), "run python -m benchmarks.report"
+    assert len({(each["figure"], each["ours"]) for each in entries}) == len({each["figure"] for each in entries})
 
 
 @pytest.mark.parametrize(
