@@ -3,7 +3,7 @@
 # Its root may be read-only. Only /data is written.
 FROM python:3.13-slim-bookworm
 
-# The wheel is a file, so that nobody else's package of this name can take its place. Its dependencies have the
+# The wheel is a file, so that pip can't install somebody else's package of this name. Its dependencies have the
 # versions that the tests ran with.
 RUN --mount=type=bind,source=dist,target=/dist \
     --mount=type=bind,source=requirements-run.lock,target=/constraints.txt \

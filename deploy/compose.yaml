@@ -4,7 +4,7 @@
 # containers of this project to redis://:PASSWORD@node-1:6380,node-2:6380,node-3:6380. Browsers use ports 6001 to 6003.
 # Clients of the edges stay connected when a node dies. Their ports are 6420 and 6421, and 6011 and 6012 for browsers.
 #
-# Sentinel and Cluster clients are told the addresses on this machine. If yours run in containers of this project,
+# Sentinel and Cluster clients are given the addresses on this machine. If yours run in containers of this project,
 # remove RIVERBUS_RESP_ADVERTISE.
 
 name: riverbus

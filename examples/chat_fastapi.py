@@ -72,11 +72,11 @@ async def socket(browser: WebSocket, room: str, since: str = "0-0") -> None:
 
 
 @app.get("/")
-async def page() -> HTMLResponse:
-    return HTMLResponse(PAGE)
+async def index() -> HTMLResponse:
+    return HTMLResponse(HTML)
 
 
-PAGE = """<!doctype html>
+HTML = """<!doctype html>
 <title>Chat</title>
 <form><input autofocus placeholder="Say something"></form>
 <ul></ul>

@@ -1,6 +1,6 @@
 """python-socketio servers that share their clients over Riverbus; here two servers in one process, and an emitter.
 
-Needs `pip install '.[socketio]'` in a clone, and a node: `riverbus serve`. In earnest each is an ASGI program.
+Needs `pip install '.[socketio]'` in a clone, and a node: `riverbus serve`. In production each is an ASGI app.
 """
 
 import asyncio

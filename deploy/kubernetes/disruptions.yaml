@@ -1,4 +1,4 @@
-# Whoever empties machines stops one node at a time: two of three are a majority.
+# Draining machines may stop only one node at a time: two of three are a majority.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -15,7 +15,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: riverbus}
     spec:
-      terminationGracePeriodSeconds: 300 # a node that is told to stop while another one is away waits for it
+      terminationGracePeriodSeconds: 300 # a stopping node waits until the others form a majority
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -57,7 +57,7 @@ spec:
             - {name: RIVERBUS_CONFIG, value: /settings/riverbus.toml}
             - {name: RIVERBUS_PEER_LISTEN, value: "0.0.0.0:7380"}
             - {name: RIVERBUS_RESP_LISTEN, value: "0.0.0.0:6380"}
-            # Sentinel and Cluster clients are told this name, and may be in another namespace.
+            # Sentinel and Cluster clients are given this name, and may be in another namespace.
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: RIVERBUS_RESP_ADVERTISE, value: "riverbus-$(RIVERBUS_NODE_ID).riverbus-nodes.$(NAMESPACE).svc:6380"}
@@ -74,7 +74,7 @@ spec:
             - {name: peer, containerPort: 7380}
             - {name: admin, containerPort: 9601}
           # A node answers nothing while it reads its data from disk. Clients' port opens after that. The probes that
-          # follow must not kill a node that catches up with the others, so /livez doesn't look at that.
+          # follow must not kill a node that catches up with the others, so /livez doesn't check for that.
           startupProbe:
             tcpSocket: {port: resp}
             periodSeconds: 2

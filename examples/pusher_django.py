@@ -1,4 +1,4 @@
-"""Django and pages with pusher-js: who may subscribe to a private channel, and an event for all who did.
+"""Django and pusher-js: who may subscribe to a private channel, and an event for all who did.
 
 Needs `pip install django`, and a node: `riverbus serve`. It uses the built-in app of nodes on this machine. The views
 are what a project needs; the settings are those of a program in one file.
@@ -17,15 +17,17 @@ from riverbus.contrib.pusher import App
 
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
 bus = riverbus.connect(os.environ.get("RIVERBUS_URL", "redis://127.0.0.1:6380"))
-pages = App("app-key", "app-secret", prefix="")
+pusher = App("app-key", "app-secret", prefix="")
 
 
 def authorize(request: HttpRequest) -> JsonResponse:
-    return JsonResponse(pages.authorize(request.POST["socket_id"], request.POST["channel_name"]))  # first ask who it is
+    return JsonResponse(
+        pusher.authorize(request.POST["socket_id"], request.POST["channel_name"])
+    )  # check the user first
 
 
 def pay(request: HttpRequest, number: int) -> JsonResponse:
-    event_id = async_to_sync(pages.trigger)(bus, "private-orders", "paid", {"order": number})
+    event_id = async_to_sync(pusher.trigger)(bus, "private-orders", "paid", {"order": number})
     return JsonResponse({"id": str(event_id)})
 
 

@@ -1,7 +1,7 @@
-"""FastAPI and pages with pusher-js: who may subscribe to a private channel, and an event for all who did.
+"""FastAPI and pusher-js: who may subscribe to a private channel, and an event for all who did.
 
 Needs `pip install fastapi python-multipart httpx`, and a node: `riverbus serve`. It uses the built-in app of nodes on
-this machine. In earnest the program runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
+this machine. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
 """
 
 import os
@@ -14,18 +14,18 @@ import riverbus
 from riverbus.contrib.pusher import App
 
 bus = riverbus.connect(os.environ.get("RIVERBUS_URL", "redis://127.0.0.1:6380"))
-pages = App("app-key", "app-secret", prefix="")
+pusher = App("app-key", "app-secret", prefix="")
 app = FastAPI()
 
 
 @app.post("/pusher/auth")
 async def authorize(socket_id: Annotated[str, Form()], channel_name: Annotated[str, Form()]) -> dict[str, str]:
-    return pages.authorize(socket_id, channel_name)  # first ask whether this user may
+    return pusher.authorize(socket_id, channel_name)  # first check that this user may subscribe
 
 
 @app.post("/orders/{number}/paid")
 async def pay(number: int) -> str:
-    return str(await pages.trigger(bus, "private-orders", "paid", {"order": number}))
+    return str(await pusher.trigger(bus, "private-orders", "paid", {"order": number}))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Starlette and pages with pusher-js: who is in a presence channel, and an event for all of them.
+"""Starlette and pusher-js: who is in a presence channel, and an event for all of them.
 
 Needs `pip install starlette python-multipart httpx`, and a node: `riverbus serve`. It uses the built-in app of nodes on
-this machine. In earnest the program runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
+this machine. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
 """
 
 import os
@@ -16,17 +16,17 @@ import riverbus
 from riverbus.contrib.pusher import App
 
 bus = riverbus.connect(os.environ.get("RIVERBUS_URL", "redis://127.0.0.1:6380"))
-pages = App("app-key", "app-secret", prefix="")
+pusher = App("app-key", "app-secret", prefix="")
 
 
 async def authorize(request: Request) -> Response:
     form = await request.form()
-    user = {"user_id": "7", "user_info": {"name": "Ann"}}  # who has logged in, as the others in the channel see him
-    return JSONResponse(pages.authorize(str(form["socket_id"]), str(form["channel_name"]), user))
+    user = {"user_id": "7", "user_info": {"name": "Ann"}}  # the logged-in user, as other members see her
+    return JSONResponse(pusher.authorize(str(form["socket_id"]), str(form["channel_name"]), user))
 
 
 async def greet(request: Request) -> Response:
-    return JSONResponse(str(await pages.trigger(bus, "presence-lobby", "greeting", "hello")))
+    return JSONResponse(str(await pusher.trigger(bus, "presence-lobby", "greeting", "hello")))
 
 
 app = Starlette(routes=[Route("/pusher/auth", authorize, methods=["POST"]), Route("/greet", greet, methods=["POST"])])
