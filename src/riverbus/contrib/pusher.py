@@ -5,7 +5,7 @@
         await app.trigger(bus, "private-orders", "paid", {"order": 7})
 
 pusher-js asks the backend for leave to subscribe to private channels. `app.authorize(...)` is the answer. See
-docs/use/browsers.md and examples/pages_*.py.
+docs/use/browsers.md and examples/pusher_*.py.
 """
 
 from __future__ import annotations
