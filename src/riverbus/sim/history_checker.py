@@ -129,12 +129,13 @@ class HistoryChecker:
                 self._say("D2", f"snapshot {index} of shard {shard} names {len(ids - present)} trees that are gone")
 
     def _check_memory(self, engine: Engine) -> None:
-        """What waits for a flush can't be evicted, and has a bound of its own."""
+        """What waits for a flush can't be evicted, and has a bound of its own. A channel moves to the disk whole."""
         cache, size = engine.upkeep.history.cache, engine.settings.storage.cache_bytes
         resident, unwritten = cache.resident_bytes, cache.unwritten_bytes
         is_over = resident - unwritten > size + _SPARE_BYTES
         self._checks_over = self._checks_over + 1 if is_over else 0
-        is_flooded = unwritten > max(size, limits.UNFLUSHED_BYTES_MIN) + limits.ENTRY_BYTES_TARGET
+        last_entry = max(limits.ENTRY_BYTES_TARGET, self._reference.moved_bytes_max)
+        is_flooded = unwritten > max(size, limits.UNFLUSHED_BYTES_MIN) + last_entry
         if self._checks_over >= _CHECKS_TO_EVICT or is_flooded:
             self._say("D4", f"{resident} bytes are resident, {unwritten} of them unflushed, in a cache of {size}")
 

@@ -10,6 +10,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from riverbus._native import ENTRY_NORMAL, Excerpt, Log
+from riverbus.commands import Sweep
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.core.rules import UNLIMITED, Rules
 from riverbus.core.slots import PARTITIONS
@@ -43,6 +44,7 @@ class Reference:
         self.machines: dict[int, StateMachine] = defaultdict(lambda: StateMachine(Rules(), BOOTSTRAP_INDEX))
         self.contents: dict[tuple[int, int], dict[bytes, int]] = {}  # by shard and index, for some entries
         self.erasures: list[Erasure] = []
+        self.moved_bytes_max = 0  # the most that one sweep has handed from memory to the disk
         self.on_applied: Callable[[int], None] = lambda shard: None
 
     def follow(self, shard: int, index: int, log: Log) -> bytes | None:
@@ -52,7 +54,10 @@ class Reference:
             return None
         assert index == machine.applied_index + 1, f"no node has applied entry {index - 1} of shard {shard}"
         _, kind, data = log.entry(shard, index)
-        machine.apply(index, data if kind == ENTRY_NORMAL else b"")
+        before = machine.catalog.unwritten_bytes
+        applied = machine.apply(index, data if kind == ENTRY_NORMAL else b"")
+        if any(type(op) is Sweep for batch in applied.results for op in batch.ops):
+            self.moved_bytes_max = max(self.moved_bytes_max, machine.catalog.unwritten_bytes - before)
         if not index % _ENTRIES_PER_COMPARISON:
             self.contents[shard, index] = contents_of(machine)
         self.on_applied(shard)
