@@ -12,6 +12,8 @@ import msgspec
 import pytest
 
 from riverbus import limits
+from riverbus.commands import Sweep
+from riverbus.core.writes import submit_one
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
 from riverbus.runtime.tracing.recorder import Recorder
@@ -40,6 +42,13 @@ async def ask(node: Node, step: str, **given: object) -> Any:
     return msgspec.json.decode(answer)
 
 
+async def written(node: Node) -> None:
+    done = asyncio.get_running_loop().create_future()
+    node.turn.touch()
+    submit_one(node.engine, 0, Sweep(), done.set_result)
+    await done
+
+
 def parts_of(node: Node) -> list[object]:
     """Whose functions a trace replaces."""
     engine, links, clients = node.engine, node.links, node.clients
@@ -64,9 +73,10 @@ async def test_two_traces_at_once_are_refused_and_the_end_leaves_nothing_behind(
             await ask(node, "part", name="b")
         await ask(node, "end", name="b")
         assert Recorder.is_on(), "who was refused can't end it"
+        await written(node)
         found = await ask(node, "part", name="a", part=0)
         records = map(Record._make, PACKED.iter_unpack(b64decode(found["records"])))
-        assert {Step.TURN, Step.END} <= {record.step for record in records}
+        assert {Step.TURN, Step.END, Step.BATCH, Step.PROPOSE, Step.APPLY} <= {record.step for record in records}
         assert (found["parts"], found["is_whole"]) == (1, True)
         assert (replaced(node), Recorder.is_on()) == (0, False), "what is handed out grows no more"
         await ask(node, "end", name="a")

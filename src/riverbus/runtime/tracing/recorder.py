@@ -19,6 +19,7 @@ from riverbus import limits
 from riverbus._native import Log
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.tickets import SEQ_MASK, feed_of
 from riverbus.core.engine import Engine
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.peers.connection import PeerConnection
@@ -281,7 +282,7 @@ class Recorder:
 
         self._time(replica, "_apply", Step.APPLY, number, of_applied)
         self._time(replica, "apply_early", Step.APPLY, number, of_applied)
-        self._time(replica, "propose", Step.PROPOSE, number, lambda _: (0, replica.proposed_index, 0))
+        self._time(replica, "propose", Step.PROPOSE, number, lambda *_: (0, replica.proposed_index, 0))
         self._time(shard.keeper, "on_turn", Step.SNAPSHOT, number)
         self._time(shard.install, "on_turn", Step.SNAPSHOT, number)
         self._replace(replica, "submit", partial(self._taking, number))
@@ -304,16 +305,16 @@ class Recorder:
             batch: tuple[int, bytes] | None = next_batch(target)
             if batch is not None:
                 since = self._waits.pop(shard, start)
-                self._add(start, clock(), Step.BATCH, shard, len(batch[1]), batch[0], since)
+                self._add(start, clock(), Step.BATCH, shard, len(batch[1]), batch[0] & SEQ_MASK, since)
             return batch
 
         return timed
 
     def _taking(self, shard: int, submit: Function) -> Function:
         def noted(peer: int | None, seq: int, batch: bytes) -> None:
-            if peer is not None:
+            if peer is not None and not feed_of(seq):
                 now = clock()
-                self._add(now, now, Step.TAKEN, shard, 0, seq, peer)
+                self._add(now, now, Step.TAKEN, shard, 0, seq & SEQ_MASK, peer)
             submit(peer, seq, batch)
 
         return noted
