@@ -21,6 +21,7 @@ from tests.clients.differences import Names, normal, reason, show
 from tests.clients.random_collections import CollectionGenerator
 from tests.clients.random_commands import SCANS, Generator, Words
 from tests.kit.cluster import running
+from tests.kit.plugin import variation
 from tests.kit.redis_server import redis_server
 
 pytestmark = pytest.mark.needs("redis-server")
@@ -186,7 +187,7 @@ def _word(word: bytes) -> str:
         pytest.param(True, id="long", marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
     ],
 )
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [variation(1), 4])
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("generator", [Generator, CollectionGenerator], ids=["streams", "collections"])
 async def test_random_commands_get_the_same_replies(tmp_path: Path, generator, protocol, shards, is_long) -> None:

@@ -19,6 +19,7 @@ import redis.asyncio
 
 from tests.clients.test_applications import HERE, INSTALLED
 from tests.kit.cluster import Cluster, die_with_parent, running, until
+from tests.kit.plugin import variation
 from tests.kit.programs import need
 
 CHANNELS = ("c", "d.1", "d.2")  # the first by name, the others by pattern
@@ -98,7 +99,7 @@ async def story(cluster: Cluster, command: list[str]) -> None:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize(("client", "shards"), [*((client, 1) for client in CLIENTS), ("redis-py-asyncio", 4)])
+@pytest.mark.parametrize(("client", "shards"), [*((client, 1) for client in CLIENTS), variation("redis-py-asyncio", 4)])
 @pytest.mark.full
 async def test_no_gap_over_reconnections(tmp_path: Path, client: str, shards: int) -> None:
     command = CLIENTS[client]

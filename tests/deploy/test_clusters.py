@@ -136,6 +136,7 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
 
 
 @pytest.mark.full
+@pytest.mark.variation
 def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
     tmp_path: Path,
 ) -> None:

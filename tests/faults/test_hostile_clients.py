@@ -18,6 +18,7 @@ from redis.exceptions import ResponseError
 from riverbus.client.connection import encode_command
 from tests.faults.workload import client_of
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised, until
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 
@@ -226,7 +227,7 @@ async def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) ->
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("command", ["SUBSCRIBE flood", "BUS.SUBSCRIBE flood", "PSUBSCRIBE fl*"])
+@pytest.mark.parametrize("command", ["SUBSCRIBE flood", variation("BUS.SUBSCRIBE flood"), variation("PSUBSCRIBE fl*")])
 async def test_a_subscriber_that_never_reads_costs_no_more_than_its_buffer(
     is_long: bool, tmp_path: Path, command: str
 ) -> None:

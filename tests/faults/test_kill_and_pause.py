@@ -19,7 +19,6 @@ from tests.faults.workload import (
     watching_hashes,
 )
 from tests.kit.cluster import Cluster, running
-from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 
@@ -52,7 +51,8 @@ async def disturb(cluster: Cluster, until_s: float) -> int:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize("shards", [variation(1), 4])
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.variation
 async def test_nothing_is_lost_while_each_node_is_killed_and_the_leader_is_paused(shards: int, tmp_path: Path) -> None:
     history = History(CHANNELS)
     async with running(tmp_path, shards=shards) as cluster, cluster.connect() as bus, subscribing(history, bus):

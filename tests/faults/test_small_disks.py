@@ -14,6 +14,7 @@ from tests.faults.test_disk_full import publish_until
 from tests.faults.workload import client_of
 from tests.kit.cluster import make_cluster, supervised, until
 from tests.kit.disks import fill, small_disk
+from tests.kit.plugin import variation
 from tests.kit.processes import riverbus
 
 pytestmark = [pytest.mark.needs("mount", "umount"), pytest.mark.timeout(150)]
@@ -66,10 +67,10 @@ async def fill_with_data(node):
 @pytest.mark.parametrize(
     ("sizes_mib", "shards", "kept_mib", "reserve_mib", "has_dead_follower"),
     [
-        ((100, 100, 100), 1, 16, 16, False),
+        variation((100, 100, 100), 1, 16, 16, False),
         ((100, 100, 100), 4, 16, 16, True),
         ((400, 400, 48), 1, 8, 1, False),
-        ((128,), 8, 16, 64, False),
+        variation((128,), 8, 16, 64, False),
     ],
 )
 async def test_the_log_is_cut_in_time(tmp_path, sizes_mib, shards, kept_mib, reserve_mib, has_dead_follower):
@@ -91,8 +92,8 @@ async def test_the_log_is_cut_in_time(tmp_path, sizes_mib, shards, kept_mib, res
     ("shards", "commands"),
     [
         (1, [f"BUS.ERASE {channel}" for channel in CHANNELS]),
-        (4, ["FLUSHALL"]),
-        (4, ["BUS.RULE SET c* COUNT 1"]),
+        variation(4, ["FLUSHALL"]),
+        variation(4, ["BUS.RULE SET c* COUNT 1"]),
     ],
 )
 async def test_disks_full_of_data_recover_once_it_is_removed_after_a_restart(tmp_path, shards, commands):

@@ -45,6 +45,7 @@ def _of(status: dict[str, Any], shard: int) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(180)
+@pytest.mark.variation
 async def test_a_snapshot_is_installed_under_load_and_restarted_from(tmp_path: Path) -> None:
     history = History([f"c{i}" for i in range(8)])
     async with (

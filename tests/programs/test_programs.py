@@ -14,6 +14,7 @@ from benchmarks import peers
 from benchmarks.harness import PEERS
 from tests.kit.cluster import running
 from tests.kit.haproxy import HAPROXY, haproxy
+from tests.kit.plugin import variation
 from tests.programs.scenario import CLIENTS, HERE, PATIENCE_S, started
 
 NODE = CLIENTS / "programs"
@@ -54,7 +55,7 @@ async def kill_each(nodes, scenarios):
 @pytest_asyncio.fixture(
     scope="module",
     loop_scope="module",
-    params=[("proxy", 1), ("sentinel", 1), ("sentinel", 4)],
+    params=[("proxy", 1), variation(("sentinel", 1)), ("sentinel", 4)],
     ids=["proxy", "sentinel", "shards"],
 )
 async def scenarios(request, tmp_path_factory):

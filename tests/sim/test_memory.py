@@ -11,12 +11,13 @@ from riverbus.messages import PUBLISH, MessageId
 from riverbus.sim.checkers import Event, check
 from riverbus.sim.excuses import EarlyEntry, count_unread, without_excused, without_lost
 from riverbus.sim.world import Options, World
+from tests.kit.plugin import variation
 from tests.sim.memory_mutants import MINORITIES
 
 LOSSES = {**MINORITIES, "browsers": 0}  # the checker of pages takes each event that it has seen for final
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", [3, variation(5)])
 @pytest.mark.full
 def test_a_minority_that_loses_its_memory_and_comes_back_loses_no_early_acknowledgement(nodes: int) -> None:
     early = faults = 0

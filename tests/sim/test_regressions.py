@@ -9,6 +9,7 @@ from riverbus.peer_messages import Health, PeerMessage, RaftMessage
 from riverbus.sim.campaign import run_seed
 from riverbus.sim.scenario import Story
 from riverbus.sim.world import Options
+from tests.kit.plugin import variation
 from tests.sim.mutants import NO_DISK
 
 ALONE = {"has_operator": False, "browsers": 0, "has_twin": False}  # these seeds are older than these
@@ -130,7 +131,7 @@ def test_a_publisher_that_was_stopped_publishes_no_more() -> None:
     assert not problems_of(seed=20122, changes=ALONE)
 
 
-@pytest.mark.parametrize(("seed", "fault"), [(1824, 1), (1804, 5)])
+@pytest.mark.parametrize(("seed", "fault"), [(1824, 1), variation(1804, 5)])
 @pytest.mark.full
 def test_messages_that_grew_too_old_while_a_snapshot_was_on_its_way_are_a_gap(seed: int, fault: int) -> None:
     """The channel had no state any more where its subscriber's node looked for what the snapshot had brought: C6."""

@@ -2,7 +2,9 @@
 
 import pytest
 
+from tests.kit.plugin import variation
 
-@pytest.fixture(params=[1, 2], ids=["1 shard", "2 shards"])
+
+@pytest.fixture(params=[variation(1), 2], ids=["1 shard", "2 shards"])
 def shards(request):
     return request.param

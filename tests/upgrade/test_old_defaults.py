@@ -7,6 +7,7 @@ from redis.asyncio import Redis
 
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from tests.kit.cluster import operate, running
+from tests.kit.plugin import variation
 
 PARAMETERS = {
     *("appendfsync", "appendonly", "bind", "databases", "dir", "maxclients", "maxmemory", "maxmemory-policy"),
@@ -22,7 +23,7 @@ async def test_config_get_has_the_parameters_of_every_release():
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("lost", "joins"), [(1, False), (3, True)])
+@pytest.mark.parametrize(("lost", "joins"), [variation(1, False), (3, True)])
 async def test_a_replacement_learns_the_number_of_shards_unless_it_is_set(lost, joins, tmp_path):
     async with running(tmp_path, shards=8) as cluster:
         async with cluster.connect() as bus:

@@ -208,7 +208,7 @@ def test_replicas_agree_through_any_flushes(slow: None, seed: int, level: int) -
     [
         (40_000, False),
         (40_000, True),
-        pytest.param(1_000_000, False, marks=pytest.mark.full),
+        pytest.param(1_000_000, False, marks=[pytest.mark.full, pytest.mark.variation]),
         pytest.param(1_000_000, True, marks=pytest.mark.long),
     ],
 )
