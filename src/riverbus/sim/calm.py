@@ -1,9 +1,10 @@
 """Knows since when a node or a gateway could have served its clients: the ground truth for "a leader is back".
 
 A node has calm while every shard has the same leader with a majority, the network and all disks are well, no process is
-paused, and the nodes that run are linked. Nodes may be dead. A gateway also needs a node that can be its home. Its
-route must carry the traffic, and a home that vanished without a word must have been silent for long enough. Whether the
-gateway has a home does not matter: one that fails to move has no excuse.
+paused, and the nodes that run are linked. Nodes may be dead. A new node also needs its copy of every shard, and so
+does one that is too far behind for the log. A gateway needs a node that can be its home. Its route must carry the
+traffic, and a home that vanished without a word must have been silent for long enough. Whether the gateway has a home
+does not matter: one that fails to move has no excuse.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import combinations
 
+from riverbus.core.consensus.shard import Shard
 from riverbus.core.levels import RESENDS
 from riverbus.sim.clock import Clock
 from riverbus.sim.disk import FAST_S
@@ -21,6 +23,10 @@ from riverbus.sim.process import SimProcess
 
 _LOOK_S = 0.1
 _LONG_S = 4.0  # trouble that lasts so long may make a gateway send pages elsewhere, as it may a node
+
+
+def _has_copy(shard: Shard) -> bool:
+    return shard.replica.applied_index > 0 and not shard.install.is_behind
 
 
 class Calm:
@@ -70,8 +76,9 @@ class Calm:
         self._clock.after(_LOOK_S, self.look)
 
     def _has_calm(self, server: SimProcess) -> bool:
-        if not isinstance(server, SimGateway):
-            return server.is_running
+        if isinstance(server, SimNode):
+            return server.is_running and server.engine is not None and all(map(_has_copy, server.engine.shards))
+        assert isinstance(server, SimGateway)
         is_hindered = server.troubles or server.may_be_deceived or self._clock.now <= server.lags_until
         return server.is_running and server.can_have_home and not is_hindered
 
